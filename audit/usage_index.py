@@ -22,7 +22,7 @@ its index is built again in an empty one.
 Throughout this module, `ledger` reads the ledger's store and `store` reads the index's store.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
@@ -493,13 +493,21 @@ class VerifiableAccessLog(Format, frozen=True):
         return parse_tag_keys(self.covered)
 
     def check(
-        self, view: View, provider: str, identifiers: Sequence[str], published: IndexState | None
+        self,
+        view: View,
+        provider: str,
+        identifiers: Sequence[str],
+        published: IndexState | None,
+        dataset: str | None = None,
+        check_cancelled: Callable[[], None] = lambda: None,
     ) -> bool:
         """Verify that this is the person's access log in a provider's index.
 
         Args:
             view: The state, of which only the covered grants are read.
             published: The index with this period and cutoff, as recorded on the ledger.
+            dataset: If given, the log may omit the grants on the provider's other datasets.
+            check_cancelled: Called before each grant. It stops the work by raising an exception.
 
         Returns:
             False if accesses may be missing because the provider did not use an earlier tag key
@@ -527,11 +535,13 @@ class VerifiableAccessLog(Format, frozen=True):
             if len(proofs) < len(entries) or not proofs.keys() <= keys.keys():
                 raise ProofMismatch("access log", "a grant is repeated or not covered by the index")
             for (grant_id, epoch), key in keys.items():
+                check_cancelled()
                 grant, proof = grants[grant_id], proofs.get((grant_id, epoch))
+                has_expired = grant.expiry is not None and epoch <= grant.expiry.epoch
                 if proof is not None:
                     normalized = normalize_identifier(identifier, grant.normalization)
                     proof.check(normalized, key=key, root=root)
-                elif grant.expiry is not None and epoch <= grant.expiry.epoch:
+                elif has_expired or dataset not in (None, grant.request.dataset):
                     continue
                 elif epoch < grant.subjects_epoch:
                     is_whole = False

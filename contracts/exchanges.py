@@ -258,6 +258,18 @@ EXCHANGE_ID = slice(4, 36)
 _ITEM: Decoder[Item] = Decoder(Item, what="exchange item", bytes_max=4096)
 
 
+class AccessLogScope(Format, frozen=True):
+    """The part of a person's access log that a portal requests.
+
+    Attributes:
+        period: The number of the period (`contracts.periods`).
+        dataset: Limits the log to the grants on one of the provider's datasets. None means all.
+    """
+
+    period: Natural
+    dataset: Identifier | None = None
+
+
 class ExchangeRequest(Format, frozen=True):
     """The request that the consumer's node sends to the provider's node.
 
@@ -276,6 +288,7 @@ class ExchangeRequest(Format, frozen=True):
         id_token: The data subject's ID token (`contracts.issuers`) for the dataset `access-log`,
             otherwise empty.
         application: The requesting application, or None for a steward and for My data.
+        access_log: Required for the dataset `access-log`, otherwise None.
     """
 
     version: Literal[1]
@@ -294,6 +307,7 @@ class ExchangeRequest(Format, frozen=True):
     repeatable: bool = False
     id_token: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)] = ""
     application: Identifier | None = None
+    access_log: AccessLogScope | None = None
 
 
 class SignedRequest(Format, frozen=True):

@@ -84,6 +84,11 @@ class Period(Format, frozen=True):
         """Return True if an index with the cutoff `until_ms` lacks a grant disclosed by now."""
         return any(until_ms < each <= now_ms for each in self.disclosures)
 
+    def is_covered_by(self, until_ms: int, now_ms: int) -> bool:
+        """Return False if the period has ended, or a deferral in it, since an index's cutoff."""
+        has_ended_since = until_ms < self.end_ms <= now_ms
+        return not has_ended_since and not self.has_disclosure_between(until_ms, now_ms)
+
 
 class ProviderPeriods(Format, frozen=True):
     """A provider's periods as stored in the state.
@@ -100,6 +105,14 @@ class ProviderPeriods(Format, frozen=True):
     def retained(self) -> dict[int, Period]:
         """The periods that have unexpired receipts, by number, oldest first."""
         return {period.number: period for period in self.periods if period.grants}
+
+    def get_disclosed(self, now_ms: int) -> dict[int, Period]:
+        """Return the retained periods, except those whose grants are all still deferred."""
+        return {
+            period.number: period
+            for period in self.periods
+            if period.grants > sum(each > now_ms for each in period.disclosures)
+        }
 
 
 class GrantPeriod(Format, frozen=True):

@@ -1,6 +1,5 @@
 """Verification of a person's access log, and derivation of everything that is shown about it.
 
-`audit.proofs.verify` has already verified the statement's state values against the certificate.
 This module performs no I/O. `client/concordat_client/browser/access-log.js` derives the same facts.
 
 | shown                                   | derived from                                        |
@@ -8,72 +7,125 @@ This module performs no I/O. `client/concordat_client/browser/access-log.js` der
 | time, purpose, mode and fields          | the person's items in the provider's usage index    |
 | consumer, dataset and purpose in words  | the state of the grant under which they are listed  |
 | searches, exports and row filter        | the state of every grant that the index covers      |
-| from when accesses are retained         | the expiry in the state of these grants             |
+| which periods exist, and what expired   | every provider's periods in the state               |
 | completeness                            | the state of the indexes and their recounts         |
 """
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from audit.proofs.format import AccessLogStatement, InvalidProof, ListedIndex
+from audit.proofs.access_log_periods import AccessLogPeriods
+from audit.proofs.certified_view import CertifiedView, Description
+from audit.proofs.format import AccessLogStatement, InvalidProof
 from audit.usage_index import ACCESS_LOG, IndexedAccess, VerifiableAccessLog
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, get_grant
+from contracts.periods import Period, get_period
 from contracts.row_filters import RowCondition, format_row_filter
-from contracts.state import View, provider_periods_key
+from contracts.state import PROVIDERS_LIST, View, index_key, provider_periods_key
 from contracts.usage_index import get_index
 from ledger.timestamps import format_time
+from ledger.tree import matches_head
 from ledger.types import HASH_BYTES
 
 _Facts = dict[str, Any]
 
+Logs = dict[tuple[str, int], VerifiableAccessLog]
+"""A person's logs by provider and period."""
 
-def describe_access_log(
-    statement: AccessLogStatement, view: View
-) -> tuple[tuple[str, ...], _Facts]:
+
+def describe_access_log(statement: AccessLogStatement, certified: CertifiedView) -> Description:
     """Verify the providers' logs, and return what they prove as sentences and as JSON values.
-
-    Args:
-        view: The statement's verified state values.
 
     Raises:
         LedgerError: A log is malformed or incomplete, or does not match its index.
     """
-    logs = {
-        entry.provider: ACCESS_LOG.decode(entry.log)
-        for entry in statement.indexes
-        if entry.log is not None
-    }
-    covered = sorted({grant_id.hex() for log in logs.values() for grant_id in log.grant_ids})
-    if [listed.grant_id for listed in statement.grants] != covered:
-        raise InvalidProof("access log", "its grants are not those that the indexes cover")
+    _, facts = verify_access_log(statement, certified)
+    return tuple(_to_sentences(facts)), facts
+
+
+def verify_access_log(
+    statement: AccessLogStatement, certified: CertifiedView, dataset: str | None = None
+) -> tuple[Logs, _Facts]:
+    """Verify a statement, and return its logs and facts. Raises LedgerError.
+
+    Args:
+        dataset: If given, the logs may omit the grants on other datasets.
+    """
+    logs = _verify_state(statement, certified)
     identifiers = next((log.identifiers for log in logs.values()), ())
+    is_log_whole = {}
+    for (provider, number), log in logs.items():
+        index = get_index(certified, provider, number, log.until_ms)
+        is_log_whole[provider, number] = log.check(certified, provider, identifiers, index, dataset)
+    names = (entry.provider for entry in statement.providers)
+    periods = AccessLogPeriods(certified, names, certified.header.time_ms)
+    covered = [each for each in periods.summarize() if statement.period in (None, each.number)]
     providers = [
-        _verify_provider(view, entry, logs.get(entry.provider), identifiers)
-        for entry in statement.indexes
+        _describe_index(certified, provider, period, logs.get((provider, period.number)))
+        | {"is_whole": is_log_whole.get((provider, period.number), False)}
+        for each in covered
+        for provider, period in periods.get_required(each.number).items()
     ]
     accesses = [
         entry
         for log in logs.values()
         for grant_id, indexed in log.list_accesses()
-        for entry in _describe_accesses(_require_grant(view, grant_id), indexed)
+        if indexed
+        for entry in _describe_accesses(_require_grant(certified, grant_id), indexed)
     ]
-    grants = [_require_grant(view, bytes.fromhex(grant_id)) for grant_id in covered]
     is_whole = all(
-        each["is_whole"] and not each["differing"] and not each["unopened"] for each in providers
+        each["is_whole"] and each["is_current"] and not each["differing"] and not each["unopened"]
+        for each in providers
     )
     is_confirmed = all(each["is_newest"] and each["confirmed"] for each in providers)
-    facts = {
+    return logs, {
         "identifiers": list(identifiers),
+        "period": statement.period,
+        "periods": [each._asdict() for each in periods.summarize()],
         "providers": providers,
         "accesses": sorted(accesses, key=lambda entry: -entry["time_ms"]),
-        "notices": [_describe_notice(grant) for grant in list_noticed_grants(view, logs.values())],
-        "from_ms": max((grant.expired_until_ms for grant in grants), default=0),
+        "notices": list(map(_describe_notice, list_noticed_grants(certified, logs.values()))),
+        "from_ms": periods.from_ms,
+        "until_ms": _find_end_ms(providers),
         "is_whole": is_whole,
         "is_complete": bool(providers) and is_whole and is_confirmed,
     }
-    return tuple(_to_sentences(facts)), facts
+
+
+def _verify_state(statement: AccessLogStatement, certified: CertifiedView) -> Logs:
+    """Verify the statement's state values, and return its logs, which are not yet verified."""
+    head = certified.verify_list_head(PROVIDERS_LIST, statement.head)
+    if not matches_head(head, [entry.provider.encode("ascii") for entry in statement.providers]):
+        raise InvalidProof("access log", "its list of departments is incomplete")
+    logs: Logs = {}
+    for entry in statement.providers:
+        provider, previous = entry.provider, None
+        certified.verify_state(provider_periods_key(provider), entry.periods)
+        for index in entry.indexes:
+            log = ACCESS_LOG.decode(index.log)
+            if (
+                statement.period not in (None, log.period)
+                or get_period(certified, provider, log.period) is None
+                or (previous is not None and previous <= log.period)
+            ):
+                raise InvalidProof("access log", f"a log of {provider} is for another period")
+            certified.verify_state(index_key(provider, log.period, log.until_ms), index.state)
+            logs[provider, log.period], previous = log, log.period
+    covered = sorted({grant_id.hex() for log in logs.values() for grant_id in log.grant_ids})
+    if [listed.grant_id for listed in statement.grants] != covered:
+        raise InvalidProof("access log", "its grants are not those that the indexes cover")
+    for listed in statement.grants:
+        certified.verify_grant(bytes.fromhex(listed.grant_id), listed.state)
+    return logs
+
+
+def _find_end_ms(providers: Sequence[_Facts]) -> int:
+    """Return the earliest end among the indexes of the newest indexed period, or 0."""
+    indexed = [each for each in providers if each["until_ms"]]
+    newest = [each for each in indexed if each["period"] == indexed[0]["period"]]
+    return min((int(each["until_ms"]) for each in newest), default=0)
 
 
 def list_noticed_grants(view: View, logs: Iterable[VerifiableAccessLog]) -> list[Grant]:
@@ -92,21 +144,20 @@ def _require_grant(view: View, grant_id: bytes) -> Grant:
     return grant
 
 
-def _verify_provider(
-    view: View, entry: ListedIndex, log: VerifiableAccessLog | None, identifiers: Sequence[str]
+def _describe_index(
+    certified: CertifiedView, provider: str, period: Period, log: VerifiableAccessLog | None
 ) -> _Facts:
-    state = get_index(view, entry.provider, entry.until_ms)
-    newest = view.get(provider_periods_key(entry.provider))
-    if state is None or newest is None or (log is not None and log.until_ms != entry.until_ms):
-        raise InvalidProof("access log", f"{entry.provider} has no such usage index")
+    cutoff_ms = period.indexed_until_ms if log is None else log.until_ms
+    state = None if log is None else get_index(certified, provider, period.number, cutoff_ms)
     return {
-        "provider": entry.provider,
-        "until_ms": entry.until_ms,
-        "is_newest": int.from_bytes(newest, "big") == entry.until_ms,
-        "unopened": state.index.unopened,
-        "confirmed": list(state.confirmed),
-        "differing": list(state.differing),
-        "is_whole": log is not None and log.check(view, entry.provider, identifiers, state),
+        "provider": provider,
+        "period": period.number,
+        "until_ms": min(cutoff_ms, period.end_ms),
+        "is_newest": cutoff_ms == period.indexed_until_ms,
+        "is_current": period.is_covered_by(cutoff_ms, certified.header.time_ms),
+        "unopened": state.index.unopened if state else 0,
+        "confirmed": list(state.confirmed) if state else [],
+        "differing": list(state.differing) if state else [],
     }
 
 
@@ -162,10 +213,9 @@ def _describe_notice(grant: Grant) -> _Facts:
 def _to_sentences(facts: _Facts) -> Iterator[str]:
     if facts["identifiers"]:
         yield f"This is the access log of the person with ID number {facts['identifiers'][0]}."
-    yield from map(_format_provider, facts["providers"])
+    yield from _format_periods(facts)
     if facts["is_complete"]:
-        until = format_time(min(each["until_ms"] for each in facts["providers"]))
-        yield f"For these departments, the log is complete up to {until}."
+        yield f"For these departments, the log is complete up to {format_time(facts['until_ms'])}."
     else:
         yield "The log is not proven to be complete."
     if facts["from_ms"]:
@@ -175,11 +225,29 @@ def _to_sentences(facts: _Facts) -> Iterator[str]:
     yield "Reported exchanges, datasets without subject fields and deferred grants are not covered."
 
 
+def _format_periods(facts: _Facts) -> Iterator[str]:
+    scope = "all retained periods" if facts["period"] is None else f"only period {facts['period']}"
+    retained = ", ".join(str(each["number"]) for each in facts["periods"]) or "none"
+    yield f"This file is about {scope}. Periods on the ledger: {retained}."
+    for period in facts["periods"]:
+        providers = [each for each in facts["providers"] if each["period"] == period["number"]]
+        if providers:
+            start, end = format_time(period["start_ms"]), format_time(period["end_ms"])
+            expired = " Part of it may have expired." if period["is_partly_expired"] else ""
+            yield f"Period {period['number']} is from {start} to {end}.{expired}"
+            yield from map(_format_provider, providers)
+
+
 def _format_provider(provider: _Facts) -> str:
-    confirmed = ", ".join(provider["confirmed"]) or "nobody yet"
+    if not provider["until_ms"]:
+        return f"{provider['provider']}: its data was accessed, but it has no usage index yet."
+    confirmed = ", ".join(provider["confirmed"])
+    if not confirmed:
+        confirmed = "nobody yet" if provider["is_whole"] else "nobody in this file"
     remarks = {
         f"Disputed by {', '.join(provider['differing'])}.": provider["differing"],
         "There is a newer one.": not provider["is_newest"],
+        "It awaits an update, which may add accesses.": not provider["is_current"],
         "The person's accesses in it are missing, in whole or in part.": not provider["is_whole"],
         f"Receipts that it attributes to nobody: {provider['unopened']}.": provider["unopened"],
     }
@@ -210,5 +278,5 @@ def _format_notice(notice: _Facts) -> str:
         f"{notice['consumer']} may read {', '.join(notice['fields'])} in {rows} of "
         f"{notice['provider']}/{notice['dataset']} for "
         f"{notice['description'] or notice['purpose']}. Searches: {notice['searches']}. "
-        f"Exports: {notice['exports']}{latest}.{amended}"
+        f"Exports: {notice['exports']}{latest}. These are totals for all periods.{amended}"
     )

@@ -6,7 +6,7 @@ replayed in memory. Every proof is verified before it is returned: a corrupt sto
 never an invalid proof.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps
 from typing import Concatenate, ParamSpec
@@ -38,6 +38,7 @@ from audit.proofs.format import (
     ListedGrant,
     ListedIndex,
     ListedNotice,
+    ListedProvider,
     NeighbourLeafPart,
     NodePart,
     NoticesStatement,
@@ -73,6 +74,7 @@ from contracts.exchanges import (
     subject_leaves,
 )
 from contracts.grants import Grant, find_grant_usability_refusal, get_grant
+from contracts.periods import get_provider_periods
 from contracts.registry import CONTRACTS
 from contracts.state import (
     PROVIDERS_LIST,
@@ -94,7 +96,6 @@ from contracts.state import (
 )
 from contracts.state_machine import parse_tip
 from contracts.subject_requests import SubjectRequestState
-from contracts.usage_index import get_latest_index
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, VoterSets, parse_any_leaf, parse_block_header
@@ -804,21 +805,28 @@ class Prover:
             ),
         )
 
-    @_as_proof
-    def access_log(self, logs: Mapping[str, VerifiableAccessLog]) -> AccessLogStatement:
-        """Prove a person's access log, and which departments' parts of it are missing.
+    def access_log(
+        self, period: int | None, logs: Mapping[str, Sequence[VerifiableAccessLog]]
+    ) -> bytes:
+        """Prove a person's access log, and which parts of it are missing.
+
+        The file is not verified, because that would repeat the costly check of the logs.
 
         Args:
-            logs: The parts that the departments have supplied, by department.
+            period: The period to cover, or None for all.
+            logs: The verified logs that each department has supplied, newest period first.
         """
-        return self._access_log_statement(logs)
+        return self._build_proof(lambda: self._access_log_statement(period, logs), verify=False)
 
     def notices(
-        self, request: SubjectRequestState, report: NoticeReport, log: VerifiableAccessLog
+        self,
+        request: SubjectRequestState,
+        report: NoticeReport,
+        logs: Sequence[VerifiableAccessLog],
     ) -> bytes:
-        """Build the proof of a request's notices from the holder's report and access log.
+        """Build the proof of a request's notices from the holder's report and access logs.
 
-        Unlike other proofs it is not verified: if the holder cheated, the file is what shows it.
+        It is not verified: if the holder cheated, the file is what shows it.
         """
         return self._build_proof(
             lambda: NoticesStatement(
@@ -827,7 +835,7 @@ class Prover:
                 encode(report.content),
                 report.leaves,
                 tuple(map(self._list_notice, report.openings)),
-                self._access_log_statement({request.body.addressee: log}),
+                self._access_log_statement(None, {request.body.addressee: logs}),
             ),
             verify=False,
         )
@@ -843,20 +851,24 @@ class Prover:
             else ConfirmationPart(encode(signed), self._state_part(record_key_key(signed.key))),
         )
 
-    def _access_log_statement(self, logs: Mapping[str, VerifiableAccessLog]) -> AccessLogStatement:
-        indexes, grant_ids = [], set[bytes]()
+    def _access_log_statement(
+        self, period: int | None, logs: Mapping[str, Sequence[VerifiableAccessLog]]
+    ) -> AccessLogStatement:
+        providers, grant_ids = [], set[bytes]()
         for provider in (item.decode("ascii") for item in self._read_list(PROVIDERS_LIST)):
-            newest, log = get_latest_index(self._get_state(), provider), logs.get(provider)
-            assert newest is not None, "every listed department has published an index"
-            at_ms = newest.index.until_ms if log is None else log.until_ms
-            state = self._state_part(index_key(provider, at_ms))
-            part = self._state_part(provider_periods_key(provider))
-            encoded = None if log is None else encode(log)
-            indexes.append(ListedIndex(provider, at_ms, state, part, encoded))
-            grant_ids.update(() if log is None else log.grant_ids)
+            retained = get_provider_periods(self._get_state(), provider).retained
+            indexes = []
+            for log in logs.get(provider, ()):
+                if log.period in retained:  # it may have expired since it was fetched
+                    state = self._state_part(index_key(provider, log.period, log.until_ms))
+                    indexes.append(ListedIndex(state, encode(log)))
+                    grant_ids.update(log.grant_ids)
+            periods = self._state_part(provider_periods_key(provider))
+            providers.append(ListedProvider(provider, periods, tuple(indexes)))
         return AccessLogStatement(
+            period,
             self._state_part(PROVIDERS_LIST),
-            tuple(indexes),
+            tuple(providers),
             tuple(ListedGrant(each.hex(), self._grant_part(each)) for each in sorted(grant_ids)),
         )
 

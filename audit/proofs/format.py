@@ -332,34 +332,43 @@ class EmergenciesStatement(JsonObject, frozen=True, tag_field="kind", tag="emerg
 
 
 class ListedIndex(JsonObject, frozen=True):
-    """One department's usage index.
+    """A person's accesses in one usage index.
 
     Attributes:
-        until_ms: The end of the period that the index covers.
-        state: The `index/` key of that index.
-        newest: The department's `newest-index/` key.
-        log: The person's encoded `VerifiableAccessLog` in that index, or null if the department did
-            not supply it.
+        state: The `index/` key with the log's period and cutoff.
+        log: The encoded `VerifiableAccessLog`.
+    """
+
+    state: StatePart
+    log: bytes
+
+
+class ListedProvider(JsonObject, frozen=True):
+    """One department's part of an access log.
+
+    Attributes:
+        periods: The department's `periods/` key, which says which indexes must exist.
+        indexes: The logs that the department supplied: at most one per period, newest first.
     """
 
     provider: Identifier
-    until_ms: Natural
-    state: StatePart
-    newest: StatePart
-    log: bytes | None
+    periods: StatePart
+    indexes: tuple[ListedIndex, ...]
 
 
 class AccessLogStatement(JsonObject, frozen=True, tag_field="kind", tag="access-log"):
     """Proves a person's access log (`audit.proofs.access_log`).
 
     Attributes:
-        head: The `list/indexes` key, which is absent if no department has published an index.
-        indexes: One index per department, in list order.
+        period: The number of the period that it covers, or null for all retained periods.
+        head: The `list/providers` key, which is absent if no personal data was ever accessed.
+        providers: All departments in that list, in order.
         grants: The grants that the logs cover, sorted by id.
     """
 
+    period: Natural | None
     head: StatePart
-    indexes: tuple[ListedIndex, ...]
+    providers: tuple[ListedProvider, ...]
     grants: tuple[ListedGrant, ...]
 
 
@@ -387,7 +396,8 @@ class NoticesStatement(JsonObject, frozen=True, tag_field="kind", tag="notices")
         content: The encoded `RequestContent`, which opens the request's commitment.
         leaves: The concatenated leaves of the root that the holder recorded.
         notices: The notices, except those under grants that are still deferred.
-        access_log: The person's access log. Only the holder's part is needed.
+        access_log: The person's access log. Only the holder's periods up to the notices' cutoff are
+            needed, and in them only the grants on the corrected dataset.
     """
 
     request_id: HexId

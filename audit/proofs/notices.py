@@ -1,10 +1,10 @@
 """Verification that the holder of corrected data left out none of its recipients.
 
-`audit.proofs.verify` has already verified the statement's state values and its access log. This
-module performs no I/O. `client/concordat_client/browser/notices.js` derives the same facts.
+This module performs no I/O. `client/concordat_client/browser/notices.js` derives the same facts.
 
-The access log may be from any index at or after the cutoff that the holder named. So the same root
-is checked again when a deferral ends and that grant's accesses appear in the log.
+The access log must cover each of the holder's retained periods up to the cutoff that it named, and
+may be from later indexes. So the same root is checked again when a deferral ends and that grant's
+accesses appear in the log.
 """
 
 from collections.abc import Iterator
@@ -21,12 +21,14 @@ from audit.notices import (
     iter_accesses,
     list_recipients,
 )
+from audit.proofs.access_log import Logs, verify_access_log
 from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import InvalidProof, ListedNotice, NoticesStatement
-from audit.usage_index import ACCESS_LOG
+from audit.usage_index import VerifiableAccessLog
 from contracts.exchanges import commitment
 from contracts.grants import get_grant
-from contracts.state import department_key, record_key_key, subject_request_key
+from contracts.periods import Period, get_provider_periods
+from contracts.state import View, department_key, record_key_key, subject_request_key
 from contracts.subject_requests import RequestContent, SubjectRequestState, get_subject_request
 from ledger.codec import Decoder
 from ledger.timestamps import format_time
@@ -42,13 +44,8 @@ _STATE_TEXTS = {
 }
 
 
-def describe_notices(
-    statement: NoticesStatement, certified: CertifiedView, log_facts: dict[str, Any]
-) -> Description:
+def describe_notices(statement: NoticesStatement, certified: CertifiedView) -> Description:
     """Verify the notices of a request, and return what they prove as sentences and JSON values.
-
-    Args:
-        log_facts: The facts of the statement's verified access log.
 
     Raises:
         LedgerError: A recipient is left out, a confirmation is forged, an index is too early, or
@@ -60,11 +57,12 @@ def describe_notices(
         raise InvalidProof("notices", f"{holder} has not recorded them")
     if notices.until_ms < (request.ended_ms or 0):
         raise InvalidProof("notices", f"{holder} named a usage index from before the correction")
-    entry = next((each for each in statement.access_log.indexes if each.provider == holder), None)
-    if entry is None or entry.log is None or entry.until_ms < notices.until_ms:
-        raise InvalidProof("notices", "the access log ends before the index that they name")
-    log, dataset = ACCESS_LOG.decode(entry.log), f"{holder}/{draft.dataset}"
-    if content.identifiers and {*content.identifiers}.isdisjoint(log.identifiers):
+    supplied, log_facts = verify_access_log(statement.access_log, certified, draft.dataset)
+    logs = {}
+    if any(each.provider == holder for each in statement.access_log.providers):
+        logs = _select_logs(certified, supplied, holder, notices.until_ms)
+    identifiers = log_facts["identifiers"] or list(content.identifiers)
+    if content.identifiers and {*content.identifiers}.isdisjoint(identifiers):
         raise InvalidProof("notices", "the access log is that of another person")
     if len({each.notice for each in statement.notices}) < len(statement.notices):
         raise InvalidProof("notices", "a notice is listed twice")
@@ -72,9 +70,11 @@ def describe_notices(
         _verify_notice(each, certified, request, content, statement.leaves)
         for each in statement.notices
     ]
-    covered = (get_grant(certified, grant_id) for grant_id in log.grant_ids)
+    dataset = f"{holder}/{draft.dataset}"
+    covered = (get_grant(certified, each) for log in logs.values() for each in log.grant_ids)
+    accesses = (access for log in logs.values() for access in iter_accesses(log))
     grants = {x.grant_id: x for x in covered if x and x.request.dataset_name == dataset}
-    for grant_id in list_recipients(grants.values(), iter_accesses(log), draft, notices.until_ms):
+    for grant_id in list_recipients(grants.values(), accesses, draft, notices.until_ms):
         if all(each["grant_id"] != grant_id.hex() for each in recipients):
             raise InvalidProof(
                 "notices",
@@ -82,21 +82,48 @@ def describe_notices(
                 "is left out",
                 remedy=f"Ask the data protection officer of {holder} to notify that department.",
             )
-    [index] = (each for each in log_facts["providers"] if each["provider"] == holder)
-    is_whole = index["is_whole"] and not index["differing"] and not index["unopened"]
+    indexes = [x for x in log_facts["providers"] if x["provider"] == holder and x["period"] in logs]
+    is_whole = all(x["is_whole"] and not x["differing"] and not x["unopened"] for x in indexes)
     facts = {
         "request_id": statement.request_id,
         "request_kind": request.body.kind,
         "holder": holder,
         "dataset": draft.dataset,
         "fields": list(get_corrected_fields(draft)),
-        "identifiers": list(log.identifiers),
+        "identifiers": identifiers,
         "until_ms": notices.until_ms,
         "recipients": recipients,
-        "is_whole": is_whole and {*content.identifiers} <= {*log.identifiers},
-        "is_recounted": index["is_newest"] and bool(index["confirmed"]),
+        "is_whole": is_whole and {*content.identifiers} <= {*identifiers},
+        "is_recounted": all(x["is_newest"] and x["is_current"] and x["confirmed"] for x in indexes),
     }
     return tuple(_to_sentences(facts)), facts
+
+
+def list_notified_periods(view: View, holder: str, until_ms: int, now_ms: int) -> list[Period]:
+    """Return the periods that a proof of notices with this cutoff must cover, newest first."""
+    periods = get_provider_periods(view, holder).get_disclosed(now_ms).values()
+    return [period for period in reversed(periods) if period.unused_until_ms < until_ms]
+
+
+def reaches_cutoff(log: VerifiableAccessLog, period: Period, until_ms: int) -> bool:
+    """Return True if a log has all of a period's accesses that were disclosed at `until_ms`."""
+    is_long_enough = log.until_ms >= min(until_ms, period.end_ms)
+    return is_long_enough and not period.has_disclosure_between(log.until_ms, until_ms)
+
+
+def _select_logs(
+    certified: CertifiedView, supplied: Logs, holder: str, until_ms: int
+) -> dict[int, VerifiableAccessLog]:
+    """Return the holder's log of each period up to the cutoff, or raise InvalidProof."""
+    logs = {}
+    for period in list_notified_periods(certified, holder, until_ms, certified.header.time_ms):
+        log = supplied.get((holder, period.number))
+        if log is None:
+            raise InvalidProof("notices", f"the access log lacks period {period.number}")
+        if not reaches_cutoff(log, period, until_ms):
+            raise InvalidProof("notices", "the access log ends before the index that they name")
+        logs[period.number] = log
+    return logs
 
 
 def _verify_request(
@@ -158,7 +185,7 @@ def _to_sentences(facts: dict[str, Any]) -> Iterator[str]:
     yield (
         f"{facts['holder']} fulfilled a request for {facts['request_kind']} concerning "
         f"{', '.join(facts['fields']) or 'all fields'} of {facts['dataset']}, for the person with "
-        f"ID number {facts['identifiers'][0]}."
+        f"ID number {next(iter(facts['identifiers']), 'unknown')}."
     )
     until = format_time(facts["until_ms"])
     yield f"It recorded a notice for every recipient in the person's access log up to {until}."

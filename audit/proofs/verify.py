@@ -62,7 +62,6 @@ from contracts.grants import Grant, find_grant_usability_refusal
 from contracts.refusals import format_count
 from contracts.row_filters import format_row_filter
 from contracts.state import (
-    PROVIDERS_LIST,
     consumer_grants_list,
     dataset_key,
     datasets_list,
@@ -70,7 +69,6 @@ from contracts.state import (
     emergencies_list,
     grants_list,
     index_key,
-    provider_periods_key,
 )
 from contracts.usage_index import parse_index
 from ledger.anchors import Anchor
@@ -550,23 +548,6 @@ def _verify_emergencies(statement: EmergenciesStatement, certified: CertifiedVie
     ), {"grants": [_describe_grant(grant)[1] for grant in grants]}
 
 
-def _verify_access_log(statement: AccessLogStatement, certified: CertifiedView) -> Description:
-    head = certified.verify_list_head(PROVIDERS_LIST, statement.head)
-    if not matches_head(head, [entry.provider.encode("ascii") for entry in statement.indexes]):
-        raise InvalidProof("access log", "its list of departments with a usage index is incomplete")
-    for entry in statement.indexes:
-        certified.verify_state(index_key(entry.provider, entry.until_ms), entry.state)
-        certified.verify_state(provider_periods_key(entry.provider), entry.newest)
-    for listed in statement.grants:
-        certified.verify_grant(bytes.fromhex(listed.grant_id), listed.state)
-    return describe_access_log(statement, certified)
-
-
-def _verify_notices(statement: NoticesStatement, certified: CertifiedView) -> Description:
-    _, log_facts = _verify_access_log(statement.access_log, certified)
-    return describe_notices(statement, certified, log_facts)
-
-
 def _verify_omission(statement: OmissionStatement, certified: CertifiedView) -> Description:
     _, facts = _verify_receipt(statement.receipt, certified)
     record, receipt = parse_leaf(statement.receipt.record.leaf), parse_item(statement.receipt.item)
@@ -610,8 +591,8 @@ _VERIFIERS: dict[type, Callable[[Any, CertifiedView], Description]] = {
     DatasetsStatement: _verify_datasets,
     TimelineStatement: _verify_timeline,
     EmergenciesStatement: _verify_emergencies,
-    AccessLogStatement: _verify_access_log,
-    NoticesStatement: _verify_notices,
+    AccessLogStatement: describe_access_log,
+    NoticesStatement: describe_notices,
     OmissionStatement: _verify_omission,
     SubjectRequestStatement: verify_subject_request,
 }

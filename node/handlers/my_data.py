@@ -4,29 +4,35 @@ import asyncio
 import base64
 import heapq
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
 from anyio.to_thread import run_sync
 
 from audit.proofs.access_log import list_noticed_grants
+from audit.proofs.access_log_periods import AccessLogPeriods
 from audit.proofs.build import Unprovable
+from audit.proofs.format import PROOF_BYTES_MAX
 from audit.usage_index import (
     ACCESS_LOG_BYTES_MAX,
     IndexedAccess,
     VerifiableAccessLog,
     get_line_terms,
+    iter_state_list,
     read_access,
 )
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset, parse_dataset
 from contracts.consortium import get_member, get_setting
-from contracts.exchanges import Receipt
+from contracts.exchanges import AccessLogScope, Receipt
 from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_tag_key
+from contracts.periods import Period, get_provider_periods, period_end_ms, period_of
 from contracts.refusals import REFUSALS
 from contracts.retention import get_holds
+from contracts.state import PROVIDERS_LIST, View
+from contracts.state_machine import parse_tip
 from contracts.usage_index import get_index, get_latest_index
 from contracts.vocabularies import is_consent
 from ledger import store_keys
@@ -35,6 +41,7 @@ from ledger.errors import LedgerError
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 from node.credentials.tokens import Token
+from node.errors import LocalizedText
 from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused, SignInRefused
@@ -51,6 +58,7 @@ from node.handlers.schemas.my_data import (
     HoldNotice,
     IndexView,
     MissingView,
+    PeriodView,
     PersonView,
     ProviderView,
     ReceiptView,
@@ -71,9 +79,10 @@ from node.privacy.id_token import VerifiedSubject, verify_id_token
 from node.privacy.portal_grants import latest_portal_grant
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.leveldb import StateView
+from node.system.threads import CancellationToken
 
 PROVIDER_TIMEOUT_S = 10.0
-"""Timeout for the request to one department."""
+"""Time for which a department may be silent. One that is still working gets three times as long."""
 
 CONCURRENT_PROVIDERS_MAX = 8
 """Maximum departments queried concurrently for one lookup."""
@@ -91,48 +100,127 @@ ACCESSES_READ_MAX = 5_000
 """Maximum accesses read for one response, before those of `folded` grants are merged by day."""
 
 
+class SignedInPerson(NamedTuple):
+    """A person for whom a portal, with its `token`, queries the providers."""
+
+    token: Token
+    id_token: str
+    subject: VerifiedSubject
+
+
+class AccessList(NamedTuple):
+    """Verified accesses from several periods, and the departments whose part is incomplete."""
+
+    entries: list[AccessLogEntry]
+    notices: list[GrantNotice]
+    missing: list[str]
+
+
 async def get_access_log(
     department: DepartmentContext, token: Token, payload: AccessLogRequest
 ) -> AccessLogView:
-    """Get the signed-in person's access log, with proofs that it is complete."""
-    person = await authenticate_person(department, payload.id_token)
-    _check_rate_limit(department, person)
-    providers = await run_sync(_list_providers, department)
-    semaphore = asyncio.Semaphore(CONCURRENT_PROVIDERS_MAX)
-
-    async def query(provider: str) -> _ProviderResult:
-        async with semaphore:
-            return await _query_provider(department, token, payload.id_token, person, provider)
-
-    results = await asyncio.gather(*map(query, providers))
-    await run_sync(_report_unindexed_providers, department, results)
+    """Get one period of the signed-in person's access log, with proofs that it is complete."""
+    subject = await authenticate_person(department, payload.id_token)
+    person = SignedInPerson(token, payload.id_token, subject)
+    periods = await run_sync(_load_periods, department)
+    period = _select_period(department, periods, payload)
+    results = await _query_period(department, person, periods, period.number)
     log = await run_sync(_build_entries, department, results, payload)
     await _add_consumer_details(department, payload.id_token, log.named)
-    proof, notices = await _prove_access_log(department, results)
+    logs = {each.provider: [each.response] for each in results if each.response is not None}
+    proven = await _prove_access_log(department, period.number, logs)
+    by_provider = {result.provider: result for result in results}
     return AccessLogView(
         person=PersonView(
-            identifiers=list(person.identifiers), represented_until_ms=person.represents_until_ms
+            identifiers=list(subject.identifiers), represented_until_ms=subject.represents_until_ms
         ),
-        providers=[result.to_view(department) for result in results],
+        period=period,
+        periods=[PeriodView(**each._asdict()) for each in proven.periods.summarize()],
+        from_ms=proven.periods.from_ms,
+        providers=[
+            by_provider.get(name, _ProviderResult(name)).to_view(department)
+            for name in await run_sync(_list_providers, department)
+        ],
         entries=log.entries,
-        notices=notices,
+        notices=proven.notices,
         holds=await run_sync(_list_holds, department, results),
         has_more=log.has_more,
-        proof=proof,
+        proof=None if proven.file is None else proven.file.decode(),
     )
 
 
-async def fetch_provider_log(
-    department: DepartmentContext, token: Token, id_token: str, provider: str
-) -> VerifiableAccessLog | None:
-    """Return one provider's verified part of an access log, or None if it is not available.
+async def list_accesses(
+    department: DepartmentContext, person: SignedInPerson, since_ms: int, until_ms: int | None
+) -> AccessList:
+    """List the newest `ENTRIES_MAX` accesses in a time range, reading only the periods needed.
 
     Raises:
-        Problem: The ID token is not accepted, or the person's rate limit is exceeded.
+        Problem: The person's rate limit is exceeded.
     """
-    person = await authenticate_person(department, id_token)
-    _check_rate_limit(department, person)
-    return (await _query_provider(department, token, id_token, person, provider)).response
+    request = AccessLogRequest(id_token=person.id_token, since_ms=since_ms, until_ms=until_ms)
+    periods = await run_sync(_load_periods, department)
+    entries: list[AccessLogEntry] = []
+    notices: dict[str, GrantNotice] = {}
+    missing: set[str] = set()
+    for period in periods.summarize():
+        if period.end_ms <= since_ms or (until_ms is not None and until_ms <= period.start_ms):
+            continue
+        results = await _query_period(department, person, periods, period.number)
+        log = await run_sync(_build_entries, department, results, request)
+        entries += log.entries
+        logs = [each.response for each in results if each.response is not None]
+        for notice in await run_sync(_load_notices, department, logs):
+            notices[notice.grant_id] = notice
+        missing.update(each.provider for each in results if each.missing is not None)
+        if log.has_more or len(entries) >= ENTRIES_MAX:
+            break
+    return AccessList(entries[:ENTRIES_MAX], list(notices.values()), sorted(missing))
+
+
+class History(NamedTuple):
+    """A proof file of all retained periods, and the departments whose part is incomplete."""
+
+    file: bytes
+    missing: list[str]
+
+
+async def prove_history(department: DepartmentContext, token: Token, id_token: str) -> History:
+    """Build the proof file of a person's whole access log. It takes as long as all of its pages.
+
+    Raises:
+        Problem: The ID token is not accepted, the rate limit is exceeded, the file would be too
+            large, or the ledger is not certified.
+    """
+    person = SignedInPerson(token, id_token, await authenticate_person(department, id_token))
+    periods = await run_sync(_load_periods, department)
+    logs: dict[str, list[VerifiableAccessLog]] = {}
+    missing: set[str] = set()
+    size_bytes = 0
+    remedy = LocalizedText("the file could not be built; download each period instead")
+    for period in periods.summarize():
+        for result in await _query_period(department, person, periods, period.number):
+            if result.missing is not None:
+                missing.add(result.provider)
+            if result.response is not None:
+                logs.setdefault(result.provider, []).append(result.response)
+                size_bytes += len(encode(result.response)) * 4 // 3  # in Base64
+        if size_bytes > PROOF_BYTES_MAX:
+            raise Problem("not-found", remedy)
+    proven = await _prove_access_log(department, None, logs)
+    if proven.file is None:
+        raise Problem("not-found", remedy)
+    return History(proven.file, sorted(missing))
+
+
+async def fetch_dataset_log(
+    department: DepartmentContext,
+    person: SignedInPerson,
+    provider: str,
+    period: Period,
+    dataset: str | None,
+) -> VerifiableAccessLog | None:
+    """Return the verified accesses to one dataset in a period, or None if they are unavailable."""
+    return (await _query_provider(department, person, provider, period, dataset)).response
 
 
 async def authenticate_person(department: DepartmentContext, id_token: str) -> VerifiedSubject:
@@ -151,14 +239,64 @@ async def authenticate_person(department: DepartmentContext, id_token: str) -> V
         raise Problem("sign-in-refused", error.detail, code=error.code) from None
 
 
-def _check_rate_limit(department: DepartmentContext, person: VerifiedSubject) -> None:
+def check_rate_limit(
+    department: DepartmentContext, person: VerifiedSubject, period: int | None = None
+) -> None:
     """Count a lookup against the person's rate limit. Raises Problem if the limit is exceeded."""
     wait_ms = department.access_log.portal_rate_limiter.acquire(
-        person.principal, department.node.clock.now_ms()
+        person.principal, department.node.clock.now_ms(), period
     )
     if wait_ms:
         detail = f"this person may try again in {1 + wait_ms // 60_000} min"
         raise Problem("lookup-rate-limited", detail, retry_after_ms=wait_ms)
+
+
+def _load_periods(department: DepartmentContext) -> AccessLogPeriods:
+    with open_snapshot(department) as view:
+        return _read_periods(view)
+
+
+def _read_periods(view: StateView) -> AccessLogPeriods:
+    """Return the periods as of the view's newest block, as a verifier derives them. Blocks."""
+    get = view.reader.get
+    providers = (item.decode("ascii") for item in iter_state_list(get, PROVIDERS_LIST))
+    return AccessLogPeriods(view, providers, parse_tip(get(store_keys.TIP_MARK) or b"").time_ms)
+
+
+def _select_period(
+    department: DepartmentContext, periods: AccessLogPeriods, request: AccessLogRequest
+) -> PeriodView:
+    """Return the requested or the default period. Raises Problem if there is no such period."""
+    retained = {each.number: PeriodView(**each._asdict()) for each in periods.summarize()}
+    if request.period in retained:
+        return retained[request.period]
+    if request.period is None and retained:
+        for number, period in retained.items():
+            if request.until_ms is not None and request.until_ms <= period.start_ms:
+                continue
+            parts = periods.get_required(number).values()
+            if any(each.indexed_until_ms or _is_late(department, each) for each in parts):
+                return period
+        return retained[min(retained)]
+    view = department.node.view()
+    number = period_of(view, department.node.ledger_clock.now_ms())
+    if request.period not in (None, number):
+        detail = LocalizedText("no accesses are retained for this period; choose another one")
+        raise Problem("not-found", detail)
+    start_ms, end_ms = period_end_ms(view, number - 1), period_end_ms(view, number)
+    return PeriodView(
+        number=number,
+        start_ms=start_ms,
+        end_ms=end_ms,
+        is_partly_expired=start_ms < periods.from_ms,
+    )
+
+
+def _is_late(department: DepartmentContext, period: Period) -> bool:
+    """Return True if a period is not closed, and its provider has missed two cutoffs."""
+    interval_ms = get_setting(department.node.view(), "index-interval-ms")
+    due_ms = department.usage_indexer.settled_ms() - 2 * interval_ms - INDEX_GRACE_MS
+    return max(period.indexed_until_ms, period.unused_until_ms) < min(due_ms, period.end_ms)
 
 
 def _list_providers(department: DepartmentContext) -> list[str]:
@@ -190,14 +328,15 @@ class _ProviderResult:
         state = department.node.view()
         response = self.response
         index_state = (
-            None if response is None else get_index(state, self.provider, response.until_ms)
+            None
+            if response is None
+            else get_index(state, self.provider, response.period, response.until_ms)
         )
         index = None
         if response is not None and index_state is not None:
-            grants = (get_grant(state, grant_id) for grant_id in response.grant_ids)
             index = IndexView(
-                from_ms=max((grant.expired_until_ms for grant in grants if grant), default=0),
-                until_ms=response.until_ms,
+                from_ms=get_provider_periods(state, self.provider).expired_until_ms,
+                until_ms=min(response.until_ms, index_state.end_ms),
                 unopened=index_state.index.unopened,
                 confirmed_by=list(index_state.confirmed),
                 disputed_by=list(index_state.differing),
@@ -215,29 +354,36 @@ def _title(view: StateView, name: str) -> str:
     return name if state is None else state.title or name
 
 
+async def _query_period(
+    department: DepartmentContext, person: SignedInPerson, periods: AccessLogPeriods, number: int
+) -> list[_ProviderResult]:
+    """Query the departments whose data was used in a period. Raises Problem if rate-limited."""
+    check_rate_limit(department, person.subject, number)
+    required = periods.get_required(number)
+    if not any(each.indexed_until_ms or _is_late(department, each) for each in required.values()):
+        return []  # the period's first indexes are not due yet
+    semaphore = asyncio.Semaphore(CONCURRENT_PROVIDERS_MAX)
+
+    async def query(provider: str) -> _ProviderResult:
+        async with semaphore:
+            return await _query_provider(department, person, provider, required[provider])
+
+    return await asyncio.gather(*map(query, required))
+
+
 async def _query_provider(
     department: DepartmentContext,
-    token: Token,
-    id_token: str,
-    person: VerifiedSubject,
+    person: SignedInPerson,
     provider: str,
+    period: Period,
+    dataset: str | None = None,
 ) -> _ProviderResult:
     """Query one department, through an exchange under the portal's grant."""
-    view = department.node.view()
-    portal = department.name
-    newest = get_latest_index(view, provider)
-    # By now, an index must cover all accesses before this time.
-    due_ms = (
-        department.usage_indexer.settled_ms()
-        - 2 * get_setting(view, "index-interval-ms")
-        - INDEX_GRACE_MS
-    )
-    if newest is None:
-        if due_ms > 0 and await run_sync(department.usage_indexer.has_accesses, provider, due_ms):
-            return _ProviderResult(
-                provider, missing=_index_late(f"{provider} has not published a usage index")
-            )
-        return _ProviderResult(provider)
+    view, portal = department.node.view(), department.name
+    if not period.indexed_until_ms:
+        detail = f"{provider} has not published a usage index for this period"
+        return _ProviderResult(provider, missing=_index_late(detail))
+    scope, identifiers = AccessLogScope(period.number, dataset), person.subject.identifiers
     portal_grant = latest_portal_grant(department.node, portal, provider)
     membership = get_member(view, provider)
     if membership is not None and membership.status == "retired":
@@ -250,10 +396,11 @@ async def _query_provider(
         grant_id=portal_grant.grant_id,
         purpose=portal_grant.request.purpose,
         case="",
-        query={"where": {"person": {"in": sorted(person.identifiers)}}},
+        query={"where": {"person": {"in": sorted(identifiers)}}},
         fields=None,
-        actor=token.name,
-        id_token=id_token,
+        actor=person.token.name,
+        id_token=person.id_token,
+        access_log=scope,
     )
     try:
         refusal = find_grant_refusal(
@@ -261,13 +408,16 @@ async def _query_provider(
         )
         if refusal is not None:
             raise ExchangeRefused(refusal.code, refusal.detail)
-        async with asyncio.timeout(PROVIDER_TIMEOUT_S):
+        async with asyncio.timeout(3 * PROVIDER_TIMEOUT_S):
             received = await department.consumer.exchange(request, timeout_s=PROVIDER_TIMEOUT_S)
         try:
             text = await run_sync(_join_response, received)
         finally:
             received.close()
-        response = await run_sync(_verify_response, department, provider, person, text)
+        with closing(CancellationToken()) as cancellation:
+            response, is_whole = await run_sync(
+                _verify_response, department, provider, scope, identifiers, text, cancellation
+            )
     except ExchangeRefused as error:
         return _failed_result(provider, error.code, error.detail)
     except TimeoutError:
@@ -276,33 +426,26 @@ async def _query_provider(
         )
     except (ArithmeticError, LedgerError, LookupError, ValueError) as error:
         return _failed_result(provider, "malformed-response", str(error))
-    late = None
-    if newest.index.until_ms < due_ms:
-        since = format_time(newest.index.until_ms)
-        late = _index_late(f"{provider} has not published a usage index since {since}")
-    return _ProviderResult(provider, response.log, late, frozenset(response.named))
+    missing = _find_gap(department, provider, period, response.log.until_ms, is_whole=is_whole)
+    return _ProviderResult(provider, response.log, missing, frozenset(response.named))
 
 
-def _report_unindexed_providers(
-    department: DepartmentContext, results: Sequence[_ProviderResult]
-) -> None:
-    """Set `missing` for providers without an index whose data was used in the log's period. Blocks.
-
-    The log is presented as complete up to the end of its earliest index. Departments publish at
-    different moments, so a first index can be absent although it is not yet overdue.
-    """
-    ends_ms = [result.response.until_ms for result in results if result.response is not None]
-    for result in results:
-        is_unindexed = result.response is None and result.missing is None
-        if (
-            is_unindexed
-            and ends_ms
-            and department.usage_indexer.has_accesses(result.provider, min(ends_ms))
-        ):
-            detail = f"{result.provider} has not published its first usage index yet"
-            result.missing = MissingView(
-                code="index-late", detail=detail, remedy="Try again later."
-            )
+def _find_gap(
+    department: DepartmentContext, provider: str, period: Period, until_ms: int, *, is_whole: bool
+) -> MissingView | None:
+    """Return why a valid log with the cutoff `until_ms` may lack accesses, or None."""
+    if not is_whole:
+        detail = f"{provider} has omitted the accesses under a tag key that has not expired"
+        remedy = "Ask the provider's operator whether the key can be restored from a backup."
+        return MissingView(code="log-incomplete", detail=detail, remedy=remedy)
+    if _is_late(department, period):
+        since = format_time(period.indexed_until_ms)
+        return _index_late(f"{provider} has not published a usage index since {since}")
+    if not period.is_covered_by(until_ms, department.usage_indexer.settled_ms()):
+        detail = f"the usage index of {provider} awaits an update, which may add accesses"
+        remedy = "Try again after the next index cutoff, usually tomorrow."
+        return MissingView(code="index-pending", detail=detail, remedy=remedy)
+    return None
 
 
 def _failed_result(provider: str, code: str, detail: str) -> _ProviderResult:
@@ -329,26 +472,42 @@ def _join_response(received: DataResponse) -> str:
 
 
 def _verify_response(
-    department: DepartmentContext, provider: str, person: VerifiedSubject, text: str
-) -> AccessLogResponse:
-    """Decode a department's response, and verify against the ledger that it is complete.
+    department: DepartmentContext,
+    provider: str,
+    scope: AccessLogScope,
+    identifiers: Sequence[str],
+    text: str,
+    cancellation: CancellationToken,
+) -> tuple[AccessLogResponse, bool]:
+    """Decode a department's response, and verify it against the ledger. Blocks.
+
+    Returns:
+        The response, and False if it omits an earlier tag key.
 
     Raises:
         LedgerError, ValueError: The response is malformed, stale or incomplete.
     """
     response = ACCESS_LOG_RESPONSE.decode(base64.b64decode(text))
-    view = department.node.view()
-    log = response.log
-    newest = get_latest_index(view, provider)
-    if newest is not None:
-        late_ms = newest.index.until_ms - log.until_ms
-        if late_ms > get_setting(view, "index-interval-ms") + INDEX_GRACE_MS:
-            raise ValueError(f"the response uses an index that is {late_ms // 1_000} s out of date")
-    log.check(view, provider, person.identifiers, get_index(view, provider, log.until_ms))
+    view, log = department.node.view(), response.log
+    if log.period != scope.period:
+        raise ValueError(f"the response is for period {log.period} instead of {scope.period}")
+    _check_not_superseded(view, provider, log, department.node.ledger_clock.now_ms())
+    index = get_index(view, provider, log.period, log.until_ms)
+    is_whole = log.check(view, provider, identifiers, index, scope.dataset, cancellation.check)
     for (grant_id, epoch), tag_key in log.tag_keys.items():
         if get_subject_tag_key(view, grant_id, epoch) != tag_key:
             raise ValueError(f"grant {grant_id.hex()} has a different tag key")
-    return response
+    return response, is_whole
+
+
+def _check_not_superseded(view: View, provider: str, log: VerifiableAccessLog, now_ms: int) -> None:
+    """Raise ValueError if a newer index of the period is older than the grace time."""
+    newer = get_latest_index(view, provider, log.period)
+    while newer is not None and newer.index.until_ms > log.until_ms:
+        if newer.event.time_ms + INDEX_GRACE_MS < now_ms:
+            since = format_time(newer.event.time_ms)
+            raise ValueError(f"the response uses an index that was out of date at {since}")
+        newer = get_index(view, provider, log.period, newer.before_ms)
 
 
 # Building the log entries from this node's own ledger.
@@ -375,6 +534,7 @@ def _build_entries(
             for result in results
             if result.response is not None
             for grant_id, accesses in result.response.list_accesses()
+            if accesses
         ]
         named = frozenset().union(*(result.named for result in results))
         newest = heapq.merge(*lists, key=lambda item: -item.indexed.time_ms)
@@ -500,6 +660,13 @@ def _build_entry(view: StateView, access: _Access) -> AccessLogEntry:
     )
 
 
+def _load_notices(
+    department: DepartmentContext, logs: Iterable[VerifiableAccessLog]
+) -> list[GrantNotice]:
+    with open_snapshot(department) as view:
+        return _build_notices(view, logs)
+
+
 def _build_notices(view: StateView, logs: Iterable[VerifiableAccessLog]) -> list[GrantNotice]:
     """Report the searches and exports under the grants that the logs cover. Blocks."""
     return [
@@ -569,28 +736,32 @@ async def _fetch_consumer_details(
     return details
 
 
-async def _prove_access_log(
-    department: DepartmentContext, results: Sequence[_ProviderResult]
-) -> tuple[str | None, list[GrantNotice]]:
-    """Build the proof file, and the notices from the same state.
+class _ProvenLog(NamedTuple):
+    """A proof file, or None if it could not be built, and what a page shows of the same state."""
 
-    The file is None if it cannot be built in time.
-    """
-    logs = {result.provider: result.response for result in results if result.response is not None}
+    file: bytes | None
+    notices: list[GrantNotice]
+    periods: AccessLogPeriods
+
+
+async def _prove_access_log(
+    department: DepartmentContext,
+    period: int | None,
+    logs: Mapping[str, Sequence[VerifiableAccessLog]],
+) -> _ProvenLog:
+    """Build the proof file of one period or, with None, of all."""
+    all_logs = [log for each in logs.values() for log in each]
     certified = CertifiedSnapshot(department.node)
 
-    def prove() -> tuple[str, list[GrantNotice]]:
+    def prove() -> _ProvenLog:
         with certified as reader:
             prover = create_prover(department.node, reader, certified.certificate)
-            proof = prover.access_log(logs).decode()
-            return proof, _build_notices(StateView(reader), logs.values())
-
-    def build_unproven_notices() -> list[GrantNotice]:
-        with open_snapshot(department) as view:
-            return _build_notices(view, logs.values())
+            file, view = prover.access_log(period, logs), StateView(reader)
+            return _ProvenLog(file, _build_notices(view, all_logs), _read_periods(view))
 
     try:
         await wait_until_certified(department.node)
         return await run_sync(prove, limiter=department.access_log.proofs)
     except (NotCertified, Problem, Unprovable):
-        return None, await run_sync(build_unproven_notices)
+        notices = await run_sync(_load_notices, department, all_logs)
+        return _ProvenLog(None, notices, await run_sync(_load_periods, department))

@@ -3,11 +3,17 @@
 from anyio.to_thread import run_sync
 
 from audit.proofs.build import Unprovable
+from audit.proofs.notices import list_notified_periods, reaches_cutoff
 from contracts.subject_requests import SubjectRequestState, get_subject_request
 from node.credentials.tokens import Token
 from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
-from node.handlers.my_data import authenticate_person, fetch_provider_log
+from node.handlers.my_data import (
+    SignedInPerson,
+    authenticate_person,
+    check_rate_limit,
+    fetch_dataset_log,
+)
 from node.handlers.pagination import PAGE_ROWS_MAX, decode_cursor, encode_cursor
 from node.handlers.problems import Problem
 from node.handlers.proofs import wait_until_certified
@@ -117,17 +123,26 @@ async def prove_my_notices(
     holder = request.body.addressee
     if request.notices is None:
         raise Problem("not-found", f"{holder} has not recorded the notices yet")
-    log = await fetch_provider_log(department, token, id_token, holder)
+    person = SignedInPerson(token, id_token, await authenticate_person(department, id_token))
+    check_rate_limit(department, person.subject)
+    unavailable = Problem("busy", f"{holder} has not supplied the notices", retry_after_ms=60_000)
     report = await department.notices.fetch_report(request, id_token)
-    if log is None or report is None or log.until_ms < request.notices.until_ms:
-        raise Problem("busy", f"{holder} has not supplied the notices", retry_after_ms=60_000)
+    if report is None:
+        raise unavailable
+    until_ms, now_ms = request.notices.until_ms, department.node.ledger_clock.now_ms()
+    logs, dataset = [], report.content.draft.dataset
+    for period in list_notified_periods(department.node.view(), holder, until_ms, now_ms):
+        log = await fetch_dataset_log(department, person, holder, period, dataset)
+        if log is None or not reaches_cutoff(log, period, until_ms):
+            raise unavailable
+        logs.append(log)
     await wait_until_certified(department.node)
     certified = CertifiedSnapshot(department.node)
 
     def prove() -> bytes:
         with certified as reader:
             prover = create_prover(department.node, reader, certified.certificate)
-            return prover.notices(request, report, log)
+            return prover.notices(request, report, logs)
 
     try:
         proof = await run_sync(prove, limiter=department.access_log.proofs)

@@ -10,6 +10,7 @@ from node.errors import Unavailable
 from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import ResultDiscarded
 from node.handlers.context import DepartmentContext
+from node.handlers.disconnects import wait_for_disconnect
 from node.handlers.downloads import Download
 
 
@@ -41,5 +42,4 @@ async def stream_download(
             else:
                 return
     request.state.connection.transport.abort()
-    while (await request.receive())["type"] != "http.disconnect":
-        pass  # ending the body any earlier would be a protocol error
+    await wait_for_disconnect(request)  # ending the body any earlier would be a protocol error

@@ -5,7 +5,7 @@ The portal's node requests the dataset `access-log` from each provider, with the
 token. That is an ordinary exchange: it needs a grant, and leaves a receipt that appears in the
 person's access log next time.
 
-    portal ── ID token ──> provider    verifies it, and proves all accesses in its latest index
+    portal ── ID token ──> provider    verifies it, and proves all accesses in one period
        └───── ID token ──> consumers   report the case, and whether an official acted
 
 Accesses under deferred grants are in no index, so nothing is computed about them for the person.
@@ -14,7 +14,7 @@ An auditor gets the same log, and also the accesses that no index covers yet (`a
 
 import asyncio
 import base64
-from collections.abc import AsyncIterator, Generator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Sequence
 from contextlib import closing
 from itertools import chain
 from typing import Annotated, Any, cast
@@ -24,6 +24,7 @@ from msgspec import Meta
 
 from audit.usage_index import (
     ACCESS_LOG_BYTES_MAX,
+    SubjectAccessProof,
     VerifiableAccessLog,
     parse_tag_keys,
     prove_access_list,
@@ -40,8 +41,9 @@ from contracts.catalogue import (
     SourceField,
     normalize_identifier,
 )
-from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX, AccessLogScope, ExchangeRequest
 from contracts.grants import Grant, get_grant, get_subject_tag_key
+from contracts.periods import get_period
 from contracts.reports import REPORTED_ID_SUFFIX
 from contracts.state import View
 from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
@@ -58,11 +60,11 @@ from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.id_token import VerifiedSubject, check_portal_node, verify_id_token
 from node.privacy.issuer_keys import IssuerKeys
-from node.privacy.lookup_rate_limiter import LookupRateLimiter
+from node.privacy.lookup_rate_limiter import LOOKUPS_MAX, LookupRateLimiter
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Column, Row, Source, SourceUnavailable
-from node.system.threads import in_thread
+from node.system.threads import CancellationToken, in_thread
 
 DESCRIPTION = Description(
     title="Uses of people's data",
@@ -99,6 +101,9 @@ DETAILS_METHOD = "access-details"
 
 DETAILS_EXCHANGES_MAX = 1_000
 """Maximum number of exchanges in one `AccessDetailsRequest`."""
+
+DETAILS_REQUESTS_MAX = 13 * LOOKUPS_MAX
+"""Rate limit of these requests per person. Each page needs one, and three years have 13 pages."""
 
 DETAILS_BYTES_MAX = 1024 * 1024
 """Maximum size of its response."""
@@ -186,7 +191,7 @@ class AccessLogService:
         self._indexer = indexer
         self._tag_keys = tag_keys
         self._log_rate_limiter = LookupRateLimiter()
-        self._details_rate_limiter = LookupRateLimiter()
+        self._details_rate_limiter = LookupRateLimiter(DETAILS_REQUESTS_MAX)
         self.portal_rate_limiter = LookupRateLimiter()
         self.proofs = CapacityLimiter(1)
 
@@ -199,12 +204,18 @@ class AccessLogService:
         Raises:
             SignInRefused: The ID token is invalid or for another person, or the rate limit is hit.
         """
+        view, scope = self._node.executed_view(), request.access_log
+        grant, period = get_grant(view, request.grant_id), None
+        if grant and scope and get_period(view, grant.request.provider, scope.period):
+            period = scope.period
         person = await self._authenticate(
-            request.id_token, request.consumer, self._log_rate_limiter
+            request.id_token, request.consumer, self._log_rate_limiter, period
         )
         if named != frozenset(person.identifiers):
             raise SignInRefused("sign-in-refused", "the query names another person")
-        return _SingleAccessLogSource(self, person.identifiers, asyncio.get_running_loop())
+        if scope is None:
+            raise SignInRefused("query-refused", "the request names no period")
+        return _SingleAccessLogSource(self, person.identifiers, scope, asyncio.get_running_loop())
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `access-details` RPC."""
@@ -222,13 +233,13 @@ class AccessLogService:
         yield encode(tuple(await in_thread(self.get_details, request.exchange_ids, identifiers)))
 
     async def _authenticate(
-        self, token: str, portal: str, rate_limiter: LookupRateLimiter
+        self, token: str, portal: str, rate_limiter: LookupRateLimiter, period: int | None = None
     ) -> VerifiedSubject:
         now_ms = self._node.clock.now_ms()
         person = await verify_id_token(
             self._node.view(), token, self._issuer_keys, portal=portal, now_ms=now_ms
         )
-        wait_ms = rate_limiter.acquire(person.principal, now_ms)
+        wait_ms = rate_limiter.acquire(person.principal, now_ms, period)
         if wait_ms:
             minutes = 1 + wait_ms // 60_000
             raise SignInRefused("lookup-rate-limited", f"too many lookups; retry in {minutes} min")
@@ -260,38 +271,43 @@ class AccessLogService:
         return details
 
     def build_access_log(
-        self, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
+        self,
+        identifiers: Sequence[str],
+        period: int,
+        loop: asyncio.AbstractEventLoop,
+        dataset: str | None = None,
+        check_cancelled: Callable[[], None] = lambda: None,
     ) -> VerifiableAccessLog:
-        """Prove all accesses to a person's data that are in the latest usage index. Blocking.
+        """Prove all accesses to a person's data in a period's latest usage index. Blocking.
+
+        Args:
+            dataset: If given, only the grants on this dataset are proven.
+            check_cancelled: Called before each grant. It stops the work by raising an exception.
 
         Raises:
             SourceUnavailable: The index or a tag key is not available at the moment.
         """
+        accesses: list[list[SubjectAccessProof]] = [[] for _ in identifiers]
         try:
-            until_ms, get = self._indexer.published()
-            covered = prove_access_list(get, COVERED_GRANTS_KEY)
-            keys = {
-                (grant_id, epoch): key
-                for grant_id, epoch in parse_tag_keys(covered)
-                if (key := self._load_tag_key(grant_id, epoch, loop)) is not None
-            }
-            accesses = tuple(
-                tuple(
-                    prove_subject_accesses(
-                        get,
-                        key,
-                        grant_id,
-                        epoch,
-                        normalize_identifier(identifier, self._get_grant(grant_id).normalization),
-                    )
-                    for (grant_id, epoch), key in keys.items()
-                )
-                for identifier in identifiers
-            )
-            terms = read_terms(get, chain(*accesses))
+            with self._indexer.publisher.open_published(period) as (until_ms, get):
+                covered = prove_access_list(get, COVERED_GRANTS_KEY)
+                for grant_id, epoch in parse_tag_keys(covered):
+                    check_cancelled()
+                    grant = self._get_grant(grant_id)
+                    if dataset not in (None, grant.request.dataset):
+                        continue
+                    key = self._load_tag_key(grant_id, epoch, loop)
+                    if key is None:
+                        continue
+                    for identifier, proofs in zip(identifiers, accesses, strict=True):
+                        normalized = normalize_identifier(identifier, grant.normalization)
+                        proofs.append(prove_subject_accesses(get, key, grant_id, epoch, normalized))
+                terms = read_terms(get, chain(*accesses))
         except (RpcError, Unavailable) as error:
             raise SourceUnavailable(str(error)) from None
-        return VerifiableAccessLog(until_ms, covered, tuple(identifiers), accesses, terms)
+        return VerifiableAccessLog(
+            period, until_ms, covered, tuple(identifiers), tuple(map(tuple, accesses)), terms
+        )
 
     def _load_tag_key(
         self, grant_id: bytes, epoch: int, loop: asyncio.AbstractEventLoop
@@ -313,7 +329,7 @@ class AccessLogService:
 
     def list_named_accesses(self, log: VerifiableAccessLog) -> tuple[bytes, ...]:
         """Return the ids of the newest accesses whose query named the person. Blocking."""
-        lists = log.list_accesses()
+        lists = [(grant_id, accesses) for grant_id, accesses in log.list_accesses() if accesses]
         count = 1 + DETAILED_ACCESSES_MAX // (1 + len(lists))
         with closing(self._node.store.snapshot()) as ledger:
             return tuple(
@@ -348,11 +364,17 @@ class _SingleAccessLogSource(Source):
     """A single-use source whose rows are the consecutive parts of one encoded access log."""
 
     def __init__(
-        self, service: AccessLogService, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
+        self,
+        service: AccessLogService,
+        identifiers: Sequence[str],
+        scope: AccessLogScope,
+        loop: asyncio.AbstractEventLoop,
     ) -> None:
         self.name = ACCESS_LOG_DATASET
         self._service = service
         self._identifiers = identifiers
+        self._scope = scope
+        self._cancellation = CancellationToken()
         self._loop = loop
 
     def stream(
@@ -360,7 +382,13 @@ class _SingleAccessLogSource(Source):
     ) -> Generator[Row, None, None]:
         """Yield the parts of the access log."""
         del query, limits
-        log = self._service.build_access_log(self._identifiers, self._loop)
+        log = self._service.build_access_log(
+            self._identifiers,
+            self._scope.period,
+            self._loop,
+            self._scope.dataset,
+            self._cancellation.check,
+        )
         data = encode(AccessLogResponse(log, self._service.list_named_accesses(log)))
         text = base64.b64encode(data).decode()
         for start in range(0, len(text), PART_CHARACTERS):
@@ -376,4 +404,5 @@ class _SingleAccessLogSource(Source):
         """Do nothing: there is no connection to check."""
 
     def close(self) -> None:
-        """Do nothing."""
+        """Stop computing proofs. Thread-safe."""
+        self._cancellation.close()

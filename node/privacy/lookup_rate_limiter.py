@@ -8,7 +8,7 @@ LOOKUPS_MAX = 30
 RATE_WINDOW_MS = 3_600_000
 
 TRACKED_PEOPLE_MAX = 50_000
-"""Maximum number of people whose lookups are tracked, at about 200 bytes each."""
+"""Maximum number of tracked quotas, at about 250 bytes each."""
 
 
 class LookupRateLimiter:
@@ -18,15 +18,21 @@ class LookupRateLimiter:
     another person's quota.
     """
 
-    def __init__(self) -> None:
-        self._windows: LRUCache[str, tuple[int, int]] = LRUCache(TRACKED_PEOPLE_MAX)
+    def __init__(self, lookups_max: int = LOOKUPS_MAX) -> None:
+        self._lookups_max = lookups_max
+        self._windows = LRUCache[tuple[str, int | None], tuple[int, int]](TRACKED_PEOPLE_MAX)
 
-    def acquire(self, principal: str, now_ms: int) -> int:
-        """Count a lookup and return 0, or return the milliseconds to wait if over the limit."""
-        window_start_ms, count = self._windows.get(principal) or (now_ms, 0)
+    def acquire(self, principal: str, now_ms: int, period: int | None = None) -> int:
+        """Count a lookup and return 0, or return the milliseconds to wait if over the limit.
+
+        Args:
+            period: A period of the access log, which has its own quota. The caller must have
+                checked that it exists.
+        """
+        window_start_ms, count = self._windows.get((principal, period)) or (now_ms, 0)
         if not 0 <= now_ms - window_start_ms < RATE_WINDOW_MS:
             window_start_ms, count = now_ms, 0
-        if count >= LOOKUPS_MAX:
+        if count >= self._lookups_max:
             return window_start_ms + RATE_WINDOW_MS - now_ms
-        self._windows[principal] = window_start_ms, count + 1
+        self._windows[principal, period] = window_start_ms, count + 1
         return 0

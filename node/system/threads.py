@@ -11,10 +11,30 @@ from concurrent.futures import Executor, Future
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from threading import Thread
+from threading import Event, Thread
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
+
+
+class Abandoned(Exception):
+    """Nobody is waiting for a thread's result any more."""
+
+
+class CancellationToken:
+    """Lets a long computation in a thread stop once its caller has closed the token."""
+
+    def __init__(self) -> None:
+        self._closed = Event()
+
+    def close(self) -> None:
+        """Make `check` fail from now on. Thread-safe."""
+        self._closed.set()
+
+    def check(self) -> None:
+        """Raise `Abandoned` if the token is closed."""
+        if self._closed.is_set():
+            raise Abandoned
 
 
 async def in_thread(

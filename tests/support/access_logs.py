@@ -30,7 +30,7 @@ from contracts.catalogue import (
 )
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
 from contracts.grants import GrantApprove, get_grant
-from contracts.periods import period_end_ms, period_of
+from contracts.periods import get_period, period_end_ms, period_of
 from contracts.registry import CONTRACTS
 from contracts.retention import RetentionExpire
 from contracts.row_filters import RowCondition
@@ -53,12 +53,15 @@ class PatientRegister:
     """A ledger on which `housing` reads the dataset `patients` of `health`.
 
     Attributes:
-        index: The store of the usage index, once it is published.
+        period: The period to which the methods refer. `start_next_period` advances it.
+        index: The store of its usage index, once it is published.
     """
 
     def __init__(self, id_type: FieldType = "text") -> None:
         self.branch = Branch(Consortium(("civil-affairs", "health", "housing"), voter_count=3))
+        self.period = period_of(self.branch.replay.view(), START_MS)
         self.index: dict[bytes, bytes] = {}
+        self._time_ms: int | None = None
         self._keys: dict[bytes, VrfKey] = {}
         self._openings: dict[bytes, OpenedTags | None] = {}
         fields = tuple(
@@ -70,10 +73,26 @@ class PatientRegister:
 
     def _write(self, department: str, kind: str, body: Any, **options: Any) -> bytes:
         record = self.branch.consortium.record(
-            department, kind, body, created_ms=START_MS + 9_000, **options
+            department, kind, body, created_ms=self._time_ms or START_MS + 9_000, **options
         )
-        self.branch.block(record)
+        self.branch.block(record, time_ms=self._time_ms)
         return record.record_id
+
+    @property
+    def end_ms(self) -> int:
+        """The end of the period."""
+        return period_end_ms(self.branch.replay.view(), self.period)
+
+    def advance(self, time_ms: int) -> None:
+        """Certify a block with this time, which later records have too."""
+        self._time_ms = time_ms
+        self.branch.block(time_ms=time_ms)
+        self.branch.certify(self.branch.consortium.departments)
+
+    def start_next_period(self) -> None:
+        """Move on to the start of the next period, with an empty index."""
+        self.advance(self.end_ms)
+        self.period, self.index = self.period + 1, {}
 
     def add_grant(self, **terms: Any) -> bytes:
         """Add an approved grant with these terms and its tag key, and return its id."""
@@ -122,16 +141,18 @@ class PatientRegister:
         """Extend and publish the usage index, and optionally have it recounted."""
         branch, store, sign = self.branch, self.index, self.branch.consortium.record
         view = branch.replay.view()
+        period = get_period(view, "health", self.period)
+        assert period is not None
         for batch in iter_pending_batches(
-            branch.get, view, store.get, provider="health", until_ms=until_ms
+            branch.get, view, store.get, provider="health", period=period, until_ms=until_ms
         ):
-            openings = [self._openings[receipt.exchange_id] for _, receipt in batch.receipts]
+            openings = [self._openings[each.receipt.exchange_id] for each in batch.receipts]
             store.update(index_batch(store.get, batch, openings))
-        store.update(finalize_index(branch.get, view, store.get, "health", until_ms))
-        index = SubjectsIndex(until_ms, *get_index_summary(store.get))
+        store.update(finalize_index(branch.get, view, store.get, "health", self.period))
+        index = SubjectsIndex(self.period, until_ms, *get_index_summary(store.get))
         branch.block(sign("health", "subjects.index", index, created_ms=until_ms), time_ms=until_ms)
         if confirmed:
-            recount = SubjectsRecount("health", until_ms, index.root, index.unopened)
+            recount = SubjectsRecount("health", self.period, until_ms, index.root, index.unopened)
             record = sign("housing", "subjects.recount", recount, created_ms=until_ms)
             branch.block(record, time_ms=until_ms)
         branch.certify(branch.consortium.departments)
@@ -150,7 +171,7 @@ class PatientRegister:
             for each in identifiers
         )
         terms = read_terms(get, (proof for proofs in accesses for proof in proofs))
-        return VerifiableAccessLog(until_ms, covered, identifiers, accesses, terms)
+        return VerifiableAccessLog(self.period, until_ms, covered, identifiers, accesses, terms)
 
     def _normalize(self, identifier: str, grant_id: bytes) -> str:
         grant = get_grant(self.branch.replay.view(), grant_id)
@@ -159,7 +180,11 @@ class PatientRegister:
 
     def prove(self, log: VerifiableAccessLog | None) -> bytes:
         """Return the file that a person downloads. `log` is None if the provider is silent."""
-        return Prover(self.branch.genesis, self.branch).access_log({"health": log} if log else {})
+        return self.prove_logs(self.period, [log] if log else [])
+
+    def prove_logs(self, period: int | None, logs: Sequence[VerifiableAccessLog]) -> bytes:
+        """Return a file that claims to cover a period or, with None, the whole history."""
+        return Prover(self.branch.genesis, self.branch).access_log(period, {"health": logs})
 
 
 def build_sample_register() -> PatientRegister:

@@ -5,6 +5,7 @@ import re
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
 from node.console.subject_sessions import HOME, get_tagged_session, portal_token
 from node.errors import LocalizedText
+from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.notices import prove_my_notices
 from node.handlers.problems import Problem
 
@@ -14,7 +15,8 @@ async def _download(ctx: PageContext) -> PageResponse:
     if session is None or not re.fullmatch("[0-9a-f]{64}", request_id):
         raise Problem("not-found", LocalizedText("your session has expired; sign in again"))
     token = portal_token(ctx.department.node.clock.now_ms())
-    proof = await prove_my_notices(ctx.department, token, request_id, session.id_token)
+    work = prove_my_notices(ctx.department, token, request_id, session.id_token)
+    proof = await cancel_on_disconnect(ctx.request, work)
     return file_response(proof, "application/json", f"notices-{request_id[:8]}.json")
 
 

@@ -20,7 +20,13 @@ from msgspec.structs import replace
 from contracts.catalogue import QueryRefused, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
 from contracts.consortium import may_act_for
-from contracts.exchanges import QUERY_BYTES_MAX, ROWS_MEDIA_TYPE, ExchangeRequest, commitment
+from contracts.exchanges import (
+    QUERY_BYTES_MAX,
+    ROWS_MEDIA_TYPE,
+    AccessLogScope,
+    ExchangeRequest,
+    commitment,
+)
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.periods import period_of
 from contracts.refusals import Refusal
@@ -90,6 +96,7 @@ class DataRequest:
         official: Pseudonym of the person or service that acts; empty for the application itself.
         id_token: ID token of a data subject who requests their access log; otherwise empty.
         application: The token's application, or None for a steward and for My data.
+        access_log: The requested part of that access log.
     """
 
     grant_id: bytes
@@ -101,6 +108,7 @@ class DataRequest:
     official: str = ""
     id_token: str = ""
     application: str | None = None
+    access_log: AccessLogScope | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -597,11 +605,11 @@ class Consumer:
         if isinstance(data_request, CallRequest):
             fields = data_request.parsed.operation.select_fields(grant.request.fields)
             query = _check_size(encode_call(data_request.parsed.call))
-            id_token = ""
+            id_token, access_log = "", None
         else:
             fields = data_request.fields or grant.request.fields
             query = encode_query(data_request.query)
-            id_token = data_request.id_token
+            id_token, access_log = data_request.id_token, data_request.access_log
         case_blinding = secrets.token_bytes(32)
         actor_blinding = secrets.token_bytes(32)
         actor = (data_request.official or data_request.actor).encode()
@@ -624,6 +632,7 @@ class Consumer:
             created_ms=self._node.clock.now_ms(),
             repeatable=repeatable,
             id_token=id_token,
+            access_log=access_log,
             application=data_request.application,
         )
         if dataset is not None and isinstance(data_request, DataRequest):

@@ -17,6 +17,9 @@ from node.exchange.spool import SpooledResult, encode_chunks
 from node.sources.base import RowLimiter, Source
 from node.system import tracing
 
+ACCESS_LOG_TIMEOUT_S = 20.0
+"""Time to prove one period of an access log, which takes about 1 ms of CPU time per grant."""
+
 
 class QueryAdapter(Adapter):
     """Streams rows from a source into chunks, so that the result is never fully in memory.
@@ -37,7 +40,7 @@ class QueryAdapter(Adapter):
         limits: LimitsSection,
     ) -> None:
         mode = classify_query(query)
-        timeout_s = limits.source_timeout_ms / 1000
+        timeout_s = self._get_timeout_s(limits)
         super().__init__(media_type=ROWS_MEDIA_TYPE, mode=mode, timeout_s=timeout_s)
         self._source = source
         self._field_names = tuple(field.name for field in fields)
@@ -49,6 +52,9 @@ class QueryAdapter(Adapter):
         self.named = self._collector.named
         self.subjects = self._collector.subjects
         self.may_find_others = self._collector.widened_query is not None
+
+    def _get_timeout_s(self, limits: LimitsSection) -> float:
+        return limits.source_timeout_ms / 1000
 
     @tracing.traced("query source")
     def fetch(self, result: SpooledResult) -> int:
@@ -96,3 +102,15 @@ class QueryAdapter(Adapter):
                 raise QueryRefused(f"a row has more than {CHUNK_BYTES_MAX} bytes")
             result.add(chunk)
         result.finish()
+
+
+class AccessLogAdapter(QueryAdapter):
+    """Reads an access log from a single-use source, which stops working when it is closed."""
+
+    def _get_timeout_s(self, limits: LimitsSection) -> float:
+        del limits
+        return ACCESS_LOG_TIMEOUT_S
+
+    def cancel(self) -> None:
+        """Stop computing proofs. Thread-safe."""
+        self._source.close()

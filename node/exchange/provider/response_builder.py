@@ -54,7 +54,7 @@ from node.exchange.errors import SignInRefused
 from node.exchange.messages import SubjectProofs
 from node.exchange.provider.adapter import Adapter
 from node.exchange.provider.export_adapter import ExportAdapter
-from node.exchange.provider.query_adapter import QueryAdapter
+from node.exchange.provider.query_adapter import AccessLogAdapter, QueryAdapter
 from node.exchange.provider.source_pool import SourcePool
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
@@ -364,6 +364,8 @@ class ResponseBuilder:
             return self._export_pool, self._export_spool
         if adapter.media_type == CALL_MEDIA_TYPE:
             return self._call_pool, self._export_spool
+        if isinstance(adapter, AccessLogAdapter):
+            return self._long_pool, self._spool
         is_short = 0 < len(adapter.named) <= SHORT_QUERY_SUBJECTS_MAX
         return self._short_pool if is_short else self._long_pool, self._spool
 
@@ -443,6 +445,8 @@ class ResponseBuilder:
                 source = await self._access_log.source(request, named_subjects(query))
             except SignInRefused as error:
                 raise Denied(error.code, error.detail) from None
+        elif request.access_log is not None:  # or a consumer could cancel without a receipt
+            raise Denied("query-refused", f"{name} is not an access log")
         assert source is not None, "checked above"
         published = {field.name: field for field in query.published}
         fields = [published[field_name] for field_name in request.fields]
@@ -454,7 +458,8 @@ class ResponseBuilder:
                 file_format=query.file_format,
                 timeout_s=self._limits.export_timeout_ms / 1000,
             )
-        return QueryAdapter(
+        adapter_type = AccessLogAdapter if name == ACCESS_LOG_DATASET else QueryAdapter
+        return adapter_type(
             source,
             fields=fields,
             query=query,

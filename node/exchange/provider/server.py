@@ -86,7 +86,7 @@ class _Preparation:
         sender: Id of the consumer's node.
         call: The rest of the request, if it is a service call.
         slots: The quota in which the exchange has its concurrency slot.
-        is_closed: Whether the consumer has given up its export.
+        is_closed: Whether the consumer has given up its export or access log.
     """
 
     request: ExchangeRequest
@@ -98,9 +98,19 @@ class _Preparation:
     task: asyncio.Task[ProviderExchange] = field(init=False)
 
     @property
+    def is_access_log(self) -> bool:
+        """True if a portal requests a person's access log."""
+        return self.call is None and self.request.access_log is not None
+
+    @property
+    def is_cancellable(self) -> bool:
+        """True for long reads, which stop when their consumer gives up."""
+        return self.is_export or self.is_access_log
+
+    @property
     def needs_keep_alive(self) -> bool:
-        """True for exports and calls, to which `source_timeout_ms` does not apply."""
-        return self.is_export or self.call is not None
+        """True for long reads and calls, to which `source_timeout_ms` does not apply."""
+        return self.is_cancellable or self.call is not None
 
 
 @dataclass(slots=True)
@@ -305,9 +315,14 @@ class Provider:
         if is_new:
             preparation = _Preparation(request, sender, call, is_export, slots)
             self._start(preparation)
-            while preparation.needs_keep_alive and not await _wait(preparation.task, KEEP_ALIVE_S):
-                yield KEEP_ALIVE
-            exchange = await asyncio.shield(preparation.task)
+            task = preparation.task
+            try:
+                while preparation.needs_keep_alive and not await _wait(task, KEEP_ALIVE_S):
+                    yield KEEP_ALIVE
+            finally:
+                if preparation.is_access_log and not task.done():
+                    preparation.is_closed = True
+            exchange = await asyncio.shield(task)
         else:
             exchange = await self._repeat(request)
         async for part in self._release(exchange, start=0):
@@ -391,9 +406,8 @@ class Provider:
         request = preparation.request
         prepared = None
         try:
-            # Batches of receipts do not wait for an export.
-            batching = nullcontext() if preparation.is_export else self._certifier.expect_receipt()
-            with batching:
+            # Batches of receipts do not wait for a long read.
+            with nullcontext() if preparation.is_cancellable else self._certifier.expect_receipt():
                 authorized = await self._authorizer.authorize(request)
                 tracing.set_attributes(describe_grant(authorized))
                 prepared = await self._fetch_within_limits(preparation, authorized)
@@ -429,7 +443,7 @@ class Provider:
         try:
             if preparation.call is not None:
                 prepared = await self._call(preparation, preparation.call, authorized)
-            elif preparation.is_export:
+            elif preparation.is_cancellable:
                 read = self._builder.prepare(request, authorized)
                 prepared = await self._supervise(read, preparation)
             else:
@@ -455,7 +469,7 @@ class Provider:
     async def _supervise(
         self, read: Coroutine[Any, Any, PreparedResponse], preparation: _Preparation
     ) -> PreparedResponse:
-        """Run the read of an export, and cancel it once its result could not be released.
+        """Run a long read, and cancel it once its result could not be released.
 
         None of the reasons depends on the data, so a cancelled read needs no receipt.
         """

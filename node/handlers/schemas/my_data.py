@@ -18,10 +18,13 @@ class AccessLogRequest(RequestModel):
 
     Attributes:
         id_token: The person's ID token, issued for this portal within the last few minutes.
-        since_ms, until_ms: The period to cover. A null `until_ms` means no end.
+        period: The `number` of one of the `periods` in an earlier response. By default, the newest
+            period that starts before `until_ms` and has a usage index, or is overdue for one.
+        since_ms, until_ms: Limit the entries within that period. A null `until_ms` means no end.
     """
 
     id_token: str = Field(min_length=1, max_length=ID_TOKEN_LENGTH_MAX)
+    period: int | None = Field(default=None, ge=0, lt=2**53)
     since_ms: int = Field(default=0, ge=0, lt=2**53)
     until_ms: int | None = Field(default=None, ge=0, lt=2**53)
 
@@ -39,12 +42,26 @@ class PersonView(BaseModel):
     represented_until_ms: int | None
 
 
+class PeriodView(BaseModel):
+    """A period of the access log: a calendar quarter in UTC, unless genesis sets another length.
+
+    Attributes:
+        end_ms: The start of the next period.
+        is_partly_expired: Some of its accesses may have expired, and are then left out.
+    """
+
+    number: int
+    start_ms: int
+    end_ms: int
+    is_partly_expired: bool
+
+
 class IndexView(BaseModel):
-    """A department's usage index.
+    """A department's usage index of one period.
 
     Attributes:
         from_ms: Accesses before this time may have expired. 0 if none has.
-        until_ms: The index covers all unexpired accesses before this time.
+        until_ms: The index covers the period's unexpired accesses before this time.
         unopened: Receipts for which the department cannot show the data subjects.
         confirmed_by, disputed_by: Departments that recounted the index.
     """
@@ -69,7 +86,7 @@ class ProviderView(BaseModel):
 
     Attributes:
         index: Null if its data was not used in the log's period, or if `missing` gives a reason.
-        missing: Why the index is absent or, if it is present, why later entries are missing.
+        missing: Why the index is absent or, if it is present, why entries may be missing.
     """
 
     department: str
@@ -132,7 +149,7 @@ class AccessLogEntry(BaseModel):
 class GrantNotice(BaseModel):
     """The searches and exports under one grant. They name nobody, so everybody is told of them.
 
-    The counts are totals for the grant, whatever period was requested.
+    The counts are lifetime totals. A grant is listed in each period in which it was used.
 
     Attributes:
         searches: Number of searches, whether or not they returned the person's record.
@@ -187,15 +204,19 @@ class HoldNotice(BaseModel):
 
 
 class AccessLogView(BaseModel):
-    """A person's access log, newest entry first.
+    """One period of a person's access log, newest entry first.
 
     Attributes:
-        has_more: The period has further entries; request a shorter one.
-        proof: The whole access log as a proof file, whatever period was requested. Null if none
-            could be built in time.
+        periods: All periods with unexpired accesses to anybody's data, newest first.
+        from_ms: Accesses before this time may have expired. 0 if none has.
+        has_more: The period has further entries; request them with `until_ms`.
+        proof: The whole period as a proof file. Null if none could be built in time.
     """
 
     person: PersonView
+    period: PeriodView
+    periods: list[PeriodView]
+    from_ms: int
     providers: list[ProviderView]
     entries: list[AccessLogEntry]
     notices: list[GrantNotice]

@@ -7,15 +7,16 @@ is sent in a separate header.
 from datetime import datetime
 from typing import Annotated
 
-from fastapi import APIRouter, Header, Query
+from fastapi import APIRouter, Header, Query, Request
 from pydantic import AwareDatetime, BaseModel
 
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import format_row_filter
 from ledger.timestamps import to_datetime
 from node.handlers import my_data
+from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import ENTRIES_MAX, AccessLogEntry, AccessLogRequest, GrantNotice
+from node.handlers.schemas.my_data import ENTRIES_MAX, AccessLogEntry, GrantNotice
 from node.http.authorization import DepartmentDep, Portal
 from node.http.routing import StrictRoute
 
@@ -53,7 +54,7 @@ class DataTrackerUsages(BaseModel):
 
     Attributes:
         totalUsages: Number of accesses in the period, up to 1,000 besides exports.
-        missing: Departments that did not respond, so that accesses to their data are not listed.
+        missing: Departments whose part of the range is missing or incomplete.
             This is an extension to Data Tracker.
     """
 
@@ -64,6 +65,7 @@ class DataTrackerUsages(BaseModel):
 
 @router.get("/findUsage")
 async def find_usage(
+    request: Request,
     department: DepartmentDep,
     token: Portal,
     id_token: IdTokenHeader,
@@ -80,6 +82,7 @@ async def find_usage(
 
     The latest export under each grant is listed for everybody. The interface has no place for the
     numbers of searches and of earlier exports; `POST /v1/my-data/access-log` reports them.
+    Each quarter in the range is read separately, so a short range is faster.
     """
     person = await my_data.authenticate_person(department, id_token)
     if user_code not in person.identifiers:
@@ -87,8 +90,9 @@ async def find_usage(
         raise Problem("sign-in-refused", detail, code="sign-in-refused")
     since_ms = 0 if start is None else max(0, int(start.timestamp() * 1_000))
     until_ms = None if end is None else max(0, int(end.timestamp() * 1_000))
-    query = AccessLogRequest(id_token=id_token, since_ms=since_ms, until_ms=until_ms)
-    access_log = await my_data.get_access_log(department, token, query)
+    signed_in = my_data.SignedInPerson(token, id_token, person)
+    work = my_data.list_accesses(department, signed_in, since_ms, until_ms)
+    access_log = await cancel_on_disconnect(request, work)
     usages = [
         _build_usage(entry, entry.time_ms, entry.description or entry.purpose)
         for entry in access_log.entries
@@ -104,9 +108,7 @@ async def find_usage(
     return DataTrackerUsages(
         totalUsages=len(usages),
         usages=usages[offset : offset + limit],
-        missing=[
-            provider.department for provider in access_log.providers if provider.missing is not None
-        ],
+        missing=access_log.missing,
     )
 
 

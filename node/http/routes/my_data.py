@@ -1,8 +1,9 @@
 """The route through which a portal shows people their access log (`node.privacy.access_log`)."""
 
-from fastapi import APIRouter
+from fastapi import APIRouter, Request
 
 from node.handlers import my_data
+from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
 from node.http.authorization import DepartmentDep, Portal
 from node.http.routing import StrictRoute
@@ -12,14 +13,14 @@ router = APIRouter(prefix="/my-data", tags=["people"], route_class=StrictRoute)
 
 @router.post("/access-log")
 async def get_access_log(
-    department: DepartmentDep, token: Portal, payload: AccessLogRequest
+    request: Request, department: DepartmentDep, token: Portal, payload: AccessLogRequest
 ) -> AccessLogView:
-    """Get the signed-in person's access log, with proofs that it is complete.
+    """Get one period of the signed-in person's access log, with proofs that it is complete.
 
     Each department verifies the ID token itself, and writes a receipt for this lookup. The log
     extends to each department's newest usage index, which is built nightly. Accesses under a
     deferred grant are not included. Searches and exports are reported to everybody, in `notices`.
     Exchanges through other systems are listed only if they were reported. Datasets without a
-    subject field are not covered.
+    subject field are not covered. To read the whole log, request each of the response's `periods`.
     """
-    return await my_data.get_access_log(department, token, payload)
+    return await cancel_on_disconnect(request, my_data.get_access_log(department, token, payload))

@@ -2,10 +2,11 @@
 
 from typing import Annotated
 
-from fastapi import APIRouter, Depends, Path, Query, Response
+from fastapi import APIRouter, Depends, Path, Query, Request, Response
 
 from node.credentials.tokens import Token
 from node.handlers import notices
+from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.schemas.sharing import Hex32
 from node.handlers.schemas.subject_requests import ConfirmedNotice, IdTokenBody, NoticePage
 from node.http.authorization import AuditorOrDpo, DepartmentDep, Portal, require_role
@@ -77,12 +78,17 @@ async def get_my_notices(
 
 @router.post("/my-data/requests/{request_id}/notices/proof", **produces("application/json"))
 async def prove_my_notices(
-    department: DepartmentDep, token: Portal, request_id: IdPath, payload: IdTokenBody
+    request: Request,
+    department: DepartmentDep,
+    token: Portal,
+    request_id: IdPath,
+    payload: IdTokenBody,
 ) -> Response:
     """Get the proof that no recipient was left out, for `concordat audit check` or `/verify`.
 
     It contains the person's request and her access log at the holder, which counts as a lookup. The
     node does not check the holder's part, so that the person sees for herself if it is invalid.
     """
-    proof = await notices.prove_my_notices(department, token, request_id, payload.id_token)
+    work = notices.prove_my_notices(department, token, request_id, payload.id_token)
+    proof = await cancel_on_disconnect(request, work)
     return Response(proof, media_type="application/json")
