@@ -138,10 +138,9 @@ def get_expiry(view: View, grant: Grant, *, before_ms: int) -> Expiry | None:
     return expiry
 
 
-def is_expired(view: View, grant: Grant, period: int, *, before_ms: int | None = None) -> bool:
-    """Return True if a grant's period has expired, or had expired before `before_ms`."""
-    expiry = grant.expiry if before_ms is None else get_expiry(view, grant, before_ms=before_ms)
-    return expiry is not None and period <= expiry.period
+def is_expired(grant: Grant, period: int) -> bool:
+    """Return True if a grant's period has expired."""
+    return grant.expiry is not None and period <= grant.expiry.period
 
 
 def get_latest_expiry_ms(view: View, department: str) -> int:
@@ -188,7 +187,7 @@ def expire(context: Context, body: RetentionExpire) -> Refusal | None:
     period = body.period
     if period_end_ms(view, period) != body.until_ms:
         return Refusal("retention-not-due", f"it does not end at {format_time(body.until_ms)}")
-    if is_expired(view, grant, period):
+    if is_expired(grant, period):
         return Refusal("nothing-to-change", "this period has already expired")
     if context.time_ms < (due_ms := get_due_ms(view, grant, period)):
         return Refusal("retention-not-due", f"it is retained until {format_time(due_ms)}")

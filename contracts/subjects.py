@@ -88,7 +88,7 @@ def _is_valid_period(context: Context, grant: Grant, period: int) -> bool:
     first = period_of(view, max(0, context.time_ms - context.setting("record-window-ms")))
     last = period_of(view, context.time_ms + context.setting("record-skew-ms"))
     is_allowed = period == previous or max(previous, first) <= period <= last
-    return is_allowed and not is_expired(view, grant, period)
+    return is_allowed and not is_expired(grant, period)
 
 
 def is_key_due(grant: Grant, period: int) -> bool:

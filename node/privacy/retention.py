@@ -100,7 +100,7 @@ class RetentionEnforcer:
             return RETRY_S
         statement = await in_thread(self._prepare_statement, settled_ms)
         async with self._sweep_lock:
-            expiries = await self._sweeper.sweep_periods(settled_ms, lambda _period: settled_ms)
+            expiries = await self._sweeper.sweep_periods(settled_ms)
             await self._sweeper.sweep_documents(settled_ms)
             if self._vault.is_locked:
                 self._vault.unlock()

@@ -44,9 +44,6 @@ PAGE_SCOPES = 100
 BACKLOG_CHECKS_MAX = 1_000
 """Maximum number of scopes that `find_earliest_due_ms` checks in each backlog."""
 
-Horizon = Callable[[int], int]
-"""Maps a period to the Unix time such that its usage index needs nothing that expired before."""
-
 
 class VaultSweeper:
     """Sweeps one department's vault. Sweeps must not overlap.
@@ -67,22 +64,20 @@ class VaultSweeper:
 
     # Grants' periods.
 
-    async def sweep_periods(self, settled_ms: int, horizon: Horizon) -> list[RetentionExpire]:
+    async def sweep_periods(self, settled_ms: int) -> list[RetentionExpire]:
         """Destroy the periods that have expired, and return the expiries that are due."""
         oldest = self._schedule.iter_oldest_periods()
 
         def sweep_page() -> list[RetentionExpire | None]:
             page = islice(oldest, PAGE_SCOPES)
-            return [self._sweep_grant(scope, settled_ms, horizon) for scope in page]
+            return [self._sweep_grant(scope, settled_ms) for scope in page]
 
         expiries: list[RetentionExpire] = []
         while results := await in_thread(sweep_page):
             expiries += filter(None, results)
         return expiries
 
-    def _sweep_grant(
-        self, oldest: Scope, settled_ms: int, horizon: Horizon
-    ) -> RetentionExpire | None:
+    def _sweep_grant(self, oldest: Scope, settled_ms: int) -> RetentionExpire | None:
         view = self._node.view()
         grant = get_grant(view, oldest.owner)
         expiry = None
@@ -95,13 +90,10 @@ class VaultSweeper:
                 break
             elif grant is None or not self._is_party(grant):
                 self._destroy(scope)
-            elif not is_expired(view, grant, period):
+            elif not is_expired(grant, period):
                 expiry = RetentionExpire(scope.owner, period, period_end_ms(view, period))
             else:
-                # Recounters need the provider's openings for as long as an index covers them.
-                is_indexed = grant.request.provider == self._department and grant.subjects_epoch
-                if not is_indexed or is_expired(view, grant, period, before_ms=horizon(period)):
-                    self._destroy(scope)
+                self._destroy(scope)
             scope = self._schedule.get_next_period(scope)
         return expiry
 

@@ -7,7 +7,7 @@ import pytest
 from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.membership import RetireDepartment, SuspendDepartment
 from contracts.periods import period_end_ms, period_of
-from contracts.retention import get_due_ms, is_expired, list_unconfirmed_custodians
+from contracts.retention import get_due_ms, get_expiry, is_expired, list_unconfirmed_custodians
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Scenario, description, offer
 from unit.contracts.refused_by_retention import (
@@ -35,8 +35,8 @@ def test_period_expires_exactly_when_due(scenario: Scenario) -> None:
     early = expiry_record(scenario, period)
     assert scenario.codes(early, time_ms=due_ms - 1) == ["retention-not-due"]
     scenario.accept(expiry_record(scenario, period), time_ms=due_ms)
-    assert is_expired(scenario.state, scenario.grant(), period)
-    assert not is_expired(scenario.state, scenario.grant(), period + 1)
+    assert is_expired(scenario.grant(), period)
+    assert not is_expired(scenario.grant(), period + 1)
 
 
 def test_earlier_expiries_remain_readable(scenario: Scenario) -> None:
@@ -46,8 +46,10 @@ def test_earlier_expiries_remain_readable(scenario: Scenario) -> None:
         scenario.accept(expiry_record(scenario, period))
         expired_ms[period] = scenario.time_ms
     for period, time_ms in expired_ms.items():
-        assert not is_expired(scenario.state, scenario.grant(), period, before_ms=time_ms)
-        assert is_expired(scenario.state, scenario.grant(), period, before_ms=time_ms + 1)
+        before = get_expiry(scenario.state, scenario.grant(), before_ms=time_ms)
+        after = get_expiry(scenario.state, scenario.grant(), before_ms=time_ms + 1)
+        assert before is None or before.period < period
+        assert after is not None and after.period == period
 
 
 def test_retention_counts_from_end_of_deferral(scenario: Scenario) -> None:

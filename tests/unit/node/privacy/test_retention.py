@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock, patch
+from unittest.mock import Mock, patch
 
 import pytest
 from support.forensics import list_scopes
@@ -50,8 +50,7 @@ class Provider:
         self.view = Mock(get=Mock(side_effect=lambda key: ledger.state.get(key)))
         self.indexer = Mock(
             settled_ms=lambda: ledger.time_ms,
-            get_horizon_ms=lambda *_: ledger.time_ms,
-            remove_expired_stores=AsyncMock(),
+            remove_expired_stores=lambda: True,
         )
         member = get_member(ledger.state, PROVIDER)
         assert member is not None
@@ -185,18 +184,19 @@ def test_held_period_is_not_overdue_and_expires_once_released(provider: Provider
     assert provider.enforcer.find_overdue_since_ms() is None
 
 
-def test_period_that_the_consumer_expired_waits_only_for_the_index(provider: Provider) -> None:
+def test_destruction_is_stated_only_after_the_index_is_rebuilt(provider: Provider) -> None:
     def is_stated() -> bool:
         unconfirmed = list_unconfirmed_custodians(ledger.state, ledger.grant())
         return PROVIDER not in dict(unconfirmed)
 
     ledger, scope = provider.ledger, provider.use_grant()
-    provider.sweep()
+    assert provider.sweep() == {scope}
     ledger.accept(expiry_record(ledger, wait_until_due(ledger)))
     expired_ms = ledger.time_ms
-    with patch.object(provider.indexer, "get_horizon_ms", return_value=expired_ms):
-        assert provider.sweep(after_ms=DAY_MS) == {scope} and not is_stated()
+    ledger.execute(time_ms=expired_ms + DAY_MS)
     assert provider.enforcer.find_overdue_since_ms() == expired_ms + 1
+    with patch.object(provider.indexer, "remove_expired_stores", return_value=False):
+        assert provider.sweep() == set() and not is_stated()
     assert provider.sweep() == set() and is_stated()
 
 
