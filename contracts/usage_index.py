@@ -128,6 +128,8 @@ class IndexState(Format, frozen=True):
         before_ms: The cutoff of the period's previous index, or 0 if there is none.
         confirmed: The departments whose recount matched, sorted.
         differing: The departments whose recount did not match, sorted.
+        pending_height: The height of the first of the period's consecutive indexes, up to this
+            one, that had no recount when this one was published.
     """
 
     index: SubjectsIndex
@@ -139,6 +141,12 @@ class IndexState(Format, frozen=True):
     draw: RecountDraw
     confirmed: tuple[Identifier, ...] = ()
     differing: tuple[Identifier, ...] = ()
+    pending_height: Natural = 0
+
+    @property
+    def is_recounted(self) -> bool:
+        """True if a department has recounted the index, with either result."""
+        return bool(self.confirmed or self.differing)
 
     @property
     def is_closed(self) -> bool:
@@ -355,6 +363,9 @@ def publish(context: Context, body: SubjectsIndex) -> Refusal | None:
     is_changed = previous is not None and previous.index.summary != body.summary
     if not is_changed and not period.is_index_due(body.until_ms):
         return Refusal("invalid-index", f"period {body.period} needs no new index")
+    pending_height = context.height
+    if previous is not None and not previous.is_recounted:
+        pending_height = previous.pending_height
     state = IndexState(
         index=body,
         record_id=context.record_id,
@@ -363,6 +374,7 @@ def publish(context: Context, body: SubjectsIndex) -> Refusal | None:
         end_ms=period.end_ms,
         before_ms=period.indexed_until_ms,
         draw=_get_draw(context, period, previous, body.until_ms),
+        pending_height=pending_height,
     )
     context.state.put_value(index_key(provider, body.period, body.until_ms), state)
     update_periods(context, provider, [replace(period, indexed_until_ms=body.until_ms)])

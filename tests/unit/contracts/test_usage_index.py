@@ -160,3 +160,19 @@ def test_index_from_before_an_expiry_is_neither_published_nor_recounted(scenario
     rebuilt = publish_at(scenario, period, scenario.time_ms + DAY_MS, bytes(32))
     assert rebuilt.height == scenario.tip.height
     scenario.accept(recount_record(scenario))
+
+
+def test_new_index_keeps_the_height_since_which_a_recount_is_pending(scenario: Scenario) -> None:
+    period = add_access(scenario)
+
+    def publish() -> int:
+        scenario.execute(time_ms=scenario.time_ms + DAY_MS)
+        scenario.accept(index_record(scenario))
+        state = get_latest_index(scenario.state, PROVIDER, period)
+        assert state is not None
+        return state.pending_height
+
+    first = publish()
+    assert publish() == publish() == first
+    scenario.accept(recount_record(scenario))
+    assert publish() > first
