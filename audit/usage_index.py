@@ -136,6 +136,7 @@ class PendingReceipt(NamedTuple):
         access: Its id (`encode_access_id`).
         time_ms: The Unix time of its block.
         terms: The terms of its line, without fields.
+        epoch: The tag epoch of its line.
     """
 
     ledger_id: bytes
@@ -144,6 +145,7 @@ class PendingReceipt(NamedTuple):
     time_ms: int
     terms: AccessTerms
     receipt: Receipt
+    epoch: int
 
 
 class GrantProgress(Format, frozen=True):
@@ -189,7 +191,8 @@ def iter_pending_batches(
     for grant, used in iter_period_grants(ledger, view, provider, period.number):
         if not is_disclosed(grant, until_ms):
             continue
-        for pending, reached in _iter_pending_receipts(ledger, store, grant, used, end_ms):
+        start = get_progress(store, grant.grant_id, used)
+        for pending, reached in iter_grant_receipts(ledger, grant, used, start, end_ms):
             progress[grant.grant_id] = reached
             steps += 1
             if pending is not None:
@@ -221,14 +224,13 @@ def get_progress(store: Get, grant_id: bytes, used: GrantPeriod) -> GrantProgres
     return GrantProgress(used.first_line) if value is None else _PROGRESS.decode(value)
 
 
-def _iter_pending_receipts(
-    ledger: Get, store: Get, grant: Grant, used: GrantPeriod, end_ms: int
+def iter_grant_receipts(
+    ledger: Get, grant: Grant, used: GrantPeriod, start: GrantProgress, end_ms: int
 ) -> Iterator[tuple[PendingReceipt | None, GrantProgress]]:
-    """Yield a grant's pending receipts before `end_ms`, each with the progress after it.
+    """Yield a grant's receipts from `start` and before `end_ms`, each with the progress after it.
 
     A line without receipts to index, because it is an export or has expired, yields None.
     """
-    start = get_progress(store, grant.grant_id, used)
     offset, epochs = start.offset, start.epochs
     list_hash = hash_key(receipts_list(grant.grant_id))
     for number in range(start.line, grant.receipts.count):
@@ -276,12 +278,14 @@ def _read_line(
         raise Malformed("ledger", f"the items of record {record_id.hex()} are missing")
     first = sum(earlier.count for earlier in body.lines[:line_index])
     items = parse_items(attached)[first : first + line.count]
-    terms, receipts = get_line_terms(line), []
+    terms, epoch, receipts = get_line_terms(line), line.subjects_epoch, []
     for number, receipt in enumerate(map(read_item, items), first):
         if isinstance(receipt, Receipt):
             access = encode_access_id(record_id, number)
             receipts.append(
-                PendingReceipt(header.ledger_id, line.grant_id, access, time_ms, terms, receipt)
+                PendingReceipt(
+                    header.ledger_id, line.grant_id, access, time_ms, terms, receipt, epoch
+                )
             )
     return line, receipts
 
@@ -462,6 +466,13 @@ class IndexedAccess(NamedTuple):
     terms: AccessTerms
 
 
+def iter_indexed_accesses(store: Get, key: bytes) -> Iterator[IndexedAccess]:
+    """Yield the accesses at a grant id and tag, oldest first, without a proof."""
+    for item in map(AccessItem.from_bytes, _iter_index_list(store, key)):
+        terms = _TERMS.decode(store(_TERMS_PREFIX + item.terms_digest) or b"")
+        yield IndexedAccess(item.access, item.time_ms, terms)
+
+
 class VerifiableAccessLog(Format, frozen=True):
     """All accesses to a person's data in one provider's index, in a form the person can verify.
 
@@ -598,14 +609,18 @@ class UnindexedAccess:
 
 
 class SubjectAccesses(Struct, frozen=True):
-    """A provider's response to an auditor's request for all accesses to a person's data.
+    """A provider's response to an auditor's request for one period's accesses to a person's data.
 
     Attributes:
-        log: The encoded `VerifiableAccessLog`, or None if the provider has no index yet.
+        periods: The numbers of the periods that it says it retains.
+        period: The period of this response, or None if none was requested and none is retained.
+        log: The encoded `VerifiableAccessLog`, or None if the period has no index yet.
         is_unindexed_whole: Whether it searched all receipts that the log does not cover.
     """
 
     provider: Identifier
+    periods: list[int]
+    period: int | None
     log: bytes | None
     unindexed: list[UnindexedAccess]
     is_unindexed_whole: bool

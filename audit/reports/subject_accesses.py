@@ -1,7 +1,7 @@
 """Lists all accesses to one person's data, from providers' responses that the mirror verifies.
 
 A provider only points to receipts, and states the fields about the person. Everything else comes
-from the mirror. Each row states its evidence:
+from the mirror, including the list of its periods. Each row states its evidence:
 
 | evidence    | meaning                                                                       |
 |-------------|-------------------------------------------------------------------------------|
@@ -15,10 +15,23 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from audit.mirror import Mirror
-from audit.usage_index import ACCESS_LOG, SubjectAccesses, VerifiableAccessLog, read_access
+from audit.usage_index import (
+    ACCESS_LOG,
+    GrantProgress,
+    SubjectAccesses,
+    VerifiableAccessLog,
+    iter_grant_receipts,
+    iter_period_grants,
+    iter_state_list,
+    read_access,
+)
 from contracts.catalogue import parse_dataset
+from contracts.consortium import get_setting
 from contracts.grants import Grant, get_subject_tag_key, parse_grant
-from contracts.usage_index import get_index, get_latest_index, is_disclosed
+from contracts.periods import Period, get_provider_periods
+from contracts.retention import get_due_ms
+from contracts.state import PROVIDERS_LIST
+from contracts.usage_index import get_index, is_disclosed
 from ledger.errors import LedgerError, ProofMismatch
 from ledger.store_keys import find_record, prefix_end, state_key
 from ledger.timestamps import format_time
@@ -39,7 +52,6 @@ _EXPORTS_SQL = """
         JOIN grant_versions USING (grant_id, version)
     WHERE mode = 'export'
 """
-_FIRST_USE_SQL = "SELECT grant_id, min(time_ms) FROM receipt_lines GROUP BY grant_id"
 _VOIDS_SQL = """
     SELECT grant_id, exchange_id, delivered_bytes FROM outcomes
     WHERE kind = 'void' AND exchange_id IN (SELECT unnest(string_split($ids, ',')))
@@ -74,7 +86,7 @@ class Coverage:
     """How far one provider's accesses are known.
 
     Attributes:
-        proven_until_ms: The end of the index that its log was verified against, if any.
+        proven_until_ms: The end of the latest index that a log was verified against, if any.
         expired_until_ms: Accesses before this time may have expired. 0 if none has.
         gaps: Why accesses may be missing. Empty if its part is complete.
         is_finding: Whether its response is false, or its index is disputed.
@@ -88,10 +100,31 @@ class Coverage:
     expired_until_ms: int = 0
 
 
-class SubjectAudit:
-    """Collects the accesses to one person's data from the providers' responses."""
+class _MirrorView(NamedTuple):
+    mirror: Mirror
 
-    def __init__(self, mirror: Mirror, identifier: str) -> None:
+    def get(self, key: bytes) -> bytes | None:
+        """Read the mirror's state, like a contract's view."""
+        return self.mirror.ledger.get(state_key(key))
+
+
+def list_retained_periods(mirror: Mirror) -> dict[str, list[int]]:
+    """Return the numbers of each provider's retained periods, oldest first."""
+    names = (name.decode() for name in iter_state_list(mirror.ledger.get, PROVIDERS_LIST))
+    return {name: list(get_provider_periods(_MirrorView(mirror), name).retained) for name in names}
+
+
+class SubjectAudit:
+    """Collects the accesses to one person's data from the providers' responses.
+
+    Args:
+        now_ms: The Unix time of the responses. Periods may have expired since the mirror's sync.
+    """
+
+    def __init__(self, mirror: Mirror, identifier: str, *, now_ms: int) -> None:
+        self._now_ms = now_ms
+        self._mirror_ms = mirror.status.time_ms
+        self._view = _MirrorView(mirror)
         self._mirror = mirror
         self._identifier = identifier
         self._datasets = {
@@ -108,42 +141,40 @@ class SubjectAudit:
         self._accesses: dict[bytes, Access] = {}
         self._coverage: list[Coverage] = []
 
-    def get(self, key: bytes) -> bytes | None:
-        """Read the mirror's state, like a contract's view."""
-        return self._mirror.ledger.get(state_key(key))
+    def add(self, responses: Sequence[SubjectAccesses]) -> None:
+        """Verify one provider's responses, and add their accesses.
 
-    def add(self, response: SubjectAccesses) -> None:
-        """Verify a response and add its accesses. Faults are recorded in its `Coverage`."""
-        coverage = Coverage(response.provider, answered=True)
-        grants = self._list_tagged_grants(response.provider)
-        coverage.expired_until_ms = max((each.expired_until_ms for each in grants), default=0)
+        Faults are recorded in its `Coverage`.
+
+        Args:
+            responses: One per period, and at least one.
+        """
+        provider = responses[0].provider
+        stored = get_provider_periods(self._view, provider)
+        coverage = Coverage(provider, answered=True, expired_until_ms=stored.expired_until_ms)
         self._coverage.append(coverage)
-        try:
-            self._add_log(coverage, response.log)
-            newer = 0
-            for each in response.unindexed:
-                grant_id, access_id = bytes.fromhex(each.grant_id), bytes.fromhex(each.access_id)
-                if find_record(self._mirror.ledger.get, access_id[:HASH_BYTES]) is None:
-                    newer += 1
-                elif access_id not in self._accesses:
-                    self._add_access(response.provider, grant_id, access_id, each.fields, "stated")
-        except (LedgerError, ValueError) as error:
-            coverage.gaps.append(f"its response is invalid: {error}")
+        by_period = {response.period: response for response in responses}
+        is_valid = True
+        for number, period in stored.retained.items():
+            try:
+                gaps = self._add_period(coverage, period, by_period.get(number))
+            except (LedgerError, ValueError) as error:
+                gaps, is_valid = [f"its response is invalid: {error}"], False
+            coverage.gaps += (f"period from {format_time(period.start_ms)}: {gap}" for gap in gaps)
+        if any(number not in stored.retained for each in responses for number in each.periods):
+            coverage.gaps.append(f"it has a period that the mirror lacks ({_SYNC})")
+        if not is_valid:
             coverage.proven_until_ms, coverage.is_finding = None, True
-            return
-        if newer:
-            coverage.gaps.append(f"accesses newer than the mirror: {newer} ({_SYNC})")
-        if not response.is_unindexed_whole:
-            coverage.gaps.append("it could not search all receipts that no index covers")
 
     def list_coverage(self) -> list[Coverage]:
         """Return the coverage of each response, and of the other providers of personal data."""
         providers = {each.publisher for each in self._datasets.values() if each.subject_field}
+        retained = list_retained_periods(self._mirror)
         return self._coverage + [
             Coverage(
                 name,
                 False,
-                gaps=["its accesses are missing"] if self._list_tagged_grants(name) else [],
+                gaps=["its accesses are missing"] if retained.get(name) else [],
             )
             for name in sorted(providers - {each.provider for each in self._coverage})
         ]
@@ -164,55 +195,91 @@ class SubjectAudit:
         start = state_key(prefix)
         return (value for _, value in self._mirror.ledger.scan(start, prefix_end(start)))
 
-    def _list_tagged_grants(self, provider: str) -> list[Grant]:
-        """Return the used grants on a provider's datasets that have a subject field."""
+    def _add_period(
+        self, coverage: Coverage, period: Period, response: SubjectAccesses | None
+    ) -> list[str]:
+        """Add a period's accesses and return its gaps, or raise if the response is false."""
+        provider = coverage.provider
+        if response is None:
+            return ["it did not answer"]
+        if period.number not in response.periods:
+            self._check_may_have_expired(provider, period)
+            return [f"it says that the period has expired ({_SYNC})"]
+        if response.log is None:
+            gaps = self._explain_missing_log(coverage, period)
+        else:
+            gaps = self._add_log(coverage, period, ACCESS_LOG.decode(response.log))
+        newer = 0
+        for each in response.unindexed:
+            grant_id, access_id = bytes.fromhex(each.grant_id), bytes.fromhex(each.access_id)
+            if find_record(self._mirror.ledger.get, access_id[:HASH_BYTES]) is None:
+                newer += 1
+            elif access_id not in self._accesses:
+                self._add_access(provider, grant_id, access_id, each.fields, "stated")
+        if newer:
+            gaps.append(f"accesses newer than the mirror: {newer} ({_SYNC})")
+        if not response.is_unindexed_whole:
+            gaps.append("it could not search all receipts that no index covers")
+        return gaps
+
+    def _check_may_have_expired(self, provider: str, period: Period) -> None:
+        ledger, view = self._mirror.ledger.get, self._view
+        for grant, used in iter_period_grants(ledger, view, provider, period.number):
+            key = grant.get_tag_epoch(used.epochs[-1])
+            if self._now_ms < get_due_ms(view, grant, period.number if key is None else key.period):
+                raise ProofMismatch("access log", "it hides a period that cannot have expired")
+
+    def _explain_missing_log(self, coverage: Coverage, period: Period) -> list[str]:
+        if period.indexed_until_ms:
+            return ["it supplied no usage index, so nothing is proven"]
+        cutoff_ms = self._mirror_ms - self._mirror_ms % get_setting(self._view, "index-interval-ms")
+        if coverage.proven_until_ms is not None and not period.is_index_due(cutoff_ms):
+            return []  # all its accesses are after the latest cutoff
         return [
-            grant
-            for grant in self._grants.values()
-            if grant.request.provider == provider
-            and self._datasets[grant.request.dataset_name].subject_field is not None
+            "the mirror has no usage index yet (by default, one is due daily), so nothing is proven"
         ]
 
-    def _add_log(self, coverage: Coverage, data: bytes | None) -> None:
-        provider, newest = coverage.provider, get_latest_index(self, coverage.provider)
-        if data is None:
-            if self._list_tagged_grants(provider):
-                cause = "it supplied no usage index"
-                if newest is None:
-                    cause = "the mirror has no usage index of it yet (by default, one is due daily)"
-                coverage.gaps.append(f"{cause}, so nothing is proven")
-            return
-        log = ACCESS_LOG.decode(data)
-        if newest is None or newest.index.until_ms < log.until_ms:
-            coverage.gaps.append(f"its usage index is newer than the mirror ({_SYNC})")
-            return
-        index = get_index(self, provider, log.until_ms)
-        is_whole = log.check(self, provider, [self._identifier], index)
+    def _add_log(self, coverage: Coverage, period: Period, log: VerifiableAccessLog) -> list[str]:
+        provider, until_ms = coverage.provider, log.until_ms
+        if log.period != period.number:
+            raise ProofMismatch("access log", "it is that of another period")
+        if period.indexed_until_ms < until_ms:
+            return [f"its usage index is newer than the mirror ({_SYNC})"]
+        index = get_index(self._view, provider, period.number, until_ms)
+        is_whole = log.check(self._view, provider, [self._identifier], index)
         assert index is not None, "the log was verified"
-        self._check_covered_grants(provider, log)
+        self._check_covered_grants(provider, period, log)
         for grant_id, accesses in log.list_accesses():
             for each in accesses:
                 self._add_access(provider, grant_id, each.access, each.terms.fields, "proven")
+        coverage.proven_until_ms = min(until_ms, period.end_ms)
+        coverage.is_finding |= bool(index.differing)
+        lacks_disclosure = period.has_disclosure_between(until_ms, self._mirror_ms)
         gaps = {
             "it has lost a tag key": not is_whole,
             f"receipts that it attributes to nobody: {index.index.unopened}": index.index.unopened,
-            "it did not use its newest index": log.until_ms < newest.index.until_ms,
+            "it did not use its newest index": until_ms < period.indexed_until_ms,
+            "its index ends before the period did": until_ms < period.end_ms <= self._mirror_ms,
+            "its index predates the end of a deferral": lacks_disclosure,
             "no other department has confirmed its index yet": not index.confirmed,
             f"its index is disputed by {', '.join(index.differing)}": index.differing,
         }
-        coverage.gaps += (text for text, applies in gaps.items() if applies)
-        coverage.proven_until_ms, coverage.is_finding = log.until_ms, bool(index.differing)
+        return [text for text, applies in gaps.items() if applies]
 
-    def _check_covered_grants(self, provider: str, log: VerifiableAccessLog) -> None:
+    def _check_covered_grants(
+        self, provider: str, period: Period, log: VerifiableAccessLog
+    ) -> None:
         """Raise ProofMismatch unless the index has every grant that it must, with its real keys."""
-        first_use_ms = dict(self._mirror.database.query(_FIRST_USE_SQL).rows)
-        covered = set(log.grant_ids)
-        for grant in self._list_tagged_grants(provider):
-            is_due = first_use_ms.get(grant.grant_id.hex(), 0) < log.until_ms
-            if is_due and is_disclosed(grant, log.until_ms) and grant.grant_id not in covered:
+        ledger, covered = self._mirror.ledger.get, set(log.grant_ids)
+        end_ms = min(log.until_ms, period.end_ms)
+        for grant, used in iter_period_grants(ledger, self._view, provider, period.number):
+            if grant.grant_id in covered or not is_disclosed(grant, log.until_ms):
+                continue
+            steps = iter_grant_receipts(ledger, grant, used, GrantProgress(used.first_line), end_ms)
+            if any(reached.epochs for _, reached in steps):
                 raise ProofMismatch("access log", f"the index omits grant {grant.grant_id.hex()}")
         for (grant_id, epoch), key in log.tag_keys.items():
-            if get_subject_tag_key(self, grant_id, epoch) != key:
+            if get_subject_tag_key(self._view, grant_id, epoch) != key:
                 raise ProofMismatch("access log", f"grant {grant_id.hex()} has a different tag key")
 
     def _add_access(
@@ -267,7 +334,7 @@ class SubjectAudit:
             evidence == "everybody" and row_filter and f"rows where {row_filter}",
             dataset.subject_field is None and "the dataset has no subject field",
             dataset.offer.delivery == "external" and "reported by a gateway",
-            not is_disclosed(grant, self._mirror.status.time_ms)
+            not is_disclosed(grant, self._mirror_ms)
             and f"deferred: do not tell the person before {format_time(grant.disclosed_from_ms)}",
         )
         return Access(

@@ -1,6 +1,7 @@
 """`concordat audit subject`: list every access to one person's data."""
 
 import sys
+import time
 from dataclasses import asdict
 from pathlib import Path
 
@@ -8,7 +9,7 @@ import click
 import msgspec
 
 from audit.mirror import Mirror
-from audit.reports.subject_accesses import Access, Coverage, SubjectAudit
+from audit.reports.subject_accesses import Access, Coverage, SubjectAudit, list_retained_periods
 from audit.usage_index import SubjectAccesses
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.client import Client, connect, target_options
@@ -63,9 +64,10 @@ def subject(
     the shell's history. Each provider logs the reason, but not the person, on the ledger before it
     responds. Its response reveals nobody else and is verified against the mirror, so sync first.
 
-    The list is proven complete up to each provider's newest usage index. Later accesses, and those
-    under deferred grants, are only the provider's word. Exports, searches and reported
-    exchanges can concern anybody: each export is listed, and the others are counted per grant.
+    Each provider gets one request per retained period. The list is proven complete up to its newest
+    usage index. Later accesses, and those under deferred grants, are only the provider's word.
+    Exports, searches and reported exchanges can concern anybody: each export is listed, and the
+    others are counted per grant.
 
     Exits with 4 if a provider is missing or its part is not proven, and with 1 if its response is
     false or its index is disputed.
@@ -80,14 +82,14 @@ def subject(
         # A node could replay a shared token at its issuer.
         raise click.UsageError("pass each provider's own token: --provider URL=@FILE")
     clients = [connect(url, own_token or token) for url, _, own_token in targets]
-    with Mirror.open(mirror_path):  # an unusable mirror must not cost a logged access
-        pass
-    identifier = _read_identifier(identifier)
-    responses, failures = _fetch_accesses(clients, identifier, reason)
     with Mirror.open(mirror_path) as mirror:
-        audit = SubjectAudit(mirror, identifier)
-        for response in responses:
-            audit.add(response)
+        periods = list_retained_periods(mirror)
+    identifier = _read_identifier(identifier)
+    responses, failures = _fetch_accesses(clients, periods, identifier, reason)
+    with Mirror.open(mirror_path) as mirror:
+        audit = SubjectAudit(mirror, identifier, now_ms=time.time_ns() // 1_000_000)
+        for provider_responses in responses:
+            audit.add(provider_responses)
         rows, coverage, status = audit.list_accesses(), audit.list_coverage(), mirror.status
     is_complete = not failures and not any(each.gaps for each in coverage)
     verdict = "The list is complete for these periods." if is_complete else "It may be INCOMPLETE."
@@ -120,18 +122,32 @@ def _read_identifier(argument: str | None) -> str:
 
 
 def _fetch_accesses(
-    clients: list[Client], identifier: str, reason: str
-) -> tuple[list[SubjectAccesses], list[str]]:
-    """Return the responses, and a sentence per failure. Raises CommandError if all fail."""
-    responses, errors = [], {}
-    for client in clients:
+    clients: list[Client], periods: dict[str, list[int]], identifier: str, reason: str
+) -> tuple[list[list[SubjectAccesses]], list[str]]:
+    """Return each provider's responses, and a sentence per failure.
+
+    Raises:
+        CommandError: No provider has responded.
+    """
+    errors: dict[str, CommandError] = {}
+
+    def fetch(client: Client, period: int | None) -> SubjectAccesses | None:
+        body = {"identifier": identifier, "reason": reason, "period": period}
         try:
-            body = client.post("/v1/subject-accesses", {"identifier": identifier, "reason": reason})
-            responses.append(msgspec.convert(body, SubjectAccesses))
+            return msgspec.convert(client.post("/v1/subject-accesses", body), SubjectAccesses)
         except msgspec.ValidationError as error:
             errors[client.url] = CommandError(f"invalid response: {error}", "Is this a node?")
         except CommandError as error:
             errors[client.url] = error
+        return None
+
+    responses = []
+    for client in clients:
+        latest = fetch(client, None)  # it also tells which provider this is
+        if latest is not None:
+            others = [each for each in periods.get(latest.provider, ()) if each != latest.period]
+            fetched = [fetch(client, period) for period in others]
+            responses.append([latest, *filter(None, fetched)])
     if not responses:
         raise next(iter(errors.values()))
     return responses, [
@@ -141,7 +157,7 @@ def _fetch_accesses(
 
 def _describe(coverage: Coverage) -> str:
     if not coverage.answered:
-        unused = "" if coverage.gaps else ", but the ledger shows no access to its personal data"
+        unused = "" if coverage.gaps else ", but the ledger shows no retained access to its data"
         return f"{coverage.provider}: NOT asked, or did not answer{unused}."
     text = "; ".join(coverage.gaps)
     if coverage.proven_until_ms is not None:
@@ -149,6 +165,7 @@ def _describe(coverage: Coverage) -> str:
         until = format_time(coverage.proven_until_ms)
         text = f"{extent} up to {until}; anything later is only its word"
     if coverage.expired_until_ms:
+        text = text or "no access is retained"
         text += f"; accesses before {format_time(coverage.expired_until_ms)} may have expired"
     return f"{coverage.provider}: {text or 'the ledger shows no access to its personal data'}."
 

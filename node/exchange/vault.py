@@ -10,6 +10,7 @@ commitments and tags can no longer be opened, but every proof on the ledger rema
 | `case`, `actor`  | the value           | empty; the exchange id follows the hashed name         |
 | `subject`        | public key, subject | the subject's tag, and its proof if a query named her  |
 | `subject-count`  | public key          | number of distinct subjects tagged under the key       |
+| `tagged-access`  | period, tag, number | an `AccessRow` (`node.exchange.access_table`)          |
 | `write-call`     | commitment          | the call of a consumer's write, for its proof of filing |
 | any other        | document id         | a document: a tag key, a request, a notice, a consent  |
 
@@ -25,6 +26,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `w` exchange id       | marker of a provider's write: its outcome if the node crashes |
 | `u` exchange id       | plaintext: grant id and height of an unfinished exchange      |
 | `e` record id         | plaintext: grant id and record of a pending revocation        |
+| `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
 | `j` job               | plaintext: the `Progress` of a background job                 |
 | `v`                   | empty: verifies the node's secret                             |
 | `r`                   | plaintext: marks a copy, whose scopes may have expired since  |
@@ -52,6 +54,7 @@ from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
 from node.credentials.identity import Identity
 from node.errors import StoreMissing, VaultTooOld
+from node.exchange.access_table import AccessTable
 from node.storage.group_commit import GroupCommitWriter
 from node.storage.kv_store import KeyValueStore, SyncTimer
 from node.storage.scope_schedule import Scope as Scope
@@ -603,6 +606,10 @@ class Vault:
     def _get_tag(self, scope: Scope, name: bytes) -> SubjectTag | None:
         content = self._scoped.get(scope, "subject", name)
         return None if content is None else SubjectTag(content[:TAG_BYTES], content[TAG_BYTES:])
+
+    def get_access_table(self, ledger_id: bytes, period: int) -> AccessTable:
+        """Return the provider's table of one period's accesses by subject tag."""
+        return AccessTable(self._store, self._scoped, ledger_id, period)
 
     def put_tag_key(self, public_key: bytes, seed: bytes, *, scope: Scope) -> asyncio.Future[None]:
         """Store the private key of a grant's subject tags."""

@@ -19,6 +19,7 @@ from node.exchange.vault import Vault
 from node.health.runtime_checks import Health
 from node.outbound.http import Outgoing
 from node.policies.auto_approval import AutoApprover
+from node.privacy.access_history import AccessHistory
 from node.privacy.access_log import AccessLogService
 from node.privacy.consent_portal import ConsentPortal
 from node.privacy.consent_store import ConsentStore
@@ -89,6 +90,7 @@ class DepartmentContext:
     usage_indexer: UsageIndexer
     retention: RetentionEnforcer
     access_log: AccessLogService
+    access_history: AccessHistory
     consents: ConsentPortal
     consent_store: ConsentStore
     portals: PortalGrantManager

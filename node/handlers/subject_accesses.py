@@ -1,6 +1,5 @@
 """Finds all accesses to one person's data at a provider, for an auditor or an access request."""
 
-import asyncio
 from collections.abc import Sequence
 
 from audit.usage_index import SubjectAccesses
@@ -8,31 +7,29 @@ from node.credentials.tokens import Token
 from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
+from node.privacy.access_history import FoundAccesses
 from node.sources.base import SourceUnavailable
-from node.system.threads import in_thread
+
+RETRY_AFTER_MS = 10_000
 
 
 async def find_subject_accesses(
-    department: DepartmentContext,
-    token: Token,
-    identifiers: Sequence[str],
-    reason: str,
-    *,
-    about: bytes | None = None,
-) -> list[SubjectAccesses]:
-    """Log the access, and return the accesses under each identifier. Raises Problem.
-
-    Args:
-        about: The id of the data subject's request that is being answered.
-    """
-    await log_data_access(department, token, reason, act="subject-shown", about=about)
-    service = department.access_log
-    loop = asyncio.get_running_loop()
+    department: DepartmentContext, token: Token, identifiers: Sequence[str], request_id: bytes
+) -> FoundAccesses:
+    """Log the access, and return all retained accesses for a person's request. Raises Problem."""
+    await log_data_access(department, token, "", act="subject-shown", about=request_id)
     try:
-        async with service.audits:
-            return [
-                await in_thread(service.audit_subject, department.name, identifier, loop)
-                for identifier in identifiers
-            ]
+        return await department.access_history.find(identifiers)
     except SourceUnavailable as error:
-        raise Problem("busy", str(error), retry_after_ms=10_000) from None
+        raise Problem("busy", str(error), retry_after_ms=RETRY_AFTER_MS) from None
+
+
+async def audit_subject_accesses(
+    department: DepartmentContext, token: Token, identifier: str, period: int | None, reason: str
+) -> SubjectAccesses:
+    """Log the access, and return one period's accesses with their proofs. Raises Problem."""
+    await log_data_access(department, token, reason, act="subject-shown")
+    try:
+        return await department.access_history.audit_subject(identifier, period)
+    except SourceUnavailable as error:
+        raise Problem("busy", str(error), retry_after_ms=RETRY_AFTER_MS) from None

@@ -1,122 +1,203 @@
-"""Finds all accesses to a person's data at a provider, whether indexed or not."""
+"""Finds all accesses to a person's data at a provider, for auditors, access reports and notices.
+
+Unlike her access log, the result includes the latest accesses and those under deferred grants
+(`node.privacy.unindexed_accesses`). Periods are searched one at a time. A cancelled search stops
+at the end of its current period, and concurrent searches take turns.
+"""
 
 import asyncio
-import time
-from functools import cache
-
-from anyio import CapacityLimiter
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, TypeVar
 
 from audit.usage_index import (
     SubjectAccesses,
     UnindexedAccess,
+    get_progress,
+    iter_indexed_accesses,
+    iter_state_list,
 )
-from contracts.catalogue import (
-    normalize_identifier,
+from contracts.catalogue import normalize_identifier
+from contracts.grants import Grant, get_grant
+from contracts.periods import (
+    GrantPeriod,
+    Period,
+    get_grant_period,
+    get_period,
+    get_provider_periods,
 )
-from contracts.grants import Grant, get_grant, get_subject_tag_key
+from contracts.state import grants_list, period_grants_list
 from contracts.subjects import subject_tag
-from contracts.usage_index import get_latest_index
+from contracts.usage_index import AccessTerms
 from ledger.codec import encode
-from ledger.errors import Malformed
 from ledger.store_keys import Get
-from ledger.vrf import VrfKey
 from node.errors import Unavailable
-from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import Vault
-from node.peers.rpc import PeerUnavailable, RpcError
+from node.exchange.vault import Scope, Vault
+from node.peers.rpc import RpcError
 from node.privacy.access_log import AccessLogService
-from node.privacy.usage_index import UsageIndexer
+from node.privacy.unindexed_accesses import UnindexedAccesses
 from node.runtime.node import Node
 from node.sources.base import SourceUnavailable
+from node.system.threads import in_thread
 
-UNINDEXED_BUDGET_S = 30.0
-"""Time budget for searching the receipts that no index covers yet, per auditor's request."""
+UPDATE_TIMEOUT_S = 15.0
+"""How long a search waits for the vault's table to catch up, for example after a restore."""
+
+Result = TypeVar("Result")
+
+
+class FoundAccess(NamedTuple):
+    """An access to a person's data under one of her identifiers. `time_ms` is Unix time."""
+
+    grant_id: bytes
+    identifier: str
+    access_id: bytes
+    time_ms: int
+    terms: AccessTerms
+
+
+@dataclass(slots=True)
+class FoundAccesses:
+    """A person's accesses, in no particular order.
+
+    Attributes:
+        is_unindexed_whole: Whether all receipts that no index covers were searched.
+    """
+
+    accesses: list[FoundAccess] = field(default_factory=list)
+    is_unindexed_whole: bool = True
+
+
+class _Query(NamedTuple):
+    identifiers: Sequence[str]
+    loop: asyncio.AbstractEventLoop
+    dataset: str | None = None
+    unindexed_only: bool = False
 
 
 class AccessHistory:
-    """Searches one department's accesses for auditors, access reports and notices."""
+    """Searches the accesses to one department's data.
+
+    Its methods raise `SourceUnavailable` if an index, the vault or a tag key is not available at
+    the moment.
+    """
 
     def __init__(
         self,
-        *,
         node: Node,
+        department: str,
         vault: Vault,
-        indexer: UsageIndexer,
-        tag_keys: TagKeys,
+        unindexed: UnindexedAccesses,
         access_log: AccessLogService,
     ) -> None:
         self._node = node
+        self._department = department
         self._vault = vault
-        self._indexer = indexer
-        self._tag_keys = tag_keys
+        self._unindexed = unindexed
         self._access_log = access_log
-        self.audits = CapacityLimiter(1)
+        self._thread_lock = asyncio.Lock()
 
-    def audit_subject(
-        self, provider: str, identifier: str, loop: asyncio.AbstractEventLoop
-    ) -> SubjectAccesses:
-        """Return a person's access log, and her accesses that it does not cover. Blocking.
+    async def find(self, identifiers: Sequence[str], dataset: str | None = None) -> FoundAccesses:
+        """Return a person's accesses in all retained periods, without proofs.
 
-        Raises:
-            SourceUnavailable: The index or a tag key is not available at the moment.
+        Args:
+            dataset: If given, only the grants on this dataset are searched.
         """
-        if get_latest_index(self._node.view(), provider) is None:
-            return SubjectAccesses(
-                provider, None, *self._find_unindexed(lambda _: None, identifier, loop)
-            )
-        try:
-            # Read before the log is built, so that a new index causes an overlap and not a gap.
-            _, index = self._indexer.published()
-        except Unavailable as error:
-            raise SourceUnavailable(str(error)) from None
-        log = encode(self._access_log.build_access_log([identifier], loop))
-        return SubjectAccesses(provider, log, *self._find_unindexed(index, identifier, loop))
+        periods = get_provider_periods(self._node.view(), self._department).retained
+        query = _Query(identifiers, asyncio.get_running_loop(), dataset)
+        return await self._search(list(periods.values()), query)
 
-    def _find_unindexed(
-        self, index: Get, identifier: str, loop: asyncio.AbstractEventLoop
-    ) -> tuple[list[UnindexedAccess], bool]:
-        """Return a person's accesses that an index lacks, and whether all receipts were opened."""
+    async def audit_subject(self, identifier: str, number: int | None = None) -> SubjectAccesses:
+        """Return a person's access log of one period, and her accesses that it does not cover.
 
-        @cache
-        def compute_tag(grant_id: bytes, epoch: int) -> bytes | None:
-            key = self._load_tag_key(grant_id, epoch, loop)
-            normalized = normalize_identifier(identifier, self._get_grant(grant_id).normalization)
-            return None if key is None else subject_tag(key, grant_id, normalized)
+        Args:
+            number: The period, by default the latest retained one.
+        """
+        provider, loop = self._department, asyncio.get_running_loop()
+        periods = get_provider_periods(self._node.view(), provider).retained
+        if number is None:
+            number = max(periods, default=None)
+        if number is None or number not in periods:
+            return SubjectAccesses(provider, list(periods), number, None, [], True)
+        # The log is built last, so that a new index causes an overlap and not a gap.
+        query = _Query([identifier], loop, unindexed_only=True)
+        found = await self._search([periods[number]], query)
+        log = await self._run(self._encode_log, number, query)
+        unindexed = [
+            UnindexedAccess(each.grant_id.hex(), each.access_id.hex(), each.terms.fields)
+            for each in found.accesses
+        ]
+        return SubjectAccesses(
+            provider, list(periods), number, log, unindexed, found.is_unindexed_whole
+        )
 
-        found: list[UnindexedAccess] = []
-        is_complete, deadline_s = True, time.monotonic() + UNINDEXED_BUDGET_S
-        try:
-            for batch, openings in self._indexer.iter_unindexed(index):
-                if time.monotonic() > deadline_s:
-                    return found, False
-                tag = compute_tag(batch.grant_id, batch.epoch)
-                for (access, receipt), opening in zip(batch.receipts, openings, strict=True):
-                    if tag is None or opening is None:
-                        is_complete = is_complete and not receipt.subjects
-                        continue
-                    found += (
-                        UnindexedAccess(batch.grant_id.hex(), access.hex(), group.fields)
-                        for group in opening.groups
-                        if tag in group.tags
-                    )
-        except (Malformed, PeerUnavailable, RpcError, Unavailable):
-            return found, False
-        return found, is_complete
-
-    def _load_tag_key(
-        self, grant_id: bytes, epoch: int, loop: asyncio.AbstractEventLoop
-    ) -> VrfKey | None:
-        """Return an epoch's private key, or None if it is lost, expired or absent. Blocking."""
-        public_key = get_subject_tag_key(self._node.view(), grant_id, epoch)
-        if public_key is None or self._get_grant(grant_id).get_tag_epoch(epoch) is None:
+    def _encode_log(self, number: int, query: _Query) -> bytes | None:
+        period = get_period(self._node.view(), self._department, number)
+        if period is None or not period.indexed_until_ms:
             return None
-        seed = self._vault.get_tag_key(public_key)
-        if seed is None:
-            fetch = self._tag_keys.fetch_seed(grant_id, epoch, public_key)
-            seed = asyncio.run_coroutine_threadsafe(fetch, loop).result()
-        return None if seed is None else VrfKey(seed)
+        return encode(self._access_log.build_access_log(query.identifiers, number, query.loop))
 
-    def _get_grant(self, grant_id: bytes) -> Grant:
-        grant = get_grant(self._node.view(), grant_id)
-        assert grant is not None, "an indexed grant is in the state"
-        return grant
+    async def _run(self, function: Callable[..., Result], *arguments: Any) -> Result:
+        async with self._thread_lock:
+            return await in_thread(function, *arguments)
+
+    async def _search(self, periods: Sequence[Period], query: _Query) -> FoundAccesses:
+        found = FoundAccesses(is_unindexed_whole=False)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(UPDATE_TIMEOUT_S):
+                    updated = [await self._unindexed.update(each) for each in reversed(periods)]
+                    found.is_unindexed_whole = all(updated)
+            for period in periods:
+                await self._run(self._search_period, period.number, query, found)
+        except (RpcError, Unavailable) as error:
+            raise SourceUnavailable(str(error)) from None
+        return found
+
+    def _search_period(self, number: int, query: _Query, found: FoundAccesses) -> None:
+        """Add a period's accesses to `found`. Blocking."""
+        view = self._node.view()
+        period = get_period(view, self._department, number)
+        if period is None:
+            return  # it has expired meanwhile
+        list_key = period_grants_list(self._department, number)
+        if query.dataset is not None:
+            list_key = grants_list(self._department, query.dataset)
+        with self._unindexed.open_index(period) as index:
+            for grant_id in sorted(set(iter_state_list(self._node.store.get, list_key))):
+                used = get_grant_period(view, grant_id, number)
+                if used is not None and (grant := get_grant(view, grant_id)) is not None:
+                    self._search_grant(index.get, grant, used, query, found)
+
+    def _search_grant(
+        self, index: Get, grant: Grant, used: GrantPeriod, query: _Query, found: FoundAccesses
+    ) -> None:
+        grant_id = grant.grant_id
+        table = self._vault.get_access_table(self._node.ledger_id, used.number)
+        cursor, first_line = table.get_cursor(grant_id), get_progress(index, grant_id, used).line
+        has_unindexed = cursor.local_position > (first_line, 0)
+        if cursor.complete_from_line > first_line:
+            found.is_unindexed_whole = False
+        if query.unindexed_only and not has_unindexed:
+            return
+        for epoch in used.epochs:
+            state = grant.get_tag_epoch(epoch)
+            if state is None:
+                continue
+            key = self._access_log.load_tag_key(grant_id, epoch, query.loop)
+            if key is None:
+                found.is_unindexed_whole &= not has_unindexed
+                continue
+            for identifier in query.identifiers:
+                normalized = normalize_identifier(identifier, grant.normalization)
+                tag = subject_tag(key, grant_id, normalized)
+                if not query.unindexed_only:
+                    for indexed in iter_indexed_accesses(index, grant_id + tag):
+                        found.accesses.append(FoundAccess(grant_id, identifier, *indexed))
+                rows = table.find(Scope(grant_id, state.period), tag) if has_unindexed else []
+                found.accesses += (
+                    FoundAccess(grant_id, identifier, row.access, row.time_ms, row.terms)
+                    for row in rows
+                    if first_line <= row.line < grant.receipts.count
+                )

@@ -296,7 +296,7 @@ class AccessLogService:
                     grant = self._get_grant(grant_id)
                     if dataset not in (None, grant.request.dataset):
                         continue
-                    key = self._load_tag_key(grant_id, epoch, loop)
+                    key = self.load_tag_key(grant_id, epoch, loop)
                     if key is None:
                         continue
                     for identifier, proofs in zip(identifiers, accesses, strict=True):
@@ -309,7 +309,7 @@ class AccessLogService:
             period, until_ms, covered, tuple(identifiers), tuple(map(tuple, accesses)), terms
         )
 
-    def _load_tag_key(
+    def load_tag_key(
         self, grant_id: bytes, epoch: int, loop: asyncio.AbstractEventLoop
     ) -> VrfKey | None:
         """Return an epoch's private key, or None if it is lost, expired or absent. Blocking."""

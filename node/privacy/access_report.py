@@ -4,15 +4,14 @@ It contains what Article 15(1) of the GDPR asks for, as far as the ledger knows 
 auditor's listing it is meant for the person, so it omits everything under a deferred grant.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping
 
-from audit.usage_index import ACCESS_LOG, SubjectAccesses, get_line_terms, read_access
 from common.i18n import Language
 from common.workbook import Sheet
 from contracts.grants import Grant
 from contracts.usage_index import AccessTerms, is_disclosed
 from ledger.timestamps import format_time
+from node.privacy.access_history import FoundAccesses
 from node.privacy.grant_descriptions import (
     describe_retention,
     describe_term,
@@ -24,20 +23,10 @@ from node.privacy.grant_descriptions import (
 from node.storage.leveldb import StateView
 
 
-class _Access(NamedTuple):
-    time_ms: int
-    grant_id: bytes
-    terms: AccessTerms
-
-
 def build_access_report(
-    view: StateView, provider: str, found: Sequence[SubjectAccesses], _: Language, *, now_ms: int
+    view: StateView, provider: str, found: FoundAccesses, _: Language, *, now_ms: int
 ) -> Sheet:
-    """List a person's accesses, newest first, and then those that may concern anybody. Blocks.
-
-    Args:
-        found: This node's `AccessLogService.audit_subject` for each of her identifiers.
-    """
+    """List a person's accesses, newest first, and then those that may concern anybody. Blocks."""
     grants = {
         grant.grant_id: grant
         for grant in iter_grants(view, provider)
@@ -45,11 +34,11 @@ def build_access_report(
     }
     datasets = {grant.request.dataset_name for grant in grants.values()}
     titles = {name: load_field_titles(view, name, _) for name in datasets}
-    accesses = dict(item for each in found for item in _iter_accesses(view, each))
+    accesses = {each.access_id: each for each in found.accesses}  # identifiers may share one
     rows = [
-        _describe(view, grants[grant_id], format_time(time_ms), terms, titles, _)
-        for time_ms, grant_id, terms in sorted(accesses.values(), key=lambda each: -each.time_ms)
-        if grant_id in grants
+        _describe(view, grants[each.grant_id], format_time(each.time_ms), each.terms, titles, _)
+        for each in sorted(accesses.values(), key=lambda each: -each.time_ms)
+        if each.grant_id in grants
     ]
     for grant in grants.values():
         request = grant.request
@@ -62,22 +51,11 @@ def build_access_report(
         )
     headings = (_("Recipient"), _("Access"), _("Data"), _("Fields"), _("Purpose"))
     notes = _list_notes(view, provider, _, now_ms=now_ms)
-    if not all(each.is_unindexed_whole for each in found):
+    if not found.is_unindexed_whole:
         notes.insert(0, _("Incomplete: the most recent accesses could not all be searched."))
     return Sheet(
         _("Access log"), notes, (*headings, _("Legal basis"), _("Entry retained for")), rows
     )
-
-
-def _iter_accesses(view: StateView, found: SubjectAccesses) -> Iterator[tuple[bytes, _Access]]:
-    """Yield each access with its id, which identifies those that are listed twice."""
-    lists = [] if found.log is None else ACCESS_LOG.decode(found.log).list_accesses()
-    for grant_id, indexed in lists:
-        yield from ((each.access, _Access(each.time_ms, grant_id, each.terms)) for each in indexed)
-    for each in found.unindexed:
-        grant_id, access_id = bytes.fromhex(each.grant_id), bytes.fromhex(each.access_id)
-        time_ms, line, _receipt = read_access(view.reader.get, grant_id, access_id)
-        yield access_id, _Access(time_ms, grant_id, get_line_terms(line, each.fields))
 
 
 def _iter_untagged(view: StateView, grant: Grant, _: Language) -> Iterator[str]:

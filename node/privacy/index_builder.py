@@ -125,7 +125,7 @@ class IndexBuilder:
             period = get_period(view, provider, store_id.period)
             if period is None or store_id.is_expired(view):
                 return None
-            ledger, index = self._throttled(snapshot.get), self._throttled(store.get)
+            ledger, index = self.throttled(snapshot.get), self.throttled(store.get)
             for batch in iter_pending_batches(
                 ledger, view, index, provider=provider, period=period, until_ms=until_ms
             ):
@@ -139,7 +139,12 @@ class IndexBuilder:
             return get_index_summary(store.get)
 
     def collect_openings(
-        self, provider: str, period: int, receipts: Sequence[tuple[bytes, Receipt]]
+        self,
+        provider: str,
+        period: int,
+        receipts: Sequence[tuple[bytes, Receipt]],
+        *,
+        local_only: bool = False,
     ) -> list[OpenedTags | None]:
         """Return the verified tags of receipts, from the vault or the provider's nodes. Blocking.
 
@@ -148,6 +153,7 @@ class IndexBuilder:
 
         Args:
             receipts: At most OPEN_TAGS_IDS_MAX, each with the ledger id in its record.
+            local_only: Do not call other nodes.
         """
         openings: list[OpenedTags | None] = [None] * len(receipts)
         exchange_ids = [receipt.exchange_id for _, receipt in receipts]
@@ -156,12 +162,14 @@ class IndexBuilder:
             positions: Sequence[int], candidates: Iterable[OpenedTags | None]
         ) -> None:
             for position, opening in zip(positions, candidates, strict=False):
-                self._throttle()
+                self.throttle()
                 if verify_opened_tags(*receipts[position], opening) is not None:
                     openings[position] = opening
 
         if provider == self._department:
             accept_matching(range(len(receipts)), map(self._get_local_opening, exchange_ids))
+        if local_only:
+            return openings
         # A receipt without subjects has no tags to open.
         tagged = [position for position, (_, receipt) in enumerate(receipts) if receipt.subjects]
         for node_id in self.list_other_nodes(provider):
@@ -226,16 +234,17 @@ class IndexBuilder:
             return None
         return OpenedTags(entry.subjects_blinding, entry.subjects)
 
-    def _throttled(self, get: Get) -> Get:
+    def throttled(self, get: Get) -> Get:
         """Wrap a store's `get`. Indexing reads all the time, so that throttles all of it."""
 
         def throttled_get(key: bytes) -> bytes | None:
-            self._throttle()
+            self.throttle()
             return get(key)
 
         return throttled_get
 
-    def _throttle(self) -> None:
+    def throttle(self) -> None:
+        """Sleep if the thread has worked for `THROTTLE_STEP_S` since it last did."""
         worked_s = time.thread_time() - self._resumed_cpu_s
         if worked_s >= THROTTLE_STEP_S:
             if self._stopping.wait(THROTTLE_FACTOR * worked_s):

@@ -1,7 +1,7 @@
 """Notifies the recipients of corrected data, collects their confirmations, and records the root.
 
     decision ──> notices to the recipients known so far, retried until each one is confirmed
-    first recounted index after it ──> the final list of recipients ──> `subject-request.notify`
+    the next cutoff, once recounted ──> the final list of recipients ──> `subject-request.notify`
 
 Only the node that made the decision does this, because the notices are blinded with its secret. It
 finds its work on the ledger, so a restart loses nothing. `node.privacy.notices` is the other side.
@@ -24,14 +24,14 @@ from audit.notices import (
     NoticeSubject,
     compute_notices_root,
     get_notice_state,
-    iter_accesses,
     list_recipients,
 )
-from audit.usage_index import ACCESS_LOG, read_access, read_receipt
+from audit.usage_index import read_access, read_receipt
 from contracts.catalogue import get_dataset, normalize_identifier
 from contracts.consortium import get_setting, is_retired, may_act_for
 from contracts.grants import Grant, get_grant
-from contracts.state import grants_list
+from contracts.periods import Period, get_provider_periods
+from contracts.state import View, grants_list
 from contracts.subject_requests import (
     RequestContent,
     SubjectRequestNotify,
@@ -49,7 +49,7 @@ from node.exchange.errors import SignInRefused
 from node.exchange.openings import queried_subjects
 from node.exchange.vault import Progress, ProviderEntry, Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
-from node.privacy.access_log import AccessLogService
+from node.privacy.access_history import AccessHistory, FoundAccesses
 from node.privacy.department_rpc import RESPONSE_BYTES_MAX, call_department
 from node.privacy.id_token import check_portal_node, verify_id_token
 from node.privacy.issuer_keys import IssuerKeys
@@ -61,6 +61,7 @@ from node.privacy.notices import (
 )
 from node.privacy.portal_grants import iter_grants
 from node.privacy.subject_requests import SubjectRequestService
+from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import SourceUnavailable
 from node.system.periodic import run_periodically
@@ -105,14 +106,16 @@ class NoticeSender:
         author: RecordSigner,
         vault: Vault,
         requests: SubjectRequestService,
-        access_log: AccessLogService,
+        history: AccessHistory,
+        indexer: UsageIndexer,
         issuer_keys: IssuerKeys,
     ) -> None:
         self._node = node
         self._author = author
         self._vault = vault
         self._requests = requests
-        self._access_log = access_log
+        self._history = history
+        self._indexer = indexer
         self._issuer_keys = issuer_keys
         self._job = b"notices" + node.ledger_id
         self._seen_count, unfinished = vault.get_progress(self._job)
@@ -159,11 +162,11 @@ class NoticeSender:
             return True
         until_ms = 0 if outbox.until_ms else await in_thread(self._find_cutoff, request)
         if progress.exchange_ids is None or until_ms:
-            content, loop = documents.submission.content, asyncio.get_running_loop()
-            async with self._access_log.audits:
-                found, progress.exchange_ids = await in_thread(
-                    self._build_outbox, request_id, content, outbox.until_ms or until_ms, loop
-                )
+            content = documents.submission.content
+            accesses = await self._history.find(content.identifiers, content.draft.dataset or "")
+            found, progress.exchange_ids = await in_thread(
+                self._build_outbox, request_id, content, accesses, outbox.until_ms or until_ms
+            )
             if not outbox.until_ms:
                 outbox = await self._replace_notices(request_id, found)
         await asyncio.gather(*map(self._deliver, self._list_unconfirmed(outbox)))
@@ -176,13 +179,16 @@ class NoticeSender:
         return False
 
     def _find_cutoff(self, request: SubjectRequestState) -> int:
-        """Return the cutoff of the first recounted index after the decision, or 0. Blocking."""
-        view, provider, until_ms = self._node.view(), self._author.department, 0
-        state = get_latest_index(view, provider)
-        while state is not None and state.index.until_ms >= (request.ended_ms or 0):
-            until_ms = state.index.until_ms if state.confirmed else until_ms
-            state = get_index(view, provider, state.before_ms)
-        return until_ms
+        """Return the first cutoff after the decision once it is recounted, or else 0. Blocking."""
+        settled_ms, decided_ms = self._indexer.settled_ms(), request.ended_ms or 0
+        view, provider = self._node.view(), self._author.department
+        interval_ms = get_setting(view, "index-interval-ms")
+        until_ms = decided_ms - decided_ms % interval_ms + interval_ms
+        if settled_ms < until_ms:
+            return 0
+        periods = get_provider_periods(view, provider).retained.values()
+        is_final = all(_is_recounted(view, provider, period, until_ms) for period in periods)
+        return until_ms if is_final else 0
 
     # Finding the recipients.
 
@@ -190,8 +196,8 @@ class NoticeSender:
         self,
         request_id: bytes,
         content: RequestContent,
+        found: FoundAccesses,
         until_ms: int,
-        loop: asyncio.AbstractEventLoop,
     ) -> tuple[_Outbox, dict[bytes, tuple[bytes, ...]]]:
         """Return the notices, and the exchanges that each may list by grant. Blocking.
 
@@ -201,7 +207,10 @@ class NoticeSender:
         provider, now_ms = self._author.department, self._node.clock.now_ms()
         list_key = grants_list(provider, content.draft.dataset or "")
         grants = {grant.grant_id: grant for grant in iter_grants(self._node, list_key)}
-        accesses, is_complete = self._find_accesses(content.identifiers, loop)
+        accesses = (
+            Access(each.grant_id, each.access_id, each.identifier, each.time_ms, each.terms.fields)
+            for each in found.accesses
+        )
         recipients = list_recipients(grants.values(), accesses, content.draft, until_ms or now_ms)
         openings, leaves, exchange_ids = [], [], {}
         for grant_id, grant in grants.items():
@@ -218,29 +227,10 @@ class NoticeSender:
                 openings.append(NoticeOpening(notice, None))
                 exchange_ids[grant_id] = tuple(known)[-EXCHANGES_MAX:]
         # A missing opening may be at a node that is offline. It may be lost, so limit the wait.
-        waited_ms = now_ms - until_ms
-        if until_ms and (
-            is_complete or waited_ms > get_setting(self._node.view(), "index-interval-ms")
-        ):
+        has_waited = now_ms - until_ms > get_setting(self._node.view(), "index-interval-ms")
+        if until_ms and (found.is_unindexed_whole or has_waited):
             return _Outbox(tuple(openings), (), until_ms, b"".join(sorted(leaves))), exchange_ids
         return _Outbox(tuple(openings)), exchange_ids
-
-    def _find_accesses(
-        self, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
-    ) -> tuple[list[Access], bool]:
-        """Return a person's accesses, even deferred ones, and whether all receipts were opened."""
-        accesses: list[Access] = []
-        is_complete = True
-        for identifier in identifiers:
-            found = self._access_log.audit_subject(self._author.department, identifier, loop)
-            is_complete = is_complete and found.is_unindexed_whole
-            if found.log is not None:
-                accesses += iter_accesses(ACCESS_LOG.decode(found.log))
-            for each in found.unindexed:
-                grant_id, access_id = bytes.fromhex(each.grant_id), bytes.fromhex(each.access_id)
-                time_ms, _, _ = read_access(self._node.store.get, grant_id, access_id)
-                accesses.append(Access(grant_id, access_id, identifier, time_ms, each.fields))
-        return accesses, is_complete
 
     def _select_identified(self, grant: Grant, accesses: Sequence[Access]) -> dict[bytes, Access]:
         """Return the accesses whose consumer knows whom they were about, by exchange id."""
@@ -382,3 +372,14 @@ class NoticeSender:
         return NoticeReport(
             submission.content, outbox.leaves, tuple(shown), tuple(sorted(delivered))
         )
+
+
+def _is_recounted(view: View, provider: str, period: Period, until_ms: int) -> bool:
+    """Return True if a period needs no index at a cutoff, beyond those that are confirmed."""
+    state = get_latest_index(view, provider, period.number)
+    while state is not None and not state.confirmed:
+        if state.index.until_ms < until_ms:
+            return False
+        state = get_index(view, provider, period.number, state.before_ms)
+    confirmed_ms = 0 if state is None else state.index.until_ms
+    return not replace(period, indexed_until_ms=confirmed_ms).is_index_due(until_ms)

@@ -31,6 +31,7 @@ from audit.notices import (
 from contracts.consortium import may_act_for
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.grants import Grant, get_grant
+from contracts.periods import get_provider_periods
 from contracts.subject_requests import SubjectRequestState, get_notices_due_ms, get_subject_request
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import BadSignature, Malformed
@@ -41,7 +42,6 @@ from node.errors import Unavailable, describe_unavailable
 from node.exchange.vault import ConsumerEntry, Listing, Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.department_rpc import RESPONSE_BYTES_MAX, call_department
-from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.system.threads import in_thread
 
@@ -148,13 +148,10 @@ class NoticeService:
         received_count: Number of notices stored since startup. Event streams watch it.
     """
 
-    def __init__(
-        self, *, node: Node, author: RecordSigner, vault: Vault, indexer: UsageIndexer
-    ) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault) -> None:
         self._node = node
         self._author = author
         self._vault = vault
-        self._indexer = indexer
         self.received_count = 0
         self._store_lock = asyncio.Lock()  # a notice must be listed under one time only
 
@@ -333,10 +330,12 @@ class NoticeService:
                 recipients = await in_thread(self._list_recipients, report)
         due_ms = get_notices_due_ms(self._node.view(), request)
         recorded_ms = None if request.notices is None else request.notices.event.time_ms
-        # A holder whose data has never been read has no index to name, and nobody to notify.
-        is_late = (recorded_ms or self._node.clock.now_ms()) > due_ms and await in_thread(
-            self._indexer.has_accesses, holder, request.ended_ms or 0
+        # A holder whose data had never been read has nobody to notify.
+        stored = get_provider_periods(self._node.view(), holder)
+        was_read = stored.expired_until_ms > 0 or any(
+            period.unused_until_ms < (request.ended_ms or 0) for period in stored.periods
         )
+        is_late = was_read and (recorded_ms or self._node.clock.now_ms()) > due_ms
         return NoticeStatus(
             request.request_id.hex(), holder, recipients, recorded_ms, due_ms, is_late
         )

@@ -11,6 +11,7 @@ stores of `index_stores`.
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import nullcontext
 from functools import cache, partial
 from pathlib import Path
 
@@ -37,6 +38,7 @@ from node.privacy.index_builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBui
 from node.privacy.index_publisher import IndexPublisher
 from node.privacy.index_recounter import IndexRecounter, list_due_recounters
 from node.privacy.index_stores import IndexStores
+from node.privacy.unindexed_accesses import UnindexedAccesses
 from node.replica import ports
 from node.runtime.node import Node
 from node.runtime.prover import NotCertified
@@ -74,6 +76,14 @@ class UsageIndexer:
         self._recounter = IndexRecounter(node, name, self._stores, self._builder, self._submit)
         self.publisher = IndexPublisher(
             node, name, vault, self._stores, self._builder, self._submit
+        )
+        self.unindexed = UnindexedAccesses(
+            node=node,
+            department=name,
+            vault=vault,
+            publisher=self.publisher,
+            builder=IndexBuilder(node, name, vault, self._stores),
+            settled_ms=self.settled_ms,
         )
         self._poll_lock = asyncio.Lock()
         self._active_senders: set[bytes] = set()
@@ -166,12 +176,14 @@ class UsageIndexer:
         return not any(each.is_expired(self._node.view()) for each in self._stores.list_ids())
 
     async def serve_tags(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
-        """Handle the `open-tags` RPC, for one request per sender at a time."""
+        """Handle the `open-tags` RPC, for one request per recounter at a time."""
         period, ids = _split_request(body)
         until_ms = self._authorize_reader(sender, period)
         if not ids or len(ids) % HASH_BYTES or len(ids) > HASH_BYTES * OPEN_TAGS_IDS_MAX:
             raise RpcError("malformed-request", f"expected 1 to {OPEN_TAGS_IDS_MAX} exchange ids")
-        async with SingleRequestGuard(self._active_senders, sender):
+        # The department's own nodes update their index and their unindexed accesses concurrently.
+        guard = SingleRequestGuard(self._active_senders, sender)
+        async with nullcontext() if until_ms is None else guard:
             response = await in_thread(self._encode_openings, hashes_of(ids), period, until_ms)
             for offset in range(0, len(response), RESPONSE_TARGET_BYTES):
                 yield response[offset : offset + RESPONSE_TARGET_BYTES]
@@ -194,6 +206,7 @@ class UsageIndexer:
     def close(self) -> None:
         """Close the stores."""
         self._builder.close()
+        self.unindexed.close()
         self._stores.close()
 
     def _authorize_reader(self, sender: bytes, period: int) -> int | None:

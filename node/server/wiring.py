@@ -33,6 +33,7 @@ from node.health.runtime_checks import HEALTH_METHOD, Health
 from node.outbound.http import Outgoing
 from node.peers.rpc import RpcHandler, hosted_method_name
 from node.policies.auto_approval import AutoApprover
+from node.privacy.access_history import AccessHistory
 from node.privacy.access_log import DETAILS_METHOD, AccessLogService
 from node.privacy.consent_lookup import ConsentLookup
 from node.privacy.consent_portal import ConsentPortal
@@ -150,6 +151,7 @@ def _background_workers(
         *(department.approver.run for department in owner.departments),
         *(AuditLog(department).run for department in owner.departments),
         *(department.usage_indexer.run for department in owner.departments),
+        *(department.usage_indexer.unindexed.run for department in owner.departments),
         *(department.retention.run for department in owner.departments),
         *(department.notice_sender.run for department in owner.departments),
         *(department.portals.run for department in owner.departments),
@@ -283,7 +285,7 @@ def _assemble_department(
     shared: SharedComponents, *, hosted_config: Config | None
 ) -> DepartmentContext:
     """Build the components of a hosted department, or of the node's own if there is no config."""
-    node = shared.node
+    node, issuer_keys = shared.node, shared.issuer_keys
     config = hosted_config or node.config
     keys, tokens = config.path(config.node.keys), _load_tokens(config)
     identity = node.identity if hosted_config is None else load_identity(keys)
@@ -298,9 +300,10 @@ def _assemble_department(
     indexer = UsageIndexer(node=node, author=signer, vault=vault, directory=spool_dir / "uses")
     tag_keys = TagKeys(node=node, author=signer, vault=vault)
     access_log = AccessLogService(
-        node=node, vault=vault, indexer=indexer, tag_keys=tag_keys, issuer_keys=shared.issuer_keys
+        node=node, vault=vault, indexer=indexer, tag_keys=tag_keys, issuer_keys=issuer_keys
     )
-    consent_store = ConsentStore(node, signer.department, vault, shared.issuer_keys)
+    history = AccessHistory(node, signer.department, vault, indexer.unindexed, access_log)
+    consent_store = ConsentStore(node, signer.department, vault, issuer_keys)
     provider = Provider(
         node=node,
         author=signer,
@@ -312,7 +315,8 @@ def _assemble_department(
         **_create_spools(config),
     )
     preparer = provider.report_preparer
-    request_store = RequestStore(node, signer.department, vault, shared.issuer_keys)
+    clear_caches = (tag_keys.clear_cache, consumer.clear_tag_cache)
+    request_store = RequestStore(node, signer.department, vault, issuer_keys)
     requests = SubjectRequestService(node, signer, request_store)
     return DepartmentContext(
         shared=shared,
@@ -336,17 +340,14 @@ def _assemble_department(
         approver=AutoApprover(node=node, author=signer),
         usage_indexer=indexer,
         retention=RetentionEnforcer(
-            node=node,
-            author=signer,
-            vault=vault,
-            indexer=indexer,
-            clear_caches=(tag_keys.clear_cache, consumer.clear_tag_cache),
+            node=node, author=signer, vault=vault, indexer=indexer, clear_caches=clear_caches
         ),
         consents=ConsentPortal(node=node, author=signer, store=consent_store),
         consent_store=consent_store,
         access_log=access_log,
+        access_history=history,
         portals=PortalGrantManager(node=node, author=signer),
         subject_requests=requests,
-        notices=NoticeService(node=node, author=signer, vault=vault, indexer=indexer),
-        notice_sender=NoticeSender(node, signer, vault, requests, access_log, shared.issuer_keys),
+        notices=NoticeService(node=node, author=signer, vault=vault),
+        notice_sender=NoticeSender(node, signer, vault, requests, history, indexer, issuer_keys),
     )

@@ -24,6 +24,7 @@ from node.console.confirmation import require_confirmation
 from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.console.views.grant_history import dataset_title, grant_title
 from node.console.views.notices import list_unconfirmed
+from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.downloads import render_sheet
 from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
 from node.handlers.notices import get_sent_notices
@@ -213,9 +214,8 @@ async def _handle_access_report(ctx: PageContext) -> PageResponse:
     content = request.content if request is not None and request.is_verified else None
     if content is None or state.body.kind != "access":
         return ctx.redirect(f"{PATH}/{state.request_id.hex()}")
-    found = await find_subject_accesses(
-        department, ctx.token, content.identifiers, "", about=state.request_id
-    )
+    search = find_subject_accesses(department, ctx.token, content.identifiers, state.request_id)
+    found = await cancel_on_disconnect(ctx.request, search)
     now_ms = department.node.clock.now_ms()  # not ledger time, which a leader may postdate
 
     def build_report() -> Sheet:

@@ -2,15 +2,16 @@
 
 import base64
 
-from fastapi import APIRouter
+from fastapi import APIRouter, Request
 from pydantic import BaseModel, Field
 
 from audit.usage_index import UnindexedAccess
 from node.handlers.access_logging import contains_identifier
+from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import RequestModel
 from node.handlers.scope import check_unscoped
-from node.handlers.subject_accesses import find_subject_accesses
+from node.handlers.subject_accesses import audit_subject_accesses
 from node.http.authorization import AuditorOrDpo, DepartmentDep
 from node.http.routing import StrictRoute
 from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
@@ -19,26 +20,32 @@ router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
 
 class SubjectAccessesRequest(RequestModel):
-    """A request for all accesses to one person's data.
+    """A request for one period's accesses to one person's data.
 
     Attributes:
         reason: Every member can read it on the ledger, so it must not identify anyone.
+        period: The number of a retention period, by default the latest one with accesses.
     """
 
     identifier: str = Field(pattern=r"\S", max_length=IDENTIFIER_LENGTH_MAX)
     reason: str = Field(pattern=r"\S", max_length=500)
+    period: int | None = Field(None, ge=0, lt=2**53)
 
 
 class SubjectAccessesView(BaseModel):
-    """One provider's accesses to a person's data.
+    """One provider's accesses to a person's data in one period.
 
     Attributes:
+        periods: The provider's retained periods, oldest first. Request each of them.
+        period: The period of this response. Null if none was requested and none is retained.
         log: Her access log with its proofs, in Base64. Null if there is no usage index yet.
         unindexed: Her accesses after that index or under deferred grants. They are not proven.
         is_unindexed_whole: False if the node could not search all of those receipts.
     """
 
     provider: str
+    periods: list[int]
+    period: int | None
     log: str | None
     unindexed: list[UnindexedAccess]
     is_unindexed_whole: bool
@@ -46,9 +53,12 @@ class SubjectAccessesView(BaseModel):
 
 @router.post("/subject-accesses")
 async def list_subject_accesses(
-    department: DepartmentDep, token: AuditorOrDpo, payload: SubjectAccessesRequest
+    request: Request,
+    department: DepartmentDep,
+    token: AuditorOrDpo,
+    payload: SubjectAccessesRequest,
 ) -> SubjectAccessesView:
-    """List all accesses to one person's data at this provider, for `concordat audit subject`.
+    """List one period's accesses to one person's data, for `concordat audit subject`.
 
     The reason is first logged in a certified audit record, which does not identify the person.
     The response includes accesses under deferred grants, which she must not learn of yet.
@@ -57,9 +67,14 @@ async def list_subject_accesses(
     if contains_identifier(payload.reason, payload.identifier):
         detail = "reason: it contains the identifier, but every member can read it on the ledger"
         raise Problem("invalid-request", detail)
-    [found] = await find_subject_accesses(department, token, [payload.identifier], payload.reason)
+    search = audit_subject_accesses(
+        department, token, payload.identifier, payload.period, payload.reason
+    )
+    found = await cancel_on_disconnect(request, search)
     return SubjectAccessesView(
         provider=found.provider,
+        periods=found.periods,
+        period=found.period,
         log=None if found.log is None else base64.b64encode(found.log).decode(),
         unindexed=found.unindexed,
         is_unindexed_whole=found.is_unindexed_whole,

@@ -35,9 +35,7 @@ async def prepare_accesses(pair: Pair) -> list[str]:
     await exchange_for_case(pair, ADA, case="deferred", by=deferred)
     hers = [receipt.exchange_id.hex() for receipt in pair.receipts()]
     await exchange_for_case(pair, BEN, case="another person")
-    early = await asyncio.to_thread(
-        pair.provider.access_log.audit_subject, "registry", ADA, asyncio.get_running_loop()
-    )
+    early = await pair.provider.access_history.audit_subject(ADA)
     assert len(early.unindexed) == 2 and early.is_unindexed_whole
     await publish_index(pair)
     await wait_for_recount(pair)

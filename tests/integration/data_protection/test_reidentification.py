@@ -183,8 +183,10 @@ def test_recounting_department_recognizes_only_subjects_it_queried(
         kept: dict[bytes, OpenedTags | None] = {}
         honest = IndexBuilder.collect_openings
 
-        def keeping(self: IndexBuilder, provider: str, *about: Any) -> list[OpenedTags | None]:
-            shown = honest(self, provider, *about)
+        def keeping(
+            self: IndexBuilder, provider: str, *about: Any, **options: Any
+        ) -> list[OpenedTags | None]:
+            shown = honest(self, provider, *about, **options)
             if self is office.usage_indexer._builder:
                 kept.update(zip([each.exchange_id for _, each in about[1]], shown, strict=True))
             return shown

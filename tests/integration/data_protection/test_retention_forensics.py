@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from faults.load import verify
+from msgspec import msgpack
 from support import event_loop, id_tokens
 from support.consents import BY_CONSENT, give, withdraw
 from support.forensics import list_scopes, recover
@@ -19,6 +20,7 @@ from support.usage_indexes import publish_index
 
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantDecision
+from contracts.periods import period_of
 from contracts.retention import list_unconfirmed_custodians
 from integration.data_protection.retention_settings import SETTINGS
 from ledger.genesis import Setting
@@ -61,7 +63,12 @@ async def exchange_secrets(pair: Pair, grant_id: bytes, person: str, case: str) 
     assert seed is not None
     blindings = served.request_blinding, served.response_blinding, served.subjects_blinding
     texts = person.encode(), case.encode(), b"guessed " + case.encode()
-    return {*texts, *blindings, received.case_blinding, seed, *key.compute_tag(person, proof=True)}
+    tag = key.compute_tag(person, proof=True)
+    [access] = (await pair.provider.access_history.find([person])).accesses
+    node = pair.provider.node
+    period = period_of(node.view(), access.time_ms)
+    [row] = pair.provider.vault.get_access_table(node.ledger_id, period).find(key.scope, tag.tag)
+    return {*texts, *blindings, received.case_blinding, seed, *tag, msgpack.encode(row)}
 
 
 def parties(pair: Pair) -> tuple[DepartmentContext, DepartmentContext]:

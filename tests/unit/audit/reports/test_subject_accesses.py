@@ -7,11 +7,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register
+from support.aged_history import quarter_of
 from support.forged_ledgers import Branch, write_store
 
 from audit.mirror import Mirror, sync_mirror
 from audit.reports.subject_accesses import Coverage, SubjectAudit
 from audit.usage_index import SubjectAccesses, UnindexedAccess, VerifiableAccessLog
+from contracts.calendars import DAY_MS
 from ledger.codec import encode
 
 Sample = tuple[PatientRegister, Mirror]
@@ -34,13 +36,15 @@ def sample(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sample]:
 
 
 def respond(log: VerifiableAccessLog | None, *unindexed: UnindexedAccess) -> SubjectAccesses:
-    return SubjectAccesses("health", encode(log) if log else None, list(unindexed), True)
+    period = log.period if log else quarter_of(UNTIL_MS - 1)
+    encoded = encode(log) if log else None
+    return SubjectAccesses("health", [period], period, encoded, list(unindexed), True)
 
 
-def audit_ada(mirror: Mirror, *responses: SubjectAccesses) -> SubjectAudit:
-    audit = SubjectAudit(mirror, "ada")
-    for response in responses:
-        audit.add(response)
+def audit_ada(mirror: Mirror, *responses: SubjectAccesses, now_ms: int = UNTIL_MS) -> SubjectAudit:
+    audit = SubjectAudit(mirror, "ada", now_ms=now_ms)
+    if responses:
+        audit.add(responses)
     return audit
 
 
@@ -67,6 +71,7 @@ def test_forged_log_is_a_finding(sample: Sample) -> None:
     [[proof]] = log.accesses
     shortened = replace(proof.access_list, accesses=proof.access_list.accesses[:1])
     empty = PatientRegister()
+    empty.exchange(empty.add_grant(), {"BEN": ("name",)})
     empty.publish_index()
     for forged in (
         other,
@@ -89,6 +94,7 @@ def test_result_is_unconfirmed_without_proof_from_every_provider(sample: Sample)
         "no usage index": [respond(None)],
         "index is newer than the mirror": [respond(replace(log, until_ms=2 * UNTIL_MS))],
         "newer than the mirror: 1": [respond(log, UnindexedAccess("00" * 32, "00" * 34, ()))],
+        "period that the mirror lacks": [replace(respond(log), periods=[log.period, 999])],
         "could not search": [replace(respond(log), is_unindexed_whole=False)],
     }.items():
         [coverage] = audit_ada(mirror, *responses).list_coverage()
@@ -97,11 +103,13 @@ def test_result_is_unconfirmed_without_proof_from_every_provider(sample: Sample)
 
 def test_index_without_recount_proves_no_completeness(tmp_path: Path) -> None:
     register = PatientRegister()
+    register.exchange(register.add_grant(), {"ADA": ("name",)})
     register.publish_index(confirmed=False)
     log = register.build_log("ada")
     with open_branch_mirror(register.branch, tmp_path / "unused") as mirror:
         [coverage] = audit_ada(mirror, respond(log)).list_coverage()
-    assert coverage.gaps == ["no other department has confirmed its index yet"]
+    [gap] = coverage.gaps
+    assert gap.endswith("no other department has confirmed its index yet")
 
 
 def test_index_that_omits_a_grant_is_a_finding(tmp_path: Path) -> None:
@@ -109,8 +117,49 @@ def test_index_that_omits_a_grant_is_a_finding(tmp_path: Path) -> None:
     grant_id = register.add_grant()
     register.exchange(grant_id, {"ADA": ("name",)})
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("audit.usage_index._iter_personal_data_grants", lambda *_: ())
+        patch.setattr("audit.usage_index.iter_period_grants", lambda *_: ())
         register.publish_index()
     with open_branch_mirror(register.branch, tmp_path / "omitted") as mirror:
         [coverage] = audit_ada(mirror, respond(register.build_log("ada"))).list_coverage()
     assert coverage.is_finding and f"omits grant {grant_id.hex()}" in coverage.gaps[0]
+
+
+def test_provider_cannot_hide_a_period_from_an_auditor(tmp_path: Path) -> None:
+    register = PatientRegister()
+    grant_id, responses = register.add_grant(valid_until_ms=UNTIL_MS + 300 * DAY_MS), []
+    for _ in range(2):
+        register.exchange(grant_id, {"ADA": ("name",)})
+        register.publish_index(register.end_ms)
+        responses.append(respond(register.build_log("ada", until_ms=register.end_ms)))
+        register.start_next_period()
+    old, new = responses
+    denied = replace(old, periods=new.periods, log=None)
+    with open_branch_mirror(register.branch, tmp_path) as mirror:
+        honest = audit_ada(mirror, new, old)
+        assert [row.evidence for row in honest.list_accesses()] == ["proven", "proven"]
+        assert honest.list_coverage()[0].gaps == []
+        for audit, gap, is_finding in (
+            (audit_ada(mirror, new), "did not answer", False),
+            (audit_ada(mirror, new, denied), "hides a period", True),
+            (audit_ada(mirror, new, denied, now_ms=2 * UNTIL_MS), "has expired", False),
+            (audit_ada(mirror, new, replace(old, log=new.log)), "another period", True),
+        ):
+            [coverage] = audit.list_coverage()
+            assert gap in coverage.gaps[0] and coverage.is_finding == is_finding
+
+
+def test_auditor_notices_an_outdated_index(tmp_path: Path) -> None:
+    register = PatientRegister()
+    deferred = register.add_grant(disclosure="deferred", deferred_until_ms=UNTIL_MS + DAY_MS)
+    for grant_id in (register.add_grant(), deferred):
+        register.exchange(grant_id, {"ADA": ("name",)})
+    register.publish_index()
+    outdated = respond(register.build_log("ada"))
+    register.publish_index(register.end_ms + DAY_MS)
+    with open_branch_mirror(register.branch, tmp_path) as mirror:
+        [coverage] = audit_ada(mirror, outdated).list_coverage()
+    assert [gap.partition(": ")[2] for gap in coverage.gaps] == [
+        "it did not use its newest index",
+        "its index ends before the period did",
+        "its index predates the end of a deferral",
+    ]
