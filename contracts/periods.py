@@ -168,6 +168,17 @@ def get_period(view: View, provider: str, number: int) -> Period | None:
     return get_provider_periods(view, provider).retained.get(number)
 
 
+def get_next_cutoff_ms(view: View, period: Period) -> int | None:
+    """Return the first cutoff for which a period's next index is due and can be published.
+
+    Returns None if the period needs no new index.
+    """
+    if period.index_due_ms is None:
+        return None
+    due_ms = max(period.index_due_ms, period.expired_ms + 1)
+    return due_ms + -due_ms % get_setting(view, "index-interval-ms")
+
+
 def get_grant_periods(view: View, grant_id: bytes) -> tuple[GrantPeriod, ...]:
     """Return the periods in which a grant has unexpired receipts for personal data."""
     stored = read(view, grant_periods_key(grant_id), _GRANT_PERIODS)

@@ -108,7 +108,7 @@ def _add_rows(
     tables.flush(database.insert)
     writer.add_state(_read_state(ledger))
     for name, rows in tables.rows.items():
-        if rows or name == "translations":  # the only state table that can become empty
+        if rows or name in ("translations", "periods"):  # these state tables can become empty
             database.query(f"TRUNCATE {name}")
     tables.flush(database.insert)
     database.query("CHECKPOINT")

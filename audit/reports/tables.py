@@ -35,6 +35,7 @@ from contracts.grants import (
     parse_grant,
 )
 from contracts.inquiries import InquiryState, parse_inquiry
+from contracts.periods import get_next_cutoff_ms, get_provider_periods
 from contracts.registry import CONTRACTS
 from contracts.row_filters import format_row_filter
 from contracts.state import View
@@ -256,6 +257,14 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("decided_ms", _INT, "time of the decision, if any"),
         ("notified_ms", _INT, "when the notices to the recipients were recorded, if they were"),
     ),
+    "periods": (
+        ("provider", _TEXT, "a department with unexpired receipts for personal data in the period"),
+        ("start_ms", _INT, "start of the retention period"),
+        ("end_ms", _INT, "end of that period"),
+        ("grants", _INT, "number of grants with such receipts"),
+        ("until_ms", _INT, "cutoff of the period's latest usage index, if there is one"),
+        ("index_due_ms", _INT, "cutoff at which a new index became due, if one is missing"),
+    ),
     "indexes": (
         ("provider", _TEXT, "the department that published the usage index"),
         ("start_ms", _INT, "start of the retention period that it covers"),
@@ -281,6 +290,7 @@ STATE_PREFIXES = (
     b"question/",
     b"subject-request/",
     b"index/",
+    b"periods/",
     b"setting/",
     b"in-force/",
 )
@@ -441,6 +451,9 @@ class TableWriter:
                 self._rows["subject_requests"].append(_request_row(parse_subject_request(value)))
             elif key.startswith(b"index/"):
                 self._rows["indexes"].append(_index_row(parse_index(value)))
+            elif key.startswith(b"periods/"):
+                provider = key.removeprefix(b"periods/").decode("ascii")
+                self._rows["periods"] += _period_rows(state, provider, self._tables.time_ms)
         for name, translations in get_current_terms(state).translations:
             self._add_translations("term", name, translations)
         for grant_id, versions in self._versions.items():
@@ -603,6 +616,15 @@ def _dataset_row(dataset: Dataset, published_ms: int) -> Row:
         dataset.offer.delivery,
         published_ms,
     )
+
+
+def _period_rows(view: View, provider: str, time_ms: int) -> Iterator[Row]:
+    for period in get_provider_periods(view, provider).retained.values():
+        due_ms = get_next_cutoff_ms(view, period)
+        if due_ms is not None and due_ms > time_ms:
+            due_ms = None
+        until_ms = period.indexed_until_ms or None
+        yield (provider, period.start_ms, period.end_ms, period.grants, until_ms, due_ms)
 
 
 def _index_row(state: IndexState) -> Row:
