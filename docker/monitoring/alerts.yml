@@ -130,6 +130,30 @@ groups:
           summary: "{{ $labels.instance }} has no backup from the last three days"
           description: "Run `concordat-node backup` now, and check why the daily backup does not run."
 
+      - alert: ConcordatUsageIndexLate
+        expr: concordat_usage_index_delay_seconds > ignoring(department) group_left concordat_delay_limit_seconds
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a usage index of {{ $labels.department }} has been pending for {{ $value | humanizeDuration }}"
+          description: "Access logs lack the latest accesses. Run `concordat-node doctor` there: the `usage-index` check gives the details and the remedy."
+
+      - alert: ConcordatRecountLate
+        expr: concordat_recount_delay_seconds > ignoring(department) group_left concordat_delay_limit_seconds
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a recount that involves {{ $labels.department }} has been pending for {{ $value | humanizeDuration }}"
+          description: "An omitted access would go unnoticed. Run `concordat-node doctor` there: the `recount` check gives the details and the remedy."
+
+      - alert: ConcordatDestructionLate
+        expr: concordat_destruction_delay_seconds > ignoring(department) group_left concordat_delay_limit_seconds
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a destruction at {{ $labels.department }} has been pending for {{ $value | humanizeDuration }}"
+          description: "Personal data is kept beyond its retention. Run `concordat-node doctor` there: the `destruction` check gives the details and the remedy."
+
       - alert: ConcordatOutdated
         expr: concordat_check_state{check="version"} == 1
         for: 1d

@@ -33,6 +33,7 @@ from node.health.checks import (
     sample_free_space,
 )
 from node.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
+from node.health.lateness import LatenessMonitor
 from node.peers import DialFailure, PeerUnavailable, RpcError
 from node.peers.dialer import KEY_MISMATCH
 from node.peers.rpc import read_response
@@ -114,6 +115,7 @@ class Health:
         self._issuer_keys = issuer_keys
         self._local_checks: Sequence[HealthCheck] = ()
         self.local_stats = LocalStats(None, {}, None, ())
+        self.lateness = LatenessMonitor(node)
         self._installed = VERSION
         self._peer_syncs_ms: dict[str, int] = {}
         self._is_healthy = False
@@ -192,7 +194,7 @@ class Health:
         self._peer_syncs_ms = {self.describe_node(voter): ms for voter, ms in results if ms}
 
     def live_checks(self) -> list[HealthCheck]:
-        """Check the latency, ledger, peers, clocks, version, issuers and alarms."""
+        """Check the latency, ledger, peers, clocks, version, issuers, alarms and late work."""
         peers = self.peers
         issuers = list_issuer_urls(self._node.config, self._node.view())
         return [
@@ -205,6 +207,7 @@ class Health:
             *self._check_hsm(),
             *self._check_maintenance(),
             *self._check_alarms(),
+            *self.lateness.report.checks,
         ]
 
     def _check_latency(self) -> list[HealthCheck]:

@@ -38,6 +38,7 @@ class _NodeCollector(Collector):
         yield from self._ledger()
         yield from self._peers()
         yield from self._exchanges()
+        yield from self._delays()
         yield from self._files()
 
     def _health(self) -> Iterator[Metric]:
@@ -132,6 +133,22 @@ class _NodeCollector(Collector):
                 for name in context.sources.datasets
             ),
         )
+
+    def _delays(self) -> Iterator[Metric]:
+        report = self._department.health.lateness.report
+        yield _gauge("delay_limit_seconds", "Longest delay that is on time", report.limit_ms / 1000)
+        for check, name in (
+            ("usage-index", "usage_index_delay_seconds"),
+            ("recount", "recount_delay_seconds"),
+            ("destruction", "destruction_delay_seconds"),
+        ):
+            delays_ms = report.delays_ms.get(check, {})
+            yield _labelled_gauge(
+                name,
+                f"How long the oldest {check} job has been pending; 0 if there is none",
+                "department",
+                ((department, delay_ms / 1000) for department, delay_ms in delays_ms.items()),
+            )
 
     def _files(self) -> Iterator[Metric]:
         stats = self._department.health.local_stats

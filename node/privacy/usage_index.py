@@ -37,7 +37,7 @@ from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleReques
 from node.privacy.index_builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBuilder
 from node.privacy.index_publisher import IndexPublisher
 from node.privacy.index_recounter import IndexRecounter, list_due_recounters
-from node.privacy.index_stores import IndexStores
+from node.privacy.index_stores import IndexStores, StoreId
 from node.privacy.unindexed_accesses import UnindexedAccesses
 from node.replica import ports
 from node.runtime.node import Node
@@ -173,7 +173,11 @@ class UsageIndexer:
         """
         self.publisher.remove_expired()
         self._recounter.remove_unused()
-        return not any(each.is_expired(self._node.view()) for each in self._stores.list_ids())
+        return not self.list_expired_stores()
+
+    def list_expired_stores(self) -> list[StoreId]:
+        """Return the stores on disk that may contain expired tags, of any provider. Blocking."""
+        return [each for each in self._stores.list_ids() if each.is_expired(self._node.view())]
 
     async def serve_tags(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `open-tags` RPC, for one request per recounter at a time."""

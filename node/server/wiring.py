@@ -29,6 +29,7 @@ from node.exchange.vault import Vault, open_vault
 from node.handlers.context import DepartmentContext, SharedComponents
 from node.handlers.service_files import SERVICE_FILE_METHOD, ServiceFileServer
 from node.health.key_monitor import PROBE_INTERVAL_S, probe_keys
+from node.health.lateness import ServedDepartment
 from node.health.runtime_checks import HEALTH_METHOD, Health
 from node.outbound.http import Outgoing
 from node.peers.rpc import RpcHandler, hosted_method_name
@@ -146,6 +147,7 @@ def _background_workers(
         owner.witness_client.run,
         owner.health.run,
         owner.health.watch_peer_disks,
+        owner.health.lateness.run,
         partial(run_periodically, refresh_issuer_keys, interval_s=ISSUER_POLL_INTERVAL_S),
         snapshot_server.run,
         *(department.approver.run for department in owner.departments),
@@ -239,6 +241,10 @@ def _assemble(node: Node, config: Config) -> DepartmentContext:
         _assemble_department(shared, hosted_config=load_hosted_config(config, name))
         for name in config.hosted_departments
     )
+    shared.health.lateness.departments = [
+        ServedDepartment(each.name, each.usage_indexer, each.retention)
+        for each in owner.departments
+    ]
     return owner
 
 

@@ -1,0 +1,261 @@
+"""Measures how long usage indexes, recounts and destructions have been pending.
+
+1. Delays come from the ledger, the disk and the clock, never from the jobs' own reports. They are
+   therefore also true while a job hangs, and after a restart.
+2. The jobs go by block time, and an idle ledger has no new blocks. A delay therefore counts from
+   the first block that allows the work.
+3. Work is *late* once its delay exceeds `index-interval-ms` plus `MARGIN_MS`.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from audit.usage_index import iter_state_list
+from contracts.consortium import get_setting, is_retired
+from contracts.periods import get_next_cutoff_ms, get_period, get_provider_periods
+from contracts.retention import get_latest_expiry_ms
+from contracts.state import PROVIDERS_LIST
+from contracts.usage_index import IndexState, get_index, get_recounters
+from ledger.blocks import parse_block_header
+from ledger.store_keys import find_header, read_leaf
+from ledger.timestamps import format_date, format_time
+from node.errors import LocalizedText
+from node.health.checks import HealthCheck, catch_as_failed_check, format_names
+from node.privacy.index_recounter import list_due_recounters
+from node.privacy.index_stores import StoreId
+from node.privacy.retention import RetentionEnforcer
+from node.privacy.usage_index import UsageIndexer
+from node.runtime.node import Node
+from node.system.periodic import run_periodically
+from node.system.threads import in_thread
+
+INTERVAL_S = 60.0
+"""Time between measurements. Each reads one state value per period and a few per grant."""
+
+MARGIN_MS = 60_000
+"""Allows for the jobs' polling, which matters only if the index interval is very short."""
+
+_REMEDIES = {
+    "usage-index": LocalizedText(
+        "Search the node's log for `usage index is delayed`, which gives the cause. If there is "
+        "none and the node is idle, restart it."
+    ),
+    "recount": LocalizedText(
+        "Check that the provider and the assigned departments are connected. Ask the operators of "
+        "those departments to search their logs for `usage index is delayed`."
+    ),
+    "destruction": LocalizedText(
+        "Fix the `usage-index` check first. Then search the node's log for `background task "
+        "failed`, remove the cause, and restart the node."
+    ),
+}
+
+
+class ServedDepartment(NamedTuple):
+    """A department that this node serves, with the components that own its files."""
+
+    name: str
+    indexer: UsageIndexer
+    retention: RetentionEnforcer
+
+
+class Delay(NamedTuple):
+    """Pending work that concerns a department of this node, and its description."""
+
+    department: str
+    delay_ms: int
+    text: str
+
+
+@dataclass
+class LatenessReport:
+    """The result of one measurement.
+
+    Attributes:
+        limit_ms: The delay beyond which work is late.
+        delays_ms: By check name and department, the longest delay, or 0 if nothing is pending.
+    """
+
+    limit_ms: int = 0
+    delays_ms: dict[str, dict[str, int]] = field(default_factory=dict)
+    checks: list[HealthCheck] = field(default_factory=list)
+
+
+class LatenessMonitor:
+    """Measures the delays of a node's departments in a thread.
+
+    Attributes:
+        report: The latest measurement. It is empty until the node has a certified block.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._stores_due_ms: dict[tuple[str, StoreId], int] = {}
+        self.departments: Sequence[ServedDepartment] = ()
+        self.report = LatenessReport()
+
+    async def run(self) -> None:
+        """Call `poll` now and then periodically."""
+        await self._node.wait_for_backfill()
+        await run_periodically(self.poll, interval_s=INTERVAL_S)
+
+    async def poll(self) -> float | None:
+        """Update `report`. Returns the seconds until a retry if there is no certified block."""
+        if self._node.certificate is None:
+            return 1.0
+        self.report = await in_thread(self._measure)
+        return None
+
+    def _measure(self) -> LatenessReport:
+        report = LatenessReport(get_setting(self._node.view(), "index-interval-ms") + MARGIN_MS)
+        for name, iter_delays in (
+            ("usage-index", self._iter_index_delays),
+            ("recount", self._iter_recount_delays),
+            ("destruction", self._iter_destruction_delays),
+        ):
+            with catch_as_failed_check(name, report.checks):
+                delays = sorted(iter_delays(), key=lambda each: each.delay_ms, reverse=True)
+                longest_ms = {each.name: 0 for each in self.departments}
+                for delay in delays:
+                    longest_ms[delay.department] = max(longest_ms[delay.department], delay.delay_ms)
+                report.delays_ms[name] = longest_ms
+                report.checks.append(_check_delays(name, delays, report.limit_ms))
+        with catch_as_failed_check("recount", report.checks):
+            report.checks.extend(self._check_recount_results())
+        return report
+
+    def _iter_index_delays(self) -> Iterator[Delay]:
+        view = self._node.view()
+        for department in self.departments:
+            if is_retired(view, department.name):
+                continue
+            for period in get_provider_periods(view, department.name).retained.values():
+                if (due_ms := get_next_cutoff_ms(view, period)) is not None:
+                    text = LocalizedText(
+                        "%(index)s has been due since %(time)s",
+                        index=_describe_index(department.name, period.start_ms),
+                        time=format_time(due_ms),
+                    )
+                    yield Delay(department.name, self._get_delay_ms(due_ms), text)
+
+    def _iter_recount_delays(self) -> Iterator[Delay]:
+        """Yield each pending recount for its provider, and for the departments assigned so far."""
+        served = {each.name for each in self.departments}
+        for provider in map(bytes.decode, iter_state_list(self._node.store.get, PROVIDERS_LIST)):
+            for state in self._iter_current_indexes(provider):
+                if state.is_recounted:
+                    continue
+                # The block after an index draws its recounters.
+                since_ms = self._get_block_time_ms(state.pending_height + 1)
+                assigned = list_due_recounters(self._node, state)
+                if not since_ms or not assigned:
+                    continue
+                text = LocalizedText(
+                    "%(index)s has awaited a recount since %(time)s (assigned: %(names)s)",
+                    index=_describe_index(provider, state.start_ms),
+                    time=format_time(since_ms),
+                    names=format_names(assigned),
+                )
+                for name in served & {provider, *assigned}:
+                    yield Delay(name, self._node.clock.now_ms() - since_ms, text)
+
+    def _check_recount_results(self) -> Iterator[HealthCheck]:
+        """Report the indexes that are not late, but disputed or without an eligible recounter."""
+        for department in self.departments:
+            states = list(self._iter_current_indexes(department.name))
+            if states and not get_recounters(self._node.view(), department.name, b""):
+                text = LocalizedText(
+                    "no department is eligible to recount the usage indexes of %(who)s",
+                    who=department.name,
+                )
+                yield HealthCheck("recount", "ok", text)
+            disputes = [
+                LocalizedText(
+                    "%(index)s is disputed by %(names)s",
+                    index=_describe_index(department.name, state.start_ms),
+                    names=format_names(state.differing),
+                )
+                for state in states
+                if state.differing
+            ]
+            if disputes:
+                remedy = LocalizedText(
+                    "Ask their operators for the details of the alarm `usage-index-mismatch`, "
+                    "and inform the auditor."
+                )
+                yield HealthCheck("recount", "warning", format_names(disputes), remedy)
+
+    def _iter_current_indexes(self, provider: str) -> Iterator[IndexState]:
+        """Yield the latest index of each period, unless it can no longer be recounted."""
+        view = self._node.view()
+        if is_retired(view, provider):
+            return
+        for period in get_provider_periods(view, provider).retained.values():
+            state = get_index(view, provider, period.number, period.indexed_until_ms)
+            if state is not None and not period.has_expiry_since(period.indexed_until_ms):
+                yield state
+
+    def _iter_destruction_delays(self) -> Iterator[Delay]:
+        stores_due_ms = {}
+        for name, indexer, retention in self.departments:
+            if (due_ms := retention.find_overdue_since_ms()) is not None:
+                text = LocalizedText(
+                    "the vault of %(who)s has data that was due for destruction at %(time)s",
+                    who=name,
+                    time=format_time(due_ms),
+                )
+                yield Delay(name, self._get_delay_ms(due_ms), text)
+            for store_id in indexer.list_expired_stores():
+                # The state has only the latest expiry, which must not restart the count.
+                key = (name, store_id)
+                due_ms = self._stores_due_ms.get(key) or self._get_removal_due_ms(name, store_id)
+                stores_due_ms[key] = due_ms
+                text = LocalizedText(
+                    "%(who)s still stores expired tags from a usage index of %(provider)s",
+                    who=name,
+                    provider=store_id.provider,
+                )
+                yield Delay(name, self._get_delay_ms(due_ms), text)
+        self._stores_due_ms = stores_due_ms
+
+    def _get_removal_due_ms(self, department: str, store_id: StoreId) -> int:
+        """Return when an expired store can be removed. A provider first has to replace it."""
+        view = self._node.view()
+        period = get_period(view, store_id.provider, store_id.period)
+        if period is None:
+            return get_latest_expiry_ms(view, store_id.provider) + 1
+        if department != store_id.provider:
+            return period.expired_ms + 1
+        interval_ms = get_setting(view, "index-interval-ms")
+        return (period.expired_ms // interval_ms + 1) * interval_ms
+
+    def _get_delay_ms(self, due_ms: int) -> int:
+        """Return the age of the first block at or after `due_ms`, or 0 if there is none."""
+        heights = range(self._node.events.height + 1)
+        height = bisect_left(heights, due_ms, key=self._get_block_time_ms)
+        if height not in heights:
+            return 0
+        return self._node.clock.now_ms() - self._get_block_time_ms(height)
+
+    def _get_block_time_ms(self, height: int) -> int:
+        """Return a block's Unix time, or 0 if the store does not have it."""
+        get = self._node.store.get
+        leaf_index = find_header(get, height)
+        return 0 if leaf_index is None else parse_block_header(read_leaf(get, leaf_index)).time_ms
+
+
+def _check_delays(name: str, delays: Sequence[Delay], limit_ms: int) -> HealthCheck:
+    late = dict.fromkeys(each.text for each in delays if each.delay_ms > limit_ms)
+    if not late:
+        return HealthCheck(name, "ok", LocalizedText("nothing is late"))
+    return HealthCheck(name, "warning", format_names(list(late)), _REMEDIES[name])
+
+
+def _describe_index(provider: str, start_ms: int) -> str:
+    return LocalizedText(
+        "the usage index of %(who)s for the period from %(day)s",
+        who=provider,
+        day=format_date(start_ms),
+    )

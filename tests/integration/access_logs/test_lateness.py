@@ -1,0 +1,132 @@
+"""Stalled indexes, recounts and destructions on real nodes, as operators and auditors see them."""
+
+import asyncio
+import re
+from functools import partial
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+from support.audit_tables import query_ledger
+from support.grants import grant_seen_by
+from support.node_pair import Pair, run
+from support.residents import ADA
+from support.usage_indexes import (
+    EVERY_SECOND,
+    add_block,
+    exchange_about,
+    get_index,
+    publish_index,
+    wait_for_recount,
+)
+
+from contracts.catalogue import DatasetOffer
+from contracts.usage_index import SubjectsRecount
+from ledger.genesis import Setting
+from node.admin import dev
+from node.admin.doctor.running_node import check_running_node
+from node.handlers.context import DepartmentContext
+from node.health import lateness
+from node.http.metrics import render_metrics
+from node.privacy.retention import RetentionEnforcer
+from node.privacy.usage_index import UsageIndexer
+
+pytestmark = pytest.mark.slow
+
+SHORT_PERIODS = (*EVERY_SECOND, Setting("retention-period-ms", 1_000))
+UNINDEXED = """
+    SELECT provider FROM periods LEFT JOIN indexes USING (provider, start_ms, end_ms, until_ms)
+    WHERE index_due_ms IS NOT NULL
+"""
+
+
+@pytest.fixture(autouse=True)
+def _stall_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lateness, "MARGIN_MS", 0)
+    for job in (UsageIndexer, RetentionEnforcer, lateness.LatenessMonitor):
+        monkeypatch.setattr(job, "run", AsyncMock(return_value=None))
+
+
+async def observe(department: DepartmentContext, check: str) -> tuple[float, str]:
+    """Return a check's delay in the metrics, and its warnings in `doctor`."""
+    await department.health.lateness.poll()
+    series = f'concordat_{check.replace("-", "_")}_delay_seconds{{department="{department.name}"}}'
+    [delay_s] = re.findall(re.escape(series) + " (.+)", render_metrics(department).decode())
+    checks = [each for each in await check_running_node(department.config) if each.name == check]
+    assert checks and all(each.state != "failed" for each in checks)
+    return float(delay_s), " ".join(each.text for each in checks if each.state == "warning")
+
+
+async def wait_for_warning(department: DepartmentContext, check: str, text: str) -> None:
+    """Add blocks until `doctor` warns, and assert that the metric is then above the limit."""
+    delay_s, warning = await observe(department, check)
+    while text not in warning:
+        await add_block(department)
+        await asyncio.sleep(0.1)
+        delay_s, warning = await observe(department, check)
+    assert delay_s > 1
+    assert "concordat_delay_limit_seconds 1.0\n" in render_metrics(department).decode()
+
+
+def test_each_stalled_job_of_a_closed_period_is_reported_until_it_resumes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dev, "DatasetOffer", partial(DatasetOffer, retention_ms=3_000))
+
+    async def scenario(pair: Pair) -> None:
+        provider, consumer = pair.provider, pair.consumer
+        await exchange_about(pair, ADA)
+        await wait_for_warning(provider, "usage-index", "the usage index of registry")
+        assert query_ledger(provider.node, UNINDEXED) == [("registry",)]
+        while get_index(provider) is None:
+            await provider.usage_indexer.poll()
+        assert await observe(provider, "usage-index") == (0, "")
+        assert query_ledger(provider.node, UNINDEXED) == []
+
+        await wait_for_warning(consumer, "recount", "the usage index of registry")
+        while await observe(consumer, "recount") != (0, ""):
+            await consumer.usage_indexer.poll()
+
+        await wait_for_warning(provider, "destruction", "the vault of registry")
+        while grant_seen_by(provider, pair.grant_id).expiry is None:
+            await consumer.retention.poll()
+        await wait_for_warning(provider, "destruction", "registry still stores expired tags")
+        while await observe(provider, "destruction") != (0, ""):
+            await provider.retention.poll()
+            await add_block(provider)
+
+    run(tmp_path, scenario, settings=SHORT_PERIODS)
+
+
+def test_recount_is_late_although_each_root_is_young(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await publish_index(pair)
+        await add_block(pair.provider)
+        since_ms = pair.provider.node.ledger_clock.now_ms()
+        while (latest := await publish_index(pair)).event.time_ms < since_ms + 1_100:
+            pass
+        for department in (pair.provider, pair.consumer):
+            delay_s, warning = await observe(department, "recount")
+            assert delay_s * 1_000 >= latest.event.time_ms - since_ms
+            assert "of registry" in warning and "assigned: service-desk" in warning
+        await wait_for_recount(pair)
+        assert await observe(pair.consumer, "recount") == (0, "")
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_neither_a_dispute_nor_an_idle_ledger_is_lateness(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        provider, index = pair.provider, (await publish_index(pair)).index
+        dispute = SubjectsRecount("registry", index.period, index.until_ms, bytes(32), 0)
+        await dev._submit(pair.consumer, "subjects.recount", dispute, None)
+        await add_block(provider)
+        delay_s, warning = await observe(provider, "recount")
+        assert delay_s == 0 and warning.endswith("is disputed by service-desk")
+
+        while provider.node.clock.now_ms() < provider.usage_indexer.settled_ms() + 2_100:
+            await provider.usage_indexer.poll()
+            await asyncio.sleep(0.1)
+        assert await observe(provider, "usage-index") == (0, "")
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
