@@ -71,7 +71,7 @@ def describe_notices(statement: NoticesStatement, certified: CertifiedView) -> D
         for each in statement.notices
     ]
     dataset = f"{holder}/{draft.dataset}"
-    covered = (get_grant(certified, each) for log in logs.values() for each in log.grant_ids)
+    covered = (get_grant(certified, bytes.fromhex(x.grant_id)) for x in statement.access_log.grants)
     accesses = (access for log in logs.values() for access in iter_accesses(log))
     grants = {x.grant_id: x for x in covered if x and x.request.dataset_name == dataset}
     for grant_id in list_recipients(grants.values(), accesses, draft, notices.until_ms):

@@ -404,7 +404,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "consortium settings": settings_table,
     "exchange formats": partial(
         describe_formats,
-        "contracts.exchanges:SignedRequest ExchangeRequest TagGroup",
+        "contracts.exchanges:SignedRequest ExchangeRequest AccessLogScope TagGroup",
         "contracts.services:Call ResponseHead",
         "contracts.consents:ConsentSet",
         "node.exchange.messages",

@@ -1,6 +1,6 @@
 """Sessions of data subjects in "My data".
 
-A session holds the ID token and the departments' responses, only in memory and only until the
+A session holds the ID token and one period of the access log, only in memory and only until the
 sign-in expires. A browser has one session at a time. URLs and forms below the main page identify
 their session, so a window that one user left open shows nothing about the next user.
 """
@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import re
 import secrets
+import zlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,9 +26,11 @@ from node.console.page_context import PageContext, PageResponse
 from node.console.sessions import CookieSigner
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
+from node.handlers import my_data
 from node.handlers.context import DepartmentContext, SharedComponents
+from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogView
+from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 
 HOME = "/my-data"
@@ -43,10 +46,33 @@ SESSIONS_MAX = 5_000
 SESSIONS_BYTES_MAX = 256 * 1024 * 1024
 """Limits on the sessions in memory and on the total size of their access logs."""
 
+HISTORY_BUILDS_MAX = 2
+"""Maximum number of whole histories that are built at once. Further ones wait."""
+
 RETURN_URL_LENGTH_MAX = 1_000
 """Maximum length of `return_to`, which must fit in the cookie of a sign-in."""
 
 Result = TypeVar("Result")
+
+
+@dataclass(frozen=True, slots=True)
+class StoredPeriod:
+    """One period of an access log: its JSON without the proof, and its compressed proof file."""
+
+    number: int
+    view_json: bytes
+    compressed_proof: bytes
+
+    @classmethod
+    def from_view(cls, view: AccessLogView) -> "StoredPeriod":
+        """Serialize a response. Blocks. `compressed_proof` is empty if it has no proof."""
+        proof = zlib.compress(view.proof.encode(), level=1) if view.proof else b""
+        view_json = view.model_copy(update={"proof": None}).model_dump_json().encode()
+        return cls(view.period.number, view_json, proof)
+
+    def to_view(self) -> AccessLogView:
+        """Parse the access log. Blocks."""
+        return AccessLogView.model_validate_json(self.view_json)
 
 
 @dataclass(slots=True)
@@ -58,8 +84,11 @@ class SubjectSession:
         issuer: URL of the issuer.
         owner: Identifies the signed-in user, as in `VerifiedSubject`.
         until_ms: When the sign-in expires.
-        access_log_json: The departments' combined responses, as JSON.
-        fetch_task: The task that queries the departments.
+        period: The period that was viewed last.
+        default_period: The number of the period that is shown first.
+        fetch_task: The task that fetches it after the sign-in.
+        history: The file of the whole history, once it is built.
+        history_task: The task that builds it.
         key: Secret session key, stored in the cookie.
         url_tag: Identifies the session in URLs. Not secret.
         represented: Identifier of the person for whom the user acts, or an empty string.
@@ -70,17 +99,24 @@ class SubjectSession:
     id_token: str
     owner: str
     until_ms: int
-    access_log_json: bytes = b""
+    period: StoredPeriod | None = None
+    default_period: int | None = None
     fetch_task: asyncio.Task[None] | None = None
+    fetch_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    history: my_data.History | None = None
+    history_task: asyncio.Task[None] | None = None
     key: str = field(default_factory=lambda: secrets.token_urlsafe(32))
     url_tag: str = field(default_factory=lambda: secrets.token_hex(4))
     csrf_token: str = field(default_factory=lambda: secrets.token_urlsafe(16))
     represented: str = ""
 
     @property
-    def access_log(self) -> AccessLogView:
-        """The parsed access log."""
-        return AccessLogView.model_validate_json(self.access_log_json)
+    def size_bytes(self) -> int:
+        """The size of the stored period and history."""
+        size = 0 if self.history is None else len(self.history.file)
+        if self.period is not None:
+            size += len(self.period.view_json) + len(self.period.compressed_proof)
+        return size
 
 
 class SubjectSessions:
@@ -89,6 +125,7 @@ class SubjectSessions:
     def __init__(self, signer: CookieSigner) -> None:
         """Create an empty store."""
         self.signer = signer
+        self.history_builds = asyncio.Semaphore(HISTORY_BUILDS_MAX)
         self._sessions: dict[str, SubjectSession] = {}
         self._quotas: FairEvictionIndex[str, str] = FairEvictionIndex(
             count_max=SESSIONS_MAX, size_max=SESSIONS_BYTES_MAX
@@ -108,8 +145,8 @@ class SubjectSessions:
     def add(self, session: SubjectSession) -> None:
         """Store a session, evicting the user's oldest if they have many. Raises Problem if full."""
         self._sessions[session.key] = session
-        for key in self._quotas.add(session.key, session.owner, len(session.access_log_json)):
-            self._sessions.pop(key, None)
+        for key in self._quotas.add(session.key, session.owner, session.size_bytes):
+            self.remove(key)
         if session.key not in self._sessions:
             raise Problem(
                 "busy", "too many users are viewing their data at the moment", retry_after_ms=60_000
@@ -121,9 +158,34 @@ class SubjectSessions:
         return session if session is not None and session.until_ms > now_ms else None
 
     def remove(self, key: str) -> None:
-        """Remove a session, if it exists."""
+        """Remove a session, if it exists, and stop the work for it."""
         self._quotas.remove(key)
-        self._sessions.pop(key, None)
+        if (session := self._sessions.pop(key, None)) is not None:
+            for task in (session.fetch_task, session.history_task):
+                if task is not None and task is not asyncio.current_task():
+                    task.cancel()
+
+    def is_building_history(self, owner: str) -> bool:
+        """Return True if a history is being built, or waiting, in any of a user's sessions."""
+        return any(
+            each.owner == owner and each.history_task is not None and not each.history_task.done()
+            for each in self._sessions.values()
+        )
+
+    async def fetch_period(
+        self, department: DepartmentContext, session: SubjectSession, number: int | None
+    ) -> StoredPeriod:
+        """Return a period, or with None the default one, and keep only that. Raises Problem."""
+        clock = department.node.clock
+        async with session.fetch_lock:
+            if session.period is None or session.period.number != number:
+                request = AccessLogRequest(id_token=session.id_token, period=number)
+                token = portal_token(clock.now_ms())
+                view = await my_data.get_access_log(department, token, request)
+                session.period = await asyncio.to_thread(StoredPeriod.from_view, view)
+                if self.find(session.key, clock.now_ms()) is session:  # unless signed out meanwhile
+                    self.add(session)
+            return session.period
 
 
 def get_sessions(ctx: PageContext) -> SubjectSessions:
@@ -148,11 +210,11 @@ async def await_session(ctx: PageContext) -> SubjectSession | None:
     """Return the session once its access log has been fetched. Raises Problem if that failed."""
     session = get_current_session(ctx)
     if session is not None and session.fetch_task is not None:
-        try:
-            await asyncio.shield(session.fetch_task)
-        except Exception:
+        task = session.fetch_task
+        await asyncio.wait([task])
+        if not task.cancelled() and (error := task.exception()) is not None:
             get_sessions(ctx).remove(session.key)
-            raise
+            raise error
     return get_current_session(ctx)  # the user may have signed out meanwhile
 
 
@@ -160,6 +222,18 @@ async def get_tagged_session(ctx: PageContext) -> SubjectSession | None:
     """Return the session if the URL carries its tag, and not that of an earlier session."""
     session = await await_session(ctx)
     return session if session is not None and ctx.query.get("session") == session.url_tag else None
+
+
+async def load_period(ctx: PageContext, session: SubjectSession, period: str) -> StoredPeriod:
+    """Return the period with a number from a URL, or with "" the default one. Raises Problem."""
+    if not re.fullmatch("[0-9]{0,15}", period):
+        raise Problem("not-found", LocalizedText("the access log has no such entry"))
+    number = int(period) if period else session.default_period
+    if session.period is not None and session.period.number == number:
+        return session.period
+    work = get_sessions(ctx).fetch_period(ctx.department, session, number)
+    with citizen_errors():
+        return await cancel_on_disconnect(ctx.request, work)
 
 
 def has_valid_csrf_token(ctx: PageContext, session: SubjectSession) -> bool:

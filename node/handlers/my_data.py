@@ -192,6 +192,7 @@ async def prove_history(department: DepartmentContext, token: Token, id_token: s
             large, or the ledger is not certified.
     """
     person = SignedInPerson(token, id_token, await authenticate_person(department, id_token))
+    check_rate_limit(department, person.subject)
     periods = await run_sync(_load_periods, department)
     logs: dict[str, list[VerifiableAccessLog]] = {}
     missing: set[str] = set()
@@ -274,8 +275,7 @@ def _select_period(
         for number, period in retained.items():
             if request.until_ms is not None and request.until_ms <= period.start_ms:
                 continue
-            parts = periods.get_required(number).values()
-            if any(each.indexed_until_ms or _is_late(department, each) for each in parts):
+            if not _is_too_new(department, periods.get_required(number).values()):
                 return period
         return retained[min(retained)]
     view = department.node.view()
@@ -289,6 +289,15 @@ def _select_period(
         start_ms=start_ms,
         end_ms=end_ms,
         is_partly_expired=start_ms < periods.from_ms,
+    )
+
+
+def _is_too_new(department: DepartmentContext, parts: Iterable[Period]) -> bool:
+    """Return True if no provider has an index of an open period, and none is late with it."""
+    now_ms = department.usage_indexer.settled_ms()
+    return not any(
+        each.indexed_until_ms or each.end_ms <= now_ms or _is_late(department, each)
+        for each in parts
     )
 
 
@@ -360,8 +369,8 @@ async def _query_period(
     """Query the departments whose data was used in a period. Raises Problem if rate-limited."""
     check_rate_limit(department, person.subject, number)
     required = periods.get_required(number)
-    if not any(each.indexed_until_ms or _is_late(department, each) for each in required.values()):
-        return []  # the period's first indexes are not due yet
+    if _is_too_new(department, required.values()):
+        return []
     semaphore = asyncio.Semaphore(CONCURRENT_PROVIDERS_MAX)
 
     async def query(provider: str) -> _ProviderResult:

@@ -48,6 +48,8 @@ UNREACHABLE = {
     "/verify/genesis.json": "fetched by a script",
     "/verify/voters.json": "fetched by a script",
     "/my-data/requests/{request_id}/notices.json": "needs a usage index too",
+    "/my-data/history": "needs a usage index too",
+    "/my-data/history.json": "needs a usage index too",
     "/my-data/access-log/{number}": "needs a usage index, which appears every five minutes",
 }
 """Routes that the tour need not reach. The tests in `tests/browser` cover them."""

@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 import msgspec
 import pytest
-from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register
+from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register, record_correction
 from support.mutations import mutate
 from support.reference_vrf import (
     BASE,
@@ -22,9 +22,10 @@ from support.reference_vrf import (
 )
 from support.requirements import needs_tool
 
-from audit.proofs.build import Unprovable
+from audit.proofs.build import Prover
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import check_proof
+from audit.usage_index import VerifiableAccessLog
 from contracts.calendars import DAY_MS
 from ledger.vrf import VrfKey, verify_proof
 
@@ -134,15 +135,111 @@ def test_each_access_shows_only_the_fields_about_the_person(
     assert (facts["identifiers"], facts["is_complete"]) == (["ADA"], True)
 
 
+def assert_refused(project: Path, register: PatientRegister, data: bytes, reason: str) -> None:
+    """Assert that the browser and the auditor both refuse a file."""
+    assert show(project, register, data) == [None]
+    with pytest.raises(InvalidProof, match=reason):
+        check_proof(data, register.branch.genesis)
+
+
 def test_only_an_expiry_on_the_ledger_excuses_a_missing_epoch(project: Path) -> None:
-    register = build_sample_register()
-    log = register.build_log("ADA")
-    without = msgspec.structs.replace(log, accesses=((),), terms=())
-    with pytest.raises(Unprovable, match="is omitted"):
-        register.prove(without)
-    from_ms = register.expire(log.grant_ids[0])
+    register = PatientRegister()
+    expiring, kept = register.add_grant(), register.add_grant()
+    register.exchange(expiring, {"ADA": ("name",)})
+    register.exchange(kept, {"BEN": ("name",)})
+    register.publish_index(register.end_ms)
+    log = register.build_log("ADA", until_ms=register.end_ms)
+    proofs = tuple(each for each in log.accesses[0] if each.grant_id == kept)
+    without = msgspec.structs.replace(log, accesses=(proofs,), terms=())
+    assert_refused(project, register, register.prove(without), "is omitted")
+    from_ms = register.expire(expiring)
     facts = show_in_both(project, register, register.prove(without))
     assert (facts["accesses"], facts["from_ms"], facts["is_complete"]) == ([], from_ms, True)
+    assert [each["is_partly_expired"] for each in facts["periods"]] == [True]
+
+
+def use_two_periods(register: PatientRegister) -> tuple[VerifiableAccessLog, bytes]:
+    """Access ADA's name in a closed period, and her district in the next under another grant.
+
+    Returns:
+        The log of the first period, and the grant of the second, which has no index yet.
+    """
+    end_ms = register.end_ms
+    first, second = (register.add_grant(valid_until_ms=end_ms + DAY_MS) for _ in range(2))
+    register.exchange(first, {"ADA": ("name",)})
+    register.publish_index(end_ms)
+    log = register.build_log("ADA", until_ms=end_ms)
+    register.start_next_period()
+    register.exchange(second, {"ADA": ("district",)})
+    register.advance(end_ms + 1)
+    return log, second
+
+
+def test_hidden_period_is_detected(project: Path) -> None:
+    register = PatientRegister()
+    old, _ = use_two_periods(register)
+
+    def describe(period: int | None, *logs: VerifiableAccessLog) -> tuple[list[str], bool]:
+        facts = show_in_both(project, register, register.prove_logs(period, logs))
+        assert [each["number"] for each in facts["periods"]] == [old.period + 1, old.period]
+        return [each["fields"][0] for each in facts["accesses"]], facts["is_complete"]
+
+    assert describe(old.period, old) == (["name"], True)
+    assert describe(None, old) == (["name"], False), "the new period has no index"
+    register.publish_index(old.until_ms + DAY_MS)
+    new = register.build_log("ADA", until_ms=old.until_ms + DAY_MS)
+    assert describe(new.period, new) == (["district"], True)
+    assert describe(None, new, old) == (["district", "name"], True)
+    assert describe(None, new) == (["district"], False)
+    assert_refused(project, register, register.prove_logs(new.period, [old]), "another period")
+    assert_refused(project, register, register.prove_logs(None, [new, new]), "another period")
+
+
+@pytest.mark.parametrize("ended", ["period", "deferral"])
+def test_outdated_index_is_never_complete(project: Path, ended: str) -> None:
+    register = PatientRegister()
+    register.exchange(register.add_grant(), {"ADA": ("name",)})
+    due_ms = register.end_ms
+    if ended == "deferral":
+        due_ms = UNTIL_MS + 1_000
+        deferred = register.add_grant(disclosure="deferred", deferred_until_ms=due_ms)
+        register.exchange(deferred, {"ADA": ("name",)})
+    register.publish_index()
+    for time_ms, is_current in ((due_ms - 1, True), (due_ms, False)):
+        register.advance(time_ms)
+        facts = show_in_both(project, register, register.prove(register.build_log("ADA")))
+        assert facts["providers"][0]["is_current"] == facts["is_complete"] == is_current
+
+
+def test_period_with_only_deferred_accesses_is_listed_once_they_are_due(project: Path) -> None:
+    register = PatientRegister()
+    deferred = register.add_grant(disclosure="deferred", deferred_until_ms=UNTIL_MS)
+    register.exchange(deferred, {"ADA": ("name",)})
+    for time_ms, count in ((UNTIL_MS - 1, 0), (UNTIL_MS, 1)):
+        register.advance(time_ms)
+        facts = show_in_both(project, register, register.prove_logs(None, []))
+        assert len(facts["periods"]) == len(facts["providers"]) == count
+
+
+@pytest.mark.parametrize("is_notified", [True, False])
+def test_notices_cover_the_recipients_of_every_period(project: Path, is_notified: bool) -> None:
+    register = PatientRegister()
+    old, other_grant = use_two_periods(register)
+    until_ms, notified = old.until_ms + DAY_MS, old.grant_ids[0] if is_notified else other_grant
+    request, report = record_correction(register, notified, until_ms)
+    new = register.build_log("ADA", until_ms=until_ms)
+
+    def prove(*logs: VerifiableAccessLog) -> bytes:
+        return Prover(register.branch.genesis, register.branch).notices(request, report, logs)
+
+    if is_notified:
+        facts = show_in_both(project, register, prove(new, old))
+        assert facts["is_whole"] and facts["is_recounted"]
+    else:
+        assert_refused(project, register, prove(new, old), "is left out")
+        assert_refused(project, register, prove(new), "lacks period")
+        emptied = msgspec.structs.replace(old, accesses=((),), terms=())
+        assert_refused(project, register, prove(new, emptied), "is omitted")
 
 
 def test_searches_and_exports_are_shown_to_everybody(
@@ -218,7 +315,7 @@ def test_changed_access_log_is_refused_or_shown_unchanged(
     """Mutates each field of the statement, of the log inside it, and of the terms inside that."""
     data = register.prove(register.build_log("ADA"))
     document = json.loads(data)
-    encoded_log = document["statement"]["indexes"][0]["log"]
+    encoded_log = document["statement"]["providers"][0]["indexes"][0]["log"]
     log = msgpack.unpackb(b64decode(encoded_log))
     changed_logs = {each.description: each.document for each in mutate(log, "log")}
     for each in mutate([msgpack.unpackb(terms) for terms in log[-1]], "terms"):
@@ -232,6 +329,7 @@ def test_changed_access_log_is_refused_or_shown_unchanged(
         files[each.description] = text.encode()
     original, *in_browser = show(project, register, data, *files.values())
     assert original is not None
+    allowed = (None, original, original | {"period": None})  # one period is the whole history
     for (name, changed), shown in zip(files.items(), in_browser, strict=True):
-        assert shown in (None, original), name
-        assert show_with_auditor(register, changed) in (None, original), name
+        assert shown in allowed, name
+        assert show_with_auditor(register, changed) in allowed, name

@@ -10,7 +10,7 @@ from typing import Any, get_args
 
 import concordat_client
 import pytest
-from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register
+from support.access_logs import PatientRegister, build_sample_register, record_correction
 from support.browser_verifier import verify_in_browser
 from support.factories import Consortium
 from support.forged_ledgers import Branch
@@ -19,32 +19,16 @@ from support.mutations import find_misleading_mutations, mutate
 from vectors.proof_files import golden_branch, golden_proofs
 
 from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
-from audit.notices import (
-    Confirmation,
-    Notice,
-    NoticeOpening,
-    NoticeReport,
-    NoticeSubject,
-    compute_notices_root,
-)
 from audit.proofs.build import Prover
 from audit.proofs.format import Statement
 from cli.audit.check import check_file
-from contracts.exchanges import commitment
 from contracts.membership import ChangeVoters
 from contracts.subject_requests import (
-    RequestContent,
-    RequestDraft,
-    SubjectRequestDecide,
-    SubjectRequestNotify,
     SubjectRequestOpen,
     derive_request_id,
-    get_subject_request,
 )
-from ledger.codec import encode
 from ledger.errors import LedgerError
 from ledger.genesis import parse_genesis_file
-from ledger.statements import notice_confirmation_statement
 
 pytestmark = pytest.mark.slow
 
@@ -111,39 +95,12 @@ def build_request_proof() -> Files:
 def build_notices_proof() -> Files:
     """Return the proof of a correction whose only recipient has confirmed its notice."""
     register = PatientRegister()
-    branch, consortium = register.branch, register.branch.consortium
     grant_id = register.add_grant()
     register.exchange(grant_id, {"ADA": ("name",)})
-
-    def write(kind: str, body: Any, time_ms: int) -> None:
-        branch.block(consortium.record("health", kind, body, created_ms=time_ms), time_ms=time_ms)
-
-    draft = RequestDraft("rectification", "health", "My name is misspelt.", "patients", ("name",))
-    content = RequestContent(draft, "letter", "", ("ADA",), False, None, 0, bytes(32))
-    digest = commitment(
-        consortium.ledger_id, role="question", blinding=content.blinding, content=encode(content)
-    )
-    request_id = derive_request_id("health", digest)
-    write("subject-request.open", SubjectRequestOpen("health", draft.kind, digest), UNTIL_MS - 2)
-    decision = SubjectRequestDecide(request_id, "fulfilled", bytes(32))
-    write("subject-request.decide", decision, UNTIL_MS - 1)
-    register.publish_index()
-
-    notice = Notice(request_id, grant_id, bytes(32), NoticeSubject(draft.kind, ("ADA",), ("name",)))
-    leaves = notice.notice_id + bytes(32)
-    root = SubjectRequestNotify(request_id, UNTIL_MS, compute_notices_root(leaves))
-    write("subject-request.notify", root, UNTIL_MS + 1)
-    branch.certify(consortium.departments)
-
-    signer = consortium.record_signer("housing")
-    signed = notice_confirmation_statement(consortium.ledger_id, notice.notice_id, UNTIL_MS)
-    opening = NoticeOpening(notice, Confirmation(UNTIL_MS, signer.public_key, signer.sign(signed)))
-    request = get_subject_request(branch.replay.view(), request_id)
-    assert request is not None
-    proof = Prover(branch.genesis, branch).notices(
-        request, NoticeReport(content, leaves, (opening,), ()), register.build_log("ADA")
-    )
-    return Files(proof, branch.genesis.to_json())
+    request, report = record_correction(register, grant_id)
+    genesis = register.branch.genesis
+    proof = Prover(genesis, register.branch).notices(request, report, [register.build_log("ADA")])
+    return Files(proof, genesis.to_json())
 
 
 def build_proof_by_former_voters() -> Files:

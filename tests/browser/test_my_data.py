@@ -156,7 +156,7 @@ def test_downloaded_access_log_verifies_at_another_department(city: City, tmp_pa
 
     shown = json.loads(download.value.path().read_text())
     statement = shown["statement"]
-    statement |= {"indexes": [each | {"log": None} for each in statement["indexes"]], "grants": []}
+    statement |= {"providers": [x | {"indexes": []} for x in statement["providers"]], "grants": []}
     silent = tmp_path / "silent.json"
     silent.write_text(json.dumps(shown, indent=1) + "\n")
     other.locator("#file").set_input_files(silent)
@@ -176,6 +176,32 @@ def test_log_with_missing_entry_is_never_shown_as_complete(city: City) -> None:
     sign_in(page, city.person)
     expect(page.locator("#check")).to_contain_text("This log failed verification")
     expect(page.locator("#complete")).to_be_hidden()
+
+
+def test_page_that_leaves_out_a_period_fails_verification(city: City) -> None:
+    page = city.open()
+
+    def hide(route: "Route") -> None:
+        response = route.fetch()
+        route.fulfill(response=response, body=response.text().replace("data-period=", "title="))
+
+    sign_in(page, city.person)
+    page.route("**/my-data", hide)
+    page.reload()
+    expect(page.locator("#check")).to_contain_text("This log failed verification")
+
+
+def test_whole_history_is_prepared_and_verifies(city: City) -> None:
+    page = city.open()
+    sign_in(page, city.person)
+    page.get_by_role("button", name="Prepare a file with all periods").click()
+    expect(page.locator("h1")).to_contain_text("Your file is ready")
+    assert find_accessibility_violations(page) == []
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download with proofs").click()
+    page.goto("/verify")
+    page.locator("#file").set_input_files(download.value.path())
+    expect(page.locator("#result")).to_contain_text("about the whole history since")
 
 
 def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(

@@ -92,7 +92,7 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
         encode(
             AccessLogResponse(
                 VerifiableAccessLog(
-                    5, AccessListProof(ZERO, (), StateProof((), None)), ("ada",), ((),)
+                    1, 5, AccessListProof(ZERO, (), StateProof((), None)), ("ada",), ((),)
                 ),
                 (),
             )

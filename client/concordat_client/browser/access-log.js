@@ -3,7 +3,8 @@
 //     const { facts } = await verifyAccessLog(accessLog, genesis, voters);
 //
 // `accessLog` is the content of the proof file that a person downloads from `/my-data`. The other
-// arguments are as in `verify.js`. The voters have certified each provider's usage index and grants:
+// arguments are as in `verify.js`. The voters have certified each provider's periods, the usage index
+// of each period, and the grants:
 //
 //     root ──> all indexed grants ──> the subject tag under each grant ──> its accesses, or none
 //                     └──> the state of each grant: its consumer, searches and exports
@@ -70,11 +71,17 @@ async function verifyList(root, key, list, size) {
 const ACCESS_LIST = fields("key items proof", {
   proof: fields("siblings other", { other: fields("key_hash value_hash") }),
 });
-const ACCESS_LOG = fields("until_ms covered identifiers accesses terms", {
+const ACCESS_LOG = fields("period until_ms covered identifiers accesses terms", {
   covered: ACCESS_LIST,
   accesses: arrayOf(arrayOf(fields("grant_id epoch tag_proof list", { list: ACCESS_LIST }))),
 });
 const ACCESS_TERMS = fields("version purpose legal_basis mode fields");
+const PROVIDER_PERIODS = fields("periods expired_until_ms", {
+  periods: arrayOf(fields("number start_ms end_ms unused_until_ms grants disclosures expired_ms indexed_until_ms")),
+});
+const INDEX_STATE = fields("index record_id event start_ms end_ms before_ms draw confirmed differing", {
+  index: fields("period until_ms root unopened"),
+});
 
 const SUBJECT = utf8.encode("concordat/subject/v1\0");
 const DAY_MS = 86_400_000;
@@ -103,8 +110,9 @@ async function yieldToPage() {
 yieldToPage.since = 0;
 
 /** Returns the person's access lists by index key, and whether no tag key was lost. */
-async function verifyLists(root, provider, log, grants) {
+async function verifyLists(root, provider, log, grants, dataset) {
   const lists = new Map();
+  const entries = log.accesses.map((all) => new Map(all.map((each) => [`${hex(each.grant_id)} ${each.epoch}`, each])));
   let isWhole = true;
   // The all-zero key lists the indexed grants: grant ID (32 bytes), epoch (8) and VRF key (32).
   for (const item of await verifyList(root, new Uint8Array(32), log.covered, 72)) {
@@ -112,7 +120,8 @@ async function verifyLists(root, provider, log, grants) {
     const grant = grants.get(hex(grantId));
     require(grant.request.provider === provider, "unindexed-use");
     for (const [i, identifier] of epoch ? log.identifiers.entries() : []) {
-      const entry = log.accesses[i].find((each) => hex(each.grant_id) === hex(grantId) && each.epoch === epoch);
+      const entry = entries[i].get(`${hex(grantId)} ${epoch}`);
+      if (!entry && dataset && dataset !== grant.request.dataset) continue;
       if (!entry && epoch <= (grant.expiry?.epoch ?? 0)) continue;
       require(entry || epoch < grant.subjects_epoch, "missing-use");
       isWhole &&= Boolean(entry);
@@ -159,43 +168,101 @@ function describeNotice(grant) {
   return { ...describeParties(grant), ...terms, searches, exports, exported_ms };
 }
 
-/** Verifies one provider's index and, if it is present, the person's log in it. */
-async function verifyProvider(root, { provider, until_ms: until, state, newest, log }, grants, unfolded) {
-  require(state.value && newest.value, "unknown-id");
-  await verifyKey(root, join(utf8.encode(`index/${provider}/`), toEightBytes(until)), state);
-  await verifyKey(root, utf8.encode(`newest-index/${provider}`), newest);
-  const [[, indexRoot, unopened], , , , confirmed, differing] = unpack(state.value);
-  const isNewest = fromEightBytes(newest.value) === until;
-  const status = { provider, until_ms: until, is_newest: isNewest, unopened, confirmed, differing };
-  if (!log) return { status: { ...status, is_whole: false }, accesses: [] };
-  require(log.until_ms === until, "stale-index");
-  const { lists, isWhole } = await verifyLists(indexRoot, provider, log, grants);
+/** Verifies a usage index and the person's log in it. */
+async function verifyIndex(root, provider, { state, log }, grants, { dataset, unfolded }) {
+  require(state.value && [log.period, log.until_ms].every(Number.isSafeInteger), "unknown-id");
+  await verifyKey(root, join(utf8.encode(`index/${provider}/`), toEightBytes(log.period), toEightBytes(log.until_ms)), state);
+  const { index, confirmed, differing } = INDEX_STATE(unpack(state.value));
+  const { lists, isWhole } = await verifyLists(index.root, provider, log, grants, dataset);
   const terms = new Map();
   for (const encoded of log.terms) terms.set(hex(await sha(encoded)), ACCESS_TERMS(unpack(encoded)));
   const accesses = lists.flatMap((list) => describeAccesses(list, terms, unfolded));
-  return { status: { ...status, is_whole: isWhole }, accesses };
+  return { cutoff: index.until_ms, unopened: index.unopened, confirmed, differing, isWhole, accesses };
+}
+
+// Periods, like `audit/proofs/access_log_periods.py`
+
+/** Returns a listed provider's retained periods, except those whose grants are all still deferred. */
+export function listDisclosedPeriods({ provider, periods }, now) {
+  const isDisclosed = (period) => period.grants > period.disclosures.filter((time) => time > now).length;
+  return PROVIDER_PERIODS(unpack(periods.value)).periods.filter(isDisclosed).map((period) => ({ ...period, provider }));
+}
+
+export const hasDisclosureBetween = (period, cutoff, now) => period.disclosures.some((time) => cutoff < time && time <= now);
+
+/** Returns the distinct periods among all providers' parts, newest first. */
+function summarizePeriods(parts, expiredUntil) {
+  const periods = new Map();
+  for (const { number: key, start_ms, end_ms, expired_ms } of parts) {
+    const hasExpiry = periods.get(key)?.is_partly_expired || expired_ms > 0 || start_ms < expiredUntil;
+    periods.set(key, { number: key, start_ms, end_ms, is_partly_expired: hasExpiry });
+  }
+  return [...periods.values()].sort((a, b) => b.number - a.number);
+}
+
+/** Omits the parts of one period that were first used after the end of its earliest index. */
+function listRequiredParts(parts) {
+  const end = Math.min(...parts.map((part) => part.indexed_until_ms || Infinity));
+  return parts.filter((part) => part.indexed_until_ms || part.unused_until_ms < end);
+}
+
+/** Describes a provider's part of a period. `verified` is undefined if the file has no log for it. */
+function describePart(part, verified, now) {
+  const { cutoff = part.indexed_until_ms, unopened = 0, confirmed = [], differing = [], isWhole = false } = verified ?? {};
+  const isNewest = cutoff === part.indexed_until_ms;
+  const hasEndedSince = cutoff < part.end_ms && part.end_ms <= now;
+  return {
+    provider: part.provider,
+    period: part.number,
+    until_ms: Math.min(cutoff, part.end_ms),
+    is_newest: isNewest, unopened, confirmed, differing,
+    is_current: !hasEndedSince && !hasDisclosureBetween(part, cutoff, now),
+    is_whole: isWhole,
+  };
+}
+
+/** Returns the earliest end among the indexes of the newest indexed period, or 0. */
+function findLogEnd(providers) {
+  const indexed = providers.filter((each) => each.until_ms);
+  const newest = indexed.filter((each) => each.period === indexed[0].period);
+  return newest.length && Math.min(...newest.map((each) => each.until_ms));
 }
 
 // The "access-log" statement for `verify.js`
 
 STATEMENTS.set("access-log", {
+  period: optional(number),
   head: STATE_PART,
-  indexes: arrayOf(members({
+  providers: arrayOf(members({
     provider: String,
-    until_ms: number,
-    state: STATE_PART,
-    newest: STATE_PART,
-    log: optional((value) => ACCESS_LOG(unpack(bytes(value)))),
+    periods: STATE_PART,
+    indexes: arrayOf(members({ state: STATE_PART, log: (value) => ACCESS_LOG(unpack(bytes(value))) })),
   })),
   grants: arrayOf(members({ grant_id: id, state: STATE_PART })),
 });
 
-// `unfolded` collects every single access, for a statement that contains an access log.
-CHECKS["access-log"] = async (_, { statement: { head, indexes, grants: listed } }, { state_root: root }, unfolded = []) => {
-  const names = indexes.map(({ provider }) => utf8.encode(provider));
+/** Verifies the providers and their periods. Returns the time before which accesses may have expired. */
+async function verifyPeriods(root, { period, head, providers }) {
+  const names = providers.map(({ provider }) => utf8.encode(provider));
   require(hex(head.value ?? []) === (names.length ? hex(await listHead(names)) : ""), "missing-provider");
-  await verifyKey(root, utf8.encode("list/indexes"), head);
-  const logs = indexes.flatMap(({ log }) => log ?? []);
+  await verifyKey(root, utf8.encode("list/providers"), head);
+  let expiredUntil = 0;
+  for (const { provider, periods, indexes } of providers) {
+    await verifyKey(root, utf8.encode(`periods/${provider}`), periods);
+    const stored = PROVIDER_PERIODS(unpack(periods.value));
+    expiredUntil = Math.max(expiredUntil, stored.expired_until_ms);
+    let previous = Infinity;
+    for (const { log } of indexes) {
+      const isRetained = stored.periods.some((each) => each.number === log.period && each.grants);
+      require(isRetained && log.period < previous && [null, log.period].includes(period), "wrong-period");
+      previous = log.period;
+    }
+  }
+  return expiredUntil;
+}
+
+/** Verifies that the listed grants are those that the logs cover, and returns them by ID. */
+async function verifyCoveredGrants(root, listed, logs) {
   const covered = [...new Set(logs.flatMap(listGrantIds))].sort();
   require(`${listed.map((grant) => grant.grant_id)}` === `${covered}`, "missing-use");
   const grants = new Map();
@@ -204,21 +271,41 @@ CHECKS["access-log"] = async (_, { statement: { head, indexes, grants: listed } 
     await verifyKey(root, join(utf8.encode("grant/"), unhex(grantId)), state);
     grants.set(grantId, GRANT(unpack(state.value)));
   }
+  return grants;
+}
+
+// `options` are for a statement that contains an access log: `unfolded` collects every single access,
+// and with `dataset` the logs may omit the grants on other datasets.
+CHECKS["access-log"] = async (_, { statement }, { state_root: root, time_ms: now }, options = { unfolded: [] }) => {
+  const expiredUntil = await verifyPeriods(root, statement);
+  const logs = statement.providers.flatMap(({ indexes }) => indexes.map(({ log }) => log));
+  const grants = await verifyCoveredGrants(root, statement.grants, logs);
   const identifiers = logs[0]?.identifiers ?? [];
   const isPerson = identifiers.length && identifiers.every((each) => typeof each === "string");
   const isSamePerson = (log) => isPerson && JSON.stringify(log.identifiers) === JSON.stringify(identifiers);
   require(logs.every(isSamePerson), "wrong-subject");
-  const results = [];
-  for (const entry of indexes) results.push(await verifyProvider(root, entry, grants, unfolded));
-  const providers = results.map(({ status }) => status);
-  const isWhole = providers.every((each) => each.is_whole && !each.differing.length && !each.unopened);
+  const verified = new Map();
+  for (const { provider, indexes } of statement.providers) {
+    for (const index of indexes)
+      verified.set(`${provider} ${index.log.period}`, await verifyIndex(root, provider, index, grants, options));
+  }
+  const parts = statement.providers.flatMap((listed) => listDisclosedPeriods(listed, now));
+  const periods = summarizePeriods(parts, expiredUntil);
+  const providers = periods
+    .filter((period) => [null, period.number].includes(statement.period))
+    .flatMap((period) => listRequiredParts(parts.filter((part) => part.number === period.number)))
+    .map((part) => describePart(part, verified.get(`${part.provider} ${part.number}`), now));
+  const isWhole = providers.every((each) => each.is_whole && each.is_current && !each.differing.length && !each.unopened);
   const isConfirmed = providers.every((each) => each.is_newest && each.confirmed.length);
   return {
     identifiers,
+    period: statement.period,
+    periods,
     providers,
-    accesses: results.flatMap(({ accesses }) => accesses).sort((a, b) => b.time_ms - a.time_ms),
+    accesses: [...verified.values()].flatMap(({ accesses }) => accesses).sort((a, b) => b.time_ms - a.time_ms),
     notices: [...grants.values()].filter((grant) => grant.searches || grant.exports).map(describeNotice),
-    from_ms: Math.max(0, ...[...grants.values()].map((grant) => grant.expiry?.until_ms ?? 0)),
+    from_ms: expiredUntil,
+    until_ms: findLogEnd(providers),
     is_whole: isWhole,
     is_complete: providers.length > 0 && isWhole && isConfirmed,
   };
@@ -226,16 +313,18 @@ CHECKS["access-log"] = async (_, { statement: { head, indexes, grants: listed } 
 
 /**
  * Verifies an access log, with the arguments, result and errors of `verify`. The `facts` are:
- * - `providers`: for each department that has published an index, the end of that index, whether it
- *   is the newest, which departments confirmed or disputed it, the number of accesses that it
- *   attributes to nobody (`unopened`), and `is_whole`, which is false if the department's log is
- *   absent or a tag key was lost.
+ * - `period`: the number of the period that the file covers, or null if it covers all.
+ * - `periods`: all retained periods on the ledger, newest first, with their bounds.
+ * - `providers`: for each covered period and each department whose data was used in it, the end of its
+ *   index (0 if it has none), whether that is the newest, which departments confirmed or disputed it,
+ *   and the number of accesses that it attributes to nobody (`unopened`). `is_current` is false if the
+ *   period or a deferral has ended since. `is_whole` is false if the log is absent or a tag key was lost.
  * - `accesses`: the person's accesses, newest first. Each has the IDs of its `records`.
- * - `notices`: the searches and exports under each grant, which are reported to everybody.
+ * - `notices`: the lifetime totals of searches and exports under each grant, which are reported to everybody.
  * - `from_ms`: accesses before this time may have expired. It is 0 if none has.
- * - `is_whole`: whether the log contains everything in these indexes.
+ * - `is_whole`: whether the log contains everything in these indexes, and all are current.
  * - `is_complete`: whether, in addition, every index is the newest and has been confirmed. If so, no
- *   access to these departments' data from `from_ms` to the end of the earliest index can be missing.
+ *   access in the covered periods from `from_ms` to `until_ms` can be missing.
  */
 export async function verifyAccessLog(...files) {
   const result = await verify(...files);

@@ -5,7 +5,7 @@
 // The person's verified access log says who must be notified. The holder's root on the ledger must
 // contain a notice for each of them, and each confirmation must be signed by its recipient.
 
-import { verifyKey } from "./access-log.js";
+import { hasDisclosureBetween, listDisclosedPeriods, verifyKey } from "./access-log.js";
 import { CHECKS, GRANT, STATEMENTS, STATE_PART, arrayOf, bytes, fields, hex, id, isSigned } from "./verify.js";
 import { join, members, optional, require, sha, split, stateValue, unhex, unpack, utf8, verify } from "./verify.js";
 
@@ -76,10 +76,19 @@ async function verifyNotice(trust, root, listed, statement, { draft, identifiers
   return { grant_id: hex(grant_id), department: grant.consumer, is_named: subject !== null, ...confirmation };
 }
 
+/** Returns the holder's log of each period up to the cutoff. `listed` is undefined if it has none. */
+function selectLogs(listed, until, now) {
+  const periods = listed ? listDisclosedPeriods(listed, now) : [];
+  return periods.filter((period) => period.unused_until_ms < until).map((period) => {
+    const log = listed.indexes.find((index) => index.log.period === period.number)?.log;
+    require(log, "missing-period");
+    require(log.until_ms >= Math.min(until, period.end_ms) && !hasDisclosureBetween(period, log.until_ms, until), "early-index");
+    return log;
+  });
+}
+
 CHECKS.notices = async (trust, { statement }, header) => {
   const root = header.state_root;
-  const accesses = [];
-  const log = await CHECKS["access-log"](trust, { statement: statement.access_log }, header, accesses);
   const { body, decision, notices } = SUBJECT_REQUEST(await stateValue(root, "subject-request/", statement.request_id, statement.request));
   const content = REQUEST_CONTENT(unpack(statement.content));
   const opens = async (ledgerId) =>
@@ -87,9 +96,13 @@ CHECKS.notices = async (trust, { statement }, header) => {
   require(await holdsForLedger(trust, opens), "foreign-notice");
   require(notices && hex(notices.root) === hex(await sha(purposePrefix("notices"), statement.leaves)), "foreign-notice");
   const [holder, { draft, identifiers }] = [body.addressee, content];
-  const entry = statement.access_log.indexes.find(({ provider }) => provider === holder);
-  require(notices.until_ms >= decision.event.time_ms && entry?.log && entry.until_ms >= notices.until_ms, "early-index");
-  require(!identifiers.length || identifiers.some((each) => log.identifiers.includes(each)), "wrong-subject");
+  require(notices.until_ms >= decision.event.time_ms, "early-index");
+  const accesses = [];
+  const options = { dataset: draft.dataset, unfolded: accesses };
+  const log = await CHECKS["access-log"](trust, { statement: statement.access_log }, header, options);
+  const logs = selectLogs(statement.access_log.providers.find(({ provider }) => provider === holder), notices.until_ms, header.time_ms);
+  const proven = log.identifiers.length ? log.identifiers : identifiers;
+  require(!identifiers.length || identifiers.some((each) => proven.includes(each)), "wrong-subject");
   const isOnDataset = ({ request }) => request.provider === holder && request.dataset === draft.dataset;
   const recipients = [];
   require(new Set(statement.notices.map((each) => hex(each.notice))).size === statement.notices.length, "foreign-notice");
@@ -97,18 +110,18 @@ CHECKS.notices = async (trust, { statement }, header) => {
   const grants = statement.access_log.grants.map(({ state }) => GRANT(unpack(state.value))).filter(isOnDataset);
   const required = listRecipients(grants, accesses, draft, notices.until_ms);
   require(isSubset(required, recipients.map((each) => each.grant_id)), "missing-recipient");
-  const index = log.providers.find(({ provider }) => provider === holder);
+  const indexes = log.providers.filter(({ provider, period }) => provider === holder && logs.some((each) => each.period === period));
   return {
     request_id: statement.request_id,
     request_kind: body.kind,
     holder,
     dataset: draft.dataset,
     fields: getCorrectedFields(draft),
-    identifiers: log.identifiers,
+    identifiers: proven,
     until_ms: notices.until_ms,
     recipients,
-    is_whole: index.is_whole && !index.differing.length && !index.unopened && isSubset(identifiers, log.identifiers),
-    is_recounted: index.is_newest && index.confirmed.length > 0,
+    is_whole: indexes.every((each) => each.is_whole && !each.differing.length && !each.unopened) && isSubset(identifiers, proven),
+    is_recounted: indexes.every((each) => each.is_newest && each.is_current && each.confirmed.length),
   };
 };
 
@@ -116,7 +129,7 @@ CHECKS.notices = async (trust, { statement }, header) => {
  * Verifies the notices of a request, with the arguments, result and errors of `verify`. The `facts` are:
  * - `recipients`: each notice's grant and department, whether it names the person, and its `state`.
  * - `is_whole`: whether the holder's access log has no known gap and is not disputed.
- * - `is_recounted`: whether that log is from the newest index, and another department confirmed it.
+ * - `is_recounted`: whether that log is from up-to-date indexes, which other departments confirmed.
  */
 export async function verifyNotices(...files) {
   const result = await verify(...files);

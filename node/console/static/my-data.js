@@ -24,8 +24,8 @@ async function fetchText(url) {
   return response.text();
 }
 
-/** Returns whether the page lists the proven receipts, searches and exports, and no others. */
-function matchesPage({ accesses, notices }) {
+/** Returns whether the page lists the proven periods, receipts, searches and exports, and no others. */
+function matchesPage({ period, periods, accesses, notices }) {
   const marked = (name) => Array.from(document.querySelectorAll(`[data-${name}]`), (item) => item.dataset[name]);
   const displayed = marked("receipts").flatMap((ids) => ids.trim().split(/\s+/));
   const proven = accesses.flatMap(({ records }) => records.map((id) => id.slice(0, 16)));
@@ -34,7 +34,9 @@ function matchesPage({ accesses, notices }) {
     ? displayed.every((id) => provenIds.has(id))
     : displayed.sort().join() === proven.sort().join();
   const counts = notices.map((each) => `${each.grant_id} ${each.searches} ${each.exports}`);
-  return hasReceipts && marked("notice").join() === counts.join();
+  const bounds = periods.map((each) => `${each.number} ${each.start_ms} ${each.end_ms}`);
+  const hasPeriods = status.dataset.shown === `${period}` && marked("period").join() === bounds.join();
+  return hasPeriods && hasReceipts && marked("notice").join() === counts.join();
 }
 
 async function check() {
@@ -59,7 +61,9 @@ async function check() {
     document.getElementById("uncounted")?.toggleAttribute("hidden", isConfirmed);
     document.getElementById("seal").replaceChildren(ring(result.voters));
     showAnchor(result.anchor);
-    return showState(facts.is_whole && !isPartial ? "valid" : "partial");
+    // The page of a new period says that there is no log yet.
+    const isNew = facts.providers.every((provider) => !provider.until_ms && provider.is_current);
+    return showState((facts.is_whole || isNew) && !isPartial ? "valid" : "partial");
   } catch (error) {
     if (!(error instanceof Unconfirmed)) return showState(error instanceof InvalidProof ? "invalid" : "unchecked");
     showAnchor(error.values.anchor);
@@ -72,7 +76,7 @@ if (globalThis.isSecureContext) check();
 print.hidden = false;
 print.addEventListener("click", () => globalThis.print());
 addEventListener("beforeprint", () => {
-  for (const item of document.querySelectorAll("details")) item.open = true;
+  for (const item of document.querySelectorAll("details:not(#periods)")) item.open = true;
 });
 // Reload a page from the back/forward cache, because another user may have signed in since.
 addEventListener("pageshow", (event) => event.persisted && location.reload());

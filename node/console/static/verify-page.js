@@ -100,21 +100,26 @@ function listBundleDetails(facts) {
 }
 
 /** Like `summarize`, for an access log. `verifyAccessLog` documents its facts. */
-function summarizeAccessLog({ identifiers, providers, accesses, from_ms: fromMs, is_complete: isComplete }) {
-  const titles = (entries) => list(entries.map(({ provider }) => title(provider)));
+function summarizeAccessLog({ identifiers, period, periods, providers, accesses, from_ms: fromMs, until_ms: untilMs, is_complete: isComplete }) {
+  const titles = (entries) => list(new Set(entries.map(({ provider }) => title(provider))));
+  const covered = periods.filter((each) => [null, each.number].includes(period));
   const whole = providers.filter((provider) => provider.is_whole);
   const silent = titles(providers.filter((provider) => !provider.is_whole));
   const disputed = titles(providers.filter((provider) => provider.differing.length));
   const released = accesses.filter((access) => access.fields.length || access.dataset === "access-log");
   const count = released.reduce((sum, { records }) => sum + records.length, 0);
   const unopened = providers.reduce((sum, provider) => sum + provider.unopened, 0);
-  const until = whole.length && formatDateTime(Math.min(...whole.map((provider) => provider.until_ms)));
+  const until = whole.length && formatDateTime(untilMs);
+  const pending = titles(whole.filter((provider) => !provider.is_current || !provider.is_newest));
   const applies = {
+    [period === null ? "history" : "period"]: covered.length,
+    "no-period": !covered.length,
     count: identifiers.length,
     complete: isComplete,
     ends: until && !isComplete,
     expired: fromMs,
     silent,
+    pending,
     sources: whole.length,
     disputed,
     unopened,
@@ -123,7 +128,8 @@ function summarizeAccessLog({ identifiers, providers, accesses, from_ms: fromMs,
   };
   const names = Object.keys(applies).filter((name) => applies[name]);
   const values = { person: identifiers[0], sources: titles(whole), count, unopened, silent, disputed, until };
-  values.from = formatDateTime(fromMs);
+  const [from, start, end] = [fromMs, covered.at(-1)?.start_ms, covered[0]?.end_ms].map(formatDateTime);
+  Object.assign(values, { from, start, end, pending, periods: periods.length });
   return [names.map((name) => `uses-${name}`), values];
 }
 
@@ -150,7 +156,7 @@ function listAccessLog({ accesses, notices }) {
   for (const notice of notices) {
     const { searches, exports, amended } = notice;
     const rows = notice.row_filter.map(({ field, operator, values }) => formatCondition([field, operator, values]));
-    const applies = { searches, exports, permitted: true, "row-filter": rows.length, amended };
+    const applies = { searches, exports, totals: true, permitted: true, "row-filter": rows.length, amended };
     created.append(item(notice, applies, { searches, exports, day: formatDate(notice.exported_ms), rows: list(rows) }));
   }
   for (const access of accesses) {

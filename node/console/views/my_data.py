@@ -1,28 +1,32 @@
 """The "My data" pages: a data subject's access log, verified in the browser."""
 
+import re
+import zlib
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from contracts.calendars import DAY_MS
 from contracts.catalogue import Description
 from ledger.timestamps import format_date
 from node.console.field_labels import list_meanings, load_description
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
 from node.console.subject_sessions import (
     HOME,
+    StoredPeriod,
     SubjectSession,
     await_session,
     get_tagged_session,
     in_thread,
+    load_period,
     render_sign_in,
 )
 from node.console.views.my_data_consents import ConsentsSection, build_consents_section
 from node.errors import LocalizedText
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogEntry, GrantNotice
+from node.handlers.schemas.my_data import AccessLogEntry, GrantNotice, PeriodView
 
-YEAR_DAYS = 365
+TIMELINE_WIDTH = 365
+"""Width of a period's timeline in SVG units."""
 
 EXPANDED_MAX = 5
 """Entries shown per department. Older ones are collapsed."""
@@ -34,7 +38,7 @@ class AccessRow(NamedTuple):
     """An access log entry, which may combine one day's accesses.
 
     Attributes:
-        number: Index in the whole access log.
+        number: Index in the period's entries.
         fields: Descriptions of the fields that were read.
     """
 
@@ -61,12 +65,12 @@ class ConsumerSection(NamedTuple):
 
     Attributes:
         access_count: Number of accesses, without lookups that were refused for lack of consent.
-        year_path: SVG path that marks them on a timeline of the last year.
+        timeline: SVG path that marks them on a timeline of the period.
     """
 
     name: str
     access_count: int
-    year_path: str
+    timeline: str
     rows: list[AccessRow]
 
 
@@ -74,15 +78,16 @@ async def _show_access_log(ctx: PageContext) -> PageResponse:
     session = await await_session(ctx)
     if session is None:
         return await render_sign_in(ctx, status=200)
+    stored = await load_period(ctx, session, ctx.query.get("period", ""))
     consents = await build_consents_section(ctx, session)
-    return await in_thread(ctx, _render_access_log, ctx, session, consents)
+    return await in_thread(ctx, _render_access_log, ctx, session, stored, consents)
 
 
 def _render_access_log(
-    ctx: PageContext, session: SubjectSession, consents: ConsentsSection
+    ctx: PageContext, session: SubjectSession, stored: StoredPeriod, consents: ConsentsSection
 ) -> PageResponse:
-    """Render the access log, grouped by consumer. Blocks."""
-    access_log, now_ms = session.access_log, ctx.department.node.clock.now_ms()
+    """Render one period of the access log, grouped by consumer. Blocks."""
+    access_log = stored.to_view()
     by_consumer: dict[str, list[AccessRow]] = {}
     for row in _describe_fields(ctx, access_log.entries):
         if row.access.kind == "exchange":
@@ -97,13 +102,15 @@ def _render_access_log(
         "my_data.html",
         subject_session=session,
         person=access_log.person,
+        period=access_log.period,
+        periods=access_log.periods,
         consents=consents.entries,
         violations=consents.find_violations(access_log.entries),
         consumers=[
             ConsumerSection(
                 name,
                 sum(item.access.count for item in rows if item.access.consent != "missing"),
-                _year_path(rows, now_ms),
+                _draw_timeline(rows, access_log.period),
                 rows,
             )
             for name, rows in by_consumer.items()
@@ -118,7 +125,7 @@ def _render_access_log(
         own_view_receipts=" ".join(
             entry.record_id[:16] for item in own_views for entry in item.receipts
         ),
-        from_ms=max((item.from_ms for item in indexes), default=0),
+        from_ms=access_log.from_ms,
         holds=access_log.holds,
         complete_ms=min((item.until_ms for item in indexes), default=None),
         expanded_max=EXPANDED_MAX,
@@ -164,40 +171,49 @@ def _describe_notices(ctx: PageContext, notices: Sequence[GrantNotice]) -> list[
     ]
 
 
-def _year_path(rows: Sequence[AccessRow], now_ms: int) -> str:
-    """Return an SVG path with one tick per day of access in the last year (1 unit per day)."""
-    days = {(now_ms - row.access.time_ms) // DAY_MS for row in rows}
-    return "".join(f"M{YEAR_DAYS - day} 3V21" for day in sorted(days) if 0 <= day < YEAR_DAYS)
+def _draw_timeline(rows: Sequence[AccessRow], period: PeriodView) -> str:
+    """Return an SVG path with a tick at the time of each access in the period."""
+    length_ms = period.end_ms - period.start_ms
+    ticks = {(row.access.time_ms - period.start_ms) * TIMELINE_WIDTH // length_ms for row in rows}
+    return "".join(f"M{tick} 3V21" for tick in sorted(ticks))
 
 
 async def _download(ctx: PageContext) -> PageResponse:
-    """Serve the access log as a proof file."""
+    """Serve one period of the access log as a proof file."""
     session = await get_tagged_session(ctx)
     if session is None:
         raise Problem("not-found", LocalizedText("your session has expired; sign in again"))
-    proof = (await in_thread(ctx, lambda: session.access_log)).proof
-    if proof is None:
+    stored = await load_period(ctx, session, ctx.query.get("period", ""))
+    if not stored.compressed_proof:
         raise Problem("not-found", LocalizedText("the proof could not be built; sign in again"))
     day = format_date(ctx.department.node.clock.now_ms())
-    return file_response(proof.encode(), "application/json", f"my-data-{day}.json")
+    proof = await in_thread(ctx, zlib.decompress, stored.compressed_proof)
+    return file_response(proof, "application/json", f"my-data-{day}-period-{stored.number}.json")
 
 
 # Access details
 
 
-def get_access(session: SubjectSession, number: str) -> AccessLogEntry:
-    """Return an entry of the session's access log by its index. Blocks. Raises Problem."""
-    accesses = session.access_log.entries
-    if not number.isdecimal() or len(number) > 6 or int(number) >= len(accesses):
-        raise Problem("not-found", LocalizedText("the access log has no such entry"))
-    return accesses[int(number)]
+async def get_access(ctx: PageContext, session: SubjectSession, number: str) -> AccessLogEntry:
+    """Return an entry of the person's access log. Raises Problem.
+
+    Args:
+        number: Its period, index and Unix time, joined by hyphens. The time prevents a mix-up if
+            the period has gained entries since the link was shown.
+    """
+    if match := re.fullmatch("([0-9]{1,15})-([0-9]{1,6})-([0-9]{1,15})", number):
+        stored = await load_period(ctx, session, match[1])
+        entries, index = (await in_thread(ctx, stored.to_view)).entries, int(match[2])
+        if index < len(entries) and entries[index].time_ms == int(match[3]):
+            return entries[index]
+    raise Problem("not-found", LocalizedText("the access log has no such entry"))
 
 
 async def _show_access(ctx: PageContext) -> PageResponse:
     session, number = await get_tagged_session(ctx), ctx.path_params["number"]
     if session is None:
         return await render_sign_in(ctx)
-    access = await in_thread(ctx, get_access, session, number)
+    access = await get_access(ctx, session, number)
     [row] = await in_thread(ctx, _describe_fields, ctx, [access])
     return ctx.render(
         "my_data_access.html",
@@ -205,6 +221,7 @@ async def _show_access(ctx: PageContext) -> PageResponse:
         access=access,
         fields=row.fields,
         number=number,
+        period=number.partition("-")[0],
     )
 
 

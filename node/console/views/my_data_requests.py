@@ -2,7 +2,7 @@
 
 One form serves all kinds of request. Its URL says what the request is about:
 
-    /my-data/requests/new?access=3&session=…             explanation, to the access's consumer
+    /my-data/requests/new?access=…&session=…             explanation, to the access's consumer
     /my-data/requests/new?dataset=tax-office/incomes     the other kinds, to the dataset's holder
 
 An application links to the second with `kind` and `field` to preselect, and with `return_to`.
@@ -83,7 +83,7 @@ async def _handle_form(ctx: PageContext) -> PageResponse:
     if session is None or (ctx.submitted and not has_valid_csrf_token(ctx, session)):
         return await render_sign_in(ctx, resume=number is None)
     if number is not None:
-        entry = await in_thread(ctx, get_access, session, number)
+        entry = await get_access(ctx, session, number)
         about: AccessLogEntry | Register = entry
     elif "dataset" in ctx.query:
         holder, _, name = ctx.query["dataset"].partition("/")

@@ -22,13 +22,11 @@ from node.console.subject_sessions import (
     get_sessions,
     has_valid_csrf_token,
     list_registrations,
-    portal_token,
 )
 from node.console.views.my_data_consents import finish_consent
 from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogRequest
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 
 
@@ -80,14 +78,8 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
 async def _fetch_access_log(
     department: DepartmentContext, sessions: SubjectSessions, session: SubjectSession
 ) -> None:
-    """Fetch the access log from the departments. Raises Problem."""
-    clock = department.node.clock
-    access_log = await my_data.get_access_log(
-        department, portal_token(clock.now_ms()), AccessLogRequest(id_token=session.id_token)
-    )
-    session.access_log_json = access_log.model_dump_json().encode()
-    if sessions.find(session.key, clock.now_ms()) is session:  # unless signed out meanwhile
-        sessions.add(session)
+    """Fetch the first page of the access log from the departments. Raises Problem."""
+    session.default_period = (await sessions.fetch_period(department, session, None)).number
 
 
 async def _sign_out(ctx: PageContext) -> PageResponse:

@@ -87,7 +87,8 @@ REASONS = {
     "foreign-notice": N_("The notices are not those that the ledger has for this request."),
     "missing-use": N_("An entry is missing from the access log."),
     "unindexed-use": N_("The access log has an entry that is in no department’s index."),
-    "stale-index": N_("A department supplied an outdated index."),
+    "wrong-period": N_("A department’s log belongs to another period."),
+    "missing-period": N_("A period is missing from the access log."),
     "wrong-subject": N_("A department looked up a different person."),
 }
 """Messages by the error codes of `verify.js`, for translation. `{name}` is a placeholder."""

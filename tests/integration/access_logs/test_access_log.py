@@ -1,6 +1,7 @@
 """Data subjects read their access log through a portal, with real nodes."""
 
 import asyncio
+import threading
 import time
 from pathlib import Path
 from typing import Any
@@ -8,8 +9,9 @@ from typing import Any
 import httpx2
 import msgspec
 import pytest
+from starlette.requests import ClientDisconnect, Request
 from support import id_tokens
-from support.node_pair import Pair, create_grant, exchange_for_case, pass_proposal, run
+from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, pass_proposal, run
 from support.residents import ADA, BEN, CLEO
 from support.subject_portal import TOKEN, enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index
@@ -17,16 +19,20 @@ from support.usage_indexes import EVERY_SECOND, publish_index
 from audit.proofs.verify import check_proof
 from audit.usage_index import VerifiableAccessLog
 from contracts.catalogue import ACCESS_LOG_DATASET
+from contracts.exchanges import AccessLogScope
 from contracts.grants import Grant, GrantDecision, get_grant
 from contracts.membership import AddIssuer, RetireDepartment
 from contracts.state import View, consumer_grants_list
 from node.admin.dev import YEAR_MS, _submit
-from node.exchange.consumer.client import DataResponse
+from node.exchange.consumer.client import DataRequest, DataResponse
+from node.exchange.errors import ExchangeRefused
 from node.handlers import my_data
+from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogRequest, MissingView, ProviderView
 from node.privacy import lookup_rate_limiter, portal_grants
 from node.server.app import make_app
+from node.system.threads import Abandoned
 
 pytestmark = pytest.mark.usefixtures("disable_polling")
 
@@ -246,9 +252,9 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
 ) -> None:
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
-        await publish_index(pair)
+        period = (await publish_index(pair)).index.period
         access_log = pair.provider.access_log
-        old = access_log.build_access_log((ADA,), asyncio.get_running_loop())
+        old = access_log.build_access_log((ADA,), period, asyncio.get_running_loop())
         monkeypatch.setattr(my_data, "INDEX_GRACE_MS", 0)
         await exchange_for_case(pair, ADA, case="hushed up")
         while (await publish_index(pair)).index.until_ms <= old.until_ms + 1_000:
@@ -263,7 +269,15 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
             lying.setattr(access_log, "build_access_log", lambda *_: old)
             error = await missing()
             assert error is not None and "out of date" in error.detail
-        now = access_log.build_access_log((ADA,), asyncio.get_running_loop())
+            other = msgspec.structs.replace(old, period=period - 1)
+            lying.setattr(access_log, "build_access_log", lambda *_: other)
+            error = await missing()
+            assert error is not None and f"instead of {period}" in error.detail
+        with monkeypatch.context() as key_omitted:
+            key_omitted.setattr(VerifiableAccessLog, "check", lambda *_: False)
+            error = await missing()
+            assert error is not None and error.code == "log-incomplete"
+        now = access_log.build_access_log((ADA,), period, asyncio.get_running_loop())
         items = tuple(each[:40] + bytes(32) for each in now.covered.accesses)
         covered = msgspec.structs.replace(now.covered, accesses=items)
         false_keys = msgspec.structs.replace(now, covered=covered)
@@ -321,6 +335,55 @@ def test_earlier_accesses_are_reached_by_narrowing_period(
         assert not earlier.has_more and [each.case for each in earlier.entries] == ["1", "0"]
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.parametrize("side", ["provider", "portal"])
+def test_work_stops_when_the_client_disconnects(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, side: str
+) -> None:
+    started, stopped = threading.Event(), threading.Event()
+
+    def work(*arguments: Any) -> None:
+        started.set()
+        check_cancelled = arguments[-1]
+        try:
+            while not stopped.wait(0.01):
+                check_cancelled()
+        except Abandoned:
+            stopped.set()
+            raise
+
+    async def disconnect() -> dict[str, str]:
+        await asyncio.to_thread(started.wait)
+        return {"type": "http.disconnect"}
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await publish_index(pair)
+        monkeypatch.setattr("node.exchange.provider.query_adapter.ACCESS_LOG_TIMEOUT_S", 3_600)
+        if side == "provider":
+            monkeypatch.setattr(pair.provider.access_log, "build_access_log", work)
+        else:
+            monkeypatch.setattr(VerifiableAccessLog, "check", work)
+        request = Request({"type": "http"}, disconnect)
+        with pytest.raises(ClientDisconnect):
+            await cancel_on_disconnect(request, fetch_access_log(pair, id_tokens.token(ADA)))
+        assert await asyncio.to_thread(stopped.wait, 30)
+
+    try:
+        run(tmp_path, scenario, settings=EVERY_SECOND)
+    finally:
+        stopped.set()
+
+
+def test_other_datasets_cannot_be_requested_as_a_cancellable_access_log(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        query, scope = {"where": {"id_number": ADA}}, AccessLogScope(1)
+        request = DataRequest(pair.grant_id, PURPOSE, "", query, None, "", access_log=scope)
+        with pytest.raises(ExchangeRefused, match="not an access log"):
+            await pair.consumer.consumer.exchange(request, timeout_s=10.0)
+
+    run(tmp_path, scenario)
 
 
 async def _never_respond(*_: object) -> Any:

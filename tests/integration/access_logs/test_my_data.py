@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from html import unescape
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,20 +14,24 @@ from typing import Any
 import httpx2
 import pytest
 from joserfc.jwk import ECKey
+from starlette.requests import Request
 from support import id_tokens
 from support.console_client import confirm, is_confirmation
-from support.node_pair import PURPOSE, Pair, create_grant, run
+from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO
 from support.subject_portal import TOKEN, enable_portal
 from support.usage_indexes import EVERY_SECOND, publish_index
 
+from audit.proofs.verify import check_proof
 from contracts.catalogue import get_dataset
 from contracts.row_filters import RowCondition
+from ledger.genesis import Setting
 from node.console import subject_sessions
 from node.console.app import ANONYMOUS_THREADS_MAX, Console
 from node.console.oidc import TokenResponse
 from node.console.views import my_data, my_data_sign_in
 from node.exchange.consumer.client import DataRequest
+from node.handlers import my_data as handlers
 from node.http.routes import data_tracker
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 
@@ -82,7 +87,8 @@ def test_sign_in_survives_key_rotation_and_sign_out_warns_of_the_provider_sessio
         async with browsers.sign_in(ADA, key=published_keys[-1]) as browser:
             assert await is_signed_in(browser)
             [session] = browsers.console.subject_sessions._sessions.values()
-            assert [provider.missing for provider in session.access_log.providers] == [None]
+            assert session.period is not None
+            assert [each.missing for each in session.period.to_view().providers] == [None]
             page = await browser.post(
                 "/my-data/sign-out",
                 data={"csrf_token": session.csrf_token},
@@ -176,8 +182,9 @@ def test_pages_list_every_field_and_report_searches_and_exports(
             assert re.search("searched the register Residents of .* once", page)
             assert "copied the register Residents" in page
             assert "Only records where name is at least “A”." in page
+        connected = Request({"type": "http"}, asyncio.Queue[Any]().get)
         tracked = await data_tracker.find_usage(
-            pair.consumer, TOKEN, id_tokens.token(CLEO), CLEO, ""
+            connected, pair.consumer, TOKEN, id_tokens.token(CLEO), CLEO, ""
         )
         assert [each.action for each in tracked.usages] == [
             "Copied Residents (rows where name >= A): another task"
@@ -193,6 +200,55 @@ async def send_request(browser: httpx2.AsyncClient, url: str, **form: str) -> ht
     data = {"csrf_token": token} | form
     page = await browser.post(url, data=data, headers=headers, follow_redirects=True)
     return await confirm(browser, page) if is_confirmation(page) else page
+
+
+def test_periods_are_read_one_at_a_time_or_downloaded_together(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        for case in ("older", "newer"):
+            await exchange_for_case(pair, ADA, case=case)
+            await publish_index(pair)
+        browsers, genesis = Browsers(pair, monkeypatch), pair.consumer.node.genesis
+        async with browsers.sign_in(ADA) as browser:
+            links = []
+            for period in re.findall(r'data-period="(\d+)', (await browser.get("/my-data")).text):
+                page = (await browser.get(f"/my-data?period={period}")).text
+                links += re.findall('href="(/my-data/access-log/[^"]+)"', page)
+                [url] = re.findall('data-list="([^"]+)"', page)
+                proof = (await browser.get(unescape(url))).content
+                assert check_proof(proof, genesis).facts["period"] == int(period)
+            for link, case in zip(links, ("newer", "older"), strict=True):
+                details = (await browser.get(link)).text
+                assert case in details
+            [url] = re.findall(r'href="(/my-data/requests/new\?access=[^"]+)"', details)
+            sent = await send_request(browser, unescape(url), text="Why?")
+            assert 'data-status="open"' in sent.text
+            for unknown in ("1", "x"):
+                assert (await browser.get(f"/my-data?period={unknown}")).status_code == 404
+
+            [session] = browsers.console.subject_sessions._sessions.values()
+            query, form = f"?session={session.url_tag}", {"csrf_token": session.csrf_token}
+            origin = {"Origin": "http://node"}
+            await browser.post(f"/my-data/history{query}", data=form, headers=origin)
+            assert session.history_task is not None
+            await session.history_task
+            history = (await browser.get(f"/my-data/history.json{query}")).content
+            accesses = check_proof(history, genesis).facts["accesses"]
+            newer, older = (each["time_ms"] for each in accesses)
+            await browser.post(f"/my-data/history{query}", data=form, headers=origin)
+            browsers.console.subject_sessions.remove(session.key)
+            await asyncio.wait([session.history_task])
+            assert session.history_task.cancelled()
+
+        subject = await handlers.authenticate_person(pair.consumer, session.id_token)
+        person = handlers.SignedInPerson(TOKEN, session.id_token, subject)
+        for until_ms, expected in ((None, [newer, older]), (newer, [older])):
+            listed = await handlers.list_accesses(pair.consumer, person, older, until_ms)
+            assert [each.time_ms for each in listed.entries] == expected
+
+    run(tmp_path, scenario, settings=(*EVERY_SECOND, Setting("retention-period-ms", 1_000)))
 
 
 def test_requests_about_an_unread_dataset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -36,6 +36,7 @@ IMMEDIATE = {
     # Sessions.
     "/console/role",
     "/console/sign-out",
+    "/my-data/history",
     "/my-data/sign-out",
     # The page itself states the effect, and signing in confirms it.
     "/my-data/consents/new",

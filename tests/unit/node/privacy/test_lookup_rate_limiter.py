@@ -9,3 +9,10 @@ def test_lookup_rate_limit_resets_one_hour_after_first_lookup() -> None:
     assert looks.acquire("ada", 1_005) == RATE_WINDOW_MS - 1_000
     assert looks.acquire("ben", 1_005) == 0
     assert looks.acquire("ada", 5 + RATE_WINDOW_MS) == 0
+
+
+def test_each_period_has_its_own_quota() -> None:
+    limiter = LookupRateLimiter()
+    for period in range(13):
+        assert not any(limiter.acquire("ada", 5, period) for _ in range(LOOKUPS_MAX))
+    assert all(limiter.acquire("ada", 5, period) for period in range(13))

@@ -1,0 +1,92 @@
+"""The download of a data subject's whole access log, which is built in the background.
+
+The file stays in the session's memory. The work stops when the session ends.
+"""
+
+import asyncio
+from dataclasses import replace
+
+from ledger.timestamps import format_date
+from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
+from node.console.subject_sessions import (
+    HOME,
+    SubjectSession,
+    SubjectSessions,
+    citizen_errors,
+    get_sessions,
+    get_tagged_session,
+    has_valid_csrf_token,
+    portal_token,
+    render_sign_in,
+)
+from node.errors import LocalizedText
+from node.handlers.context import DepartmentContext
+from node.handlers.my_data import prove_history
+from node.handlers.problems import Problem
+
+HISTORY = f"{HOME}/history"
+
+REFRESH_S = 3
+"""Interval at which the page reloads until the file is ready."""
+
+
+async def _show_history(ctx: PageContext) -> PageResponse:
+    """Start building the file, or show whether it is ready."""
+    session = await get_tagged_session(ctx)
+    if session is None:
+        return await render_sign_in(ctx)
+    task = session.history_task
+    is_building = task is not None and not task.done()
+    if ctx.submitted:
+        if has_valid_csrf_token(ctx, session) and not is_building:
+            _start_build(ctx, session)
+        return ctx.redirect(f"{HISTORY}?session={session.url_tag}")
+    if task is None:
+        return ctx.redirect(HOME)
+    page = ctx.render("my_data_history.html", subject_session=session, history=session.history)
+    if is_building:
+        return replace(page, headers=(("Refresh", str(REFRESH_S)),))
+    task.result()  # raises the error of a failed build
+    return page
+
+
+def _start_build(ctx: PageContext, session: SubjectSession) -> None:
+    sessions = get_sessions(ctx)
+    if sessions.is_building_history(session.owner):
+        detail = LocalizedText("your file is already being prepared in another session")
+        raise Problem("busy", detail, retry_after_ms=60_000)
+    session.history = None
+    session.history_task = asyncio.create_task(_build(ctx.department, sessions, session))
+
+
+async def _build(
+    department: DepartmentContext, sessions: SubjectSessions, session: SubjectSession
+) -> None:
+    """Build the file and store it in the session. Raises Problem."""
+    problem = None
+    try:
+        async with sessions.history_builds:
+            token = portal_token(department.node.clock.now_ms())
+            with citizen_errors():
+                session.history = await prove_history(department, token, session.id_token)
+        sessions.add(session)
+    except Problem as error:
+        problem = error.with_traceback(None)  # its frames would keep the logs in memory
+    if problem is not None:
+        session.history = None
+        sessions.add(session)  # the session outlasts a file that did not fit
+        raise problem
+
+
+async def _download(ctx: PageContext) -> PageResponse:
+    session = await get_tagged_session(ctx)
+    if session is None or session.history is None:
+        raise Problem("not-found", LocalizedText("your session has expired; sign in again"))
+    day = format_date(ctx.department.node.clock.now_ms())
+    return file_response(session.history.file, "application/json", f"my-data-{day}.json")
+
+
+PAGES = (
+    WebPage(HISTORY, _show_history, roles=PUBLIC),
+    WebPage(f"{HISTORY}.json", _download, roles=PUBLIC),
+)
