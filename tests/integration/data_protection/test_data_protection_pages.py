@@ -21,7 +21,7 @@ from node.console.notifications import Notifier
 from node.exchange.consumer.client import DataRequest
 from node.handlers import access_logging
 from node.handlers.problems import Problem
-from node.privacy import usage_index
+from node.privacy import notice_sender, usage_index
 
 pytestmark = pytest.mark.slow
 
@@ -142,7 +142,8 @@ async def check_email(pair: Pair) -> None:
 def test_officer_handles_letters_and_keeps_the_record_of_processing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    for module in (usage_index, notice_sender):
+        monkeypatch.setattr(module, "POLL_INTERVAL_S", 3_600.0)
 
     async def scenario(pair: Pair) -> None:
         async with console_session(pair.provider, "dpo") as visit:

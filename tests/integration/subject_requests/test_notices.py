@@ -22,7 +22,7 @@ from support.node_pair import (
 )
 from support.residents import ADA, BEN
 from support.subject_portal import TOKEN, enable_portal
-from support.usage_indexes import EVERY_SECOND, publish_index
+from support.usage_indexes import EVERY_SECOND, add_block, get_index, publish_index
 
 from audit.notices import NoticeOpening, NoticeReport, NoticeSubject, compute_notices_root
 from audit.proofs.format import InvalidProof, parse_proof
@@ -35,6 +35,7 @@ from contracts.membership import Action, RetireDepartment, SuspendDepartment
 from contracts.registry import CONTRACTS
 from contracts.state import Context, subject_request_key
 from contracts.subject_requests import NoticesState, SubjectRequestNotify
+from ledger.genesis import Setting
 from ledger.statements import notice_confirmation_statement
 from node.admin.dev import YEAR_MS, _submit
 from node.credentials.identity import load_genesis
@@ -111,8 +112,8 @@ async def check_delivery(pair: Pair, request_id: str, grants: dict[str, str]) ->
         await holder.poll()
     undelivered = (await fetch_status(pair, request_id)).recipients or []
     assert [each.is_delivered for each in undelivered] == [False] * 3
-    parts = holder._author, holder._vault, holder._requests, holder._access_log, holder._issuer_keys
-    restarted = notice_sender.NoticeSender(holder._node, *parts)
+    parts = holder._author, holder._vault, holder._requests, holder._history, holder._indexer
+    restarted = notice_sender.NoticeSender(holder._node, *parts, holder._issuer_keys)
     assert restarted._seen_count == holder._seen_count > 0
     holder._unfinished = restarted._unfinished
     await holder.poll()
@@ -326,3 +327,27 @@ def test_lateness_suspension_and_retirement_are_visible(
         assert [x.state for x in sent.recipients or () if not x.confirmed_ms] == ["retired"]
 
     run(tmp_path, scenario, settings=EVERY_SECOND, others=("tax", "transport"))
+
+
+@pytest.mark.parametrize("was_read", [False, True])
+def test_notices_become_final_without_receipts_in_the_current_period(
+    tmp_path: Path, was_read: bool
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        holder = pair.provider
+        await enable_portal(pair)
+        if was_read:
+            await exchange_for_case(pair, ADA, case="A-17")
+            while (index := get_index(holder)) is None or not index.is_closed:
+                await add_block(holder)
+                await holder.usage_indexer.poll()
+        request_id = await correct_name(pair)
+        while (status := await fetch_status(pair, request_id)).recorded_ms is None:
+            await add_block(holder)
+            await pair.consumer.usage_indexer.poll()
+            await holder.notice_sender.poll()
+        assert status.recipients is not None and len(status.recipients) == was_read
+        index = get_index(holder)
+        assert index is None or index.confirmed
+
+    run(tmp_path, scenario, settings=(*EVERY_SECOND, Setting("retention-period-ms", 2_000)))
