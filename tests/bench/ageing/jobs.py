@@ -54,9 +54,10 @@ def measure_indexing(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
             client.look_up()
             time.sleep(1.5 * BATCH_DELAY_S)  # so that it gets its own acknowledgement record
 
+        table = meter.measure(partial(poll, get_pid(aged.cluster[PROVIDER]), "unindexed"))
         single = meter.measure_median(exchange, runs=5)
         series = meter.measure(partial(client.measure_median_ms, SERIES_LOOKUPS))
-        figures = {}
+        figures = {"table by tag per receipt, CPU ms": table.total_cpu_ms / sizes.daily_lookups}
         for role, name in ROLES.items():
             figures[f"isolated exchange, {role}'s CPU ms"] = single.cpu_ms[name]
             figures[f"exchange in a series, {role}'s CPU ms"] = series.cpu_ms[name] / SERIES_LOOKUPS

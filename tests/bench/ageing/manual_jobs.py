@@ -1,4 +1,4 @@
-"""Launches a node whose indexer and sweep run only on request, so that each can be timed alone.
+"""Launches a node whose long jobs run only on request, so that each can be timed alone.
 
     python -m bench.ageing.manual_jobs concordat-node run ...
 
@@ -15,11 +15,12 @@ from functools import partialmethod
 from typing import Any
 
 from node.privacy.retention import RetentionEnforcer
+from node.privacy.unindexed_accesses import UnindexedAccesses
 from node.privacy.usage_index import UsageIndexer
 
 LAUNCHER = (sys.executable, "-m", "bench.ageing.manual_jobs")
 
-JOBS = {"indexer": UsageIndexer, "sweep": RetentionEnforcer}
+JOBS = {"indexer": UsageIndexer, "sweep": RetentionEnforcer, "unindexed": UnindexedAccesses}
 
 TIMEOUT_S = 600.0
 

@@ -8,8 +8,8 @@ from support.aged_consortium import AgedConsortium
 from support.aged_history import ADA, CONSUMER, PROVIDER, open_history
 
 from bench.ageing.fixtures import preserve_directory
-from bench.ageing.manual_jobs import TIMEOUT_S
-from bench.ageing.meter import Figures, Meter
+from bench.ageing.manual_jobs import TIMEOUT_S, poll
+from bench.ageing.meter import Figures, Meter, get_pid
 from bench.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 
@@ -36,7 +36,7 @@ def measure_my_data(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
 def measure_unindexed(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
     """Measure the search for one access in a backlog that is proportional to the age.
 
-    The request also proves every retained period, so its cost without a backlog is given too.
+    The request also proves the latest period, so its cost without a backlog is given too.
     """
     history = aged.history
     backlog = sizes.backlog * history.plan.quarters
@@ -49,6 +49,9 @@ def measure_unindexed(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
 
     def measure_search_ms() -> float:
         with aged.run():
+            poll(
+                get_pid(aged.cluster[PROVIDER]), "unindexed"
+            )  # as it does every minute during traffic
             return Meter(aged).measure_median(search).cpu_ms[PROVIDER]
 
     with open_history(aged.cluster.folder, history) as writer:
@@ -60,7 +63,7 @@ def measure_unindexed(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
     with_ms = measure_search_ms()
     return {
         "(input) backlog, receipts": backlog,
-        "(all periods) request without a backlog, CPU ms": without_ms,
+        "request without a backlog, CPU ms": without_ms,
         "request with the backlog, × without": with_ms / without_ms,
     }
 
