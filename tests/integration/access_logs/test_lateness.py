@@ -8,7 +8,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 from support.audit_tables import query_ledger
-from support.grants import grant_seen_by
 from support.node_pair import Pair, run
 from support.residents import ADA
 from support.usage_indexes import (
@@ -88,8 +87,9 @@ def test_each_stalled_job_of_a_closed_period_is_reported_until_it_resumes(
             await consumer.usage_indexer.poll()
 
         await wait_for_warning(provider, "destruction", "the vault of registry")
-        while grant_seen_by(provider, pair.grant_id).expiry is None:
-            await consumer.retention.poll()
+        while get_index(provider) is not None:  # stops before the sweep that follows the expiry
+            await provider.retention.poll()
+            await add_block(provider)
         await wait_for_warning(provider, "destruction", "registry still stores expired tags")
         while await observe(provider, "destruction") != (0, ""):
             await provider.retention.poll()
