@@ -87,7 +87,7 @@ async def read_page(pair: Pair, period: int) -> list[str]:
         try:
             page = await fetch_access_log(pair, id_tokens.token(ADA), period=period)
         except Problem as problem:
-            if problem.code != "not-found":
+            if problem.kind != "not-found":
                 raise
             return []
         if page.proof is not None:
