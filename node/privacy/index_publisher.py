@@ -136,7 +136,7 @@ class IndexPublisher:
         view = self._node.view()
         period = get_period(view, self._department, store_id.period)
         latest = get_latest_index(view, self._department, store_id.period)
-        if period is None or latest is None:
+        if period is None or latest is None or store_id.is_expired(view):
             return
         if period.is_index_due(until_ms) or latest.index.until_ms > until_ms:
             return  # the ledger has moved on, so the next poll starts again

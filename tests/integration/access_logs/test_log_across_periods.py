@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from structlog.testing import capture_logs
 from support import id_tokens
 from support.grants import grant_seen_by
 from support.node_pair import Pair, catch_up, create_grant, exchange_for_case, run
@@ -172,4 +173,6 @@ def test_verified_log_equals_what_happened_in_every_period(
     monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 0.1)
     monkeypatch.setattr(LookupRateLimiter, "acquire", lambda *_, **__: 0)
     options = {"prepare": add_second_source, "others": ("tax-office",), "timeout_s": 240}
-    run(tmp_path, scenario, settings=SETTINGS, **options)
+    with capture_logs() as lines:
+        run(tmp_path, scenario, settings=SETTINGS, **options)
+    assert "differs from the published one" not in repr(lines), "no index was rebuilt needlessly"
