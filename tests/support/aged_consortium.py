@@ -88,12 +88,17 @@ class AgedConsortium:
 
     def fetch_accesses(self, person: str) -> list[Access]:
         """Return all exchanges in a person's verified and recounted access log, oldest first."""
-        log = self.fetch_access_log(person)
-        [provider] = log["providers"]
-        assert provider["missing"] is None, provider
-        assert provider["index"]["confirmed_by"] and not provider["index"]["unopened"], provider
+        entries = []
+        for period in self.fetch_access_log(person)["periods"]:
+            if period["number"] not in self.history.plan.periods:
+                continue  # it began today, and has no index yet
+            log = self.fetch_access_log(person, period=period["number"])
+            [provider] = log["providers"]
+            assert provider["missing"] is None and not log["has_more"], provider
+            assert provider["index"]["confirmed_by"] and not provider["index"]["unopened"], provider
+            entries += log["entries"]
         accesses = []
-        for entry in log["entries"]:
+        for entry in entries:
             if entry["kind"] == "exchange":
                 [receipt] = entry["receipts"]
                 ids = map(bytes.fromhex, (entry["grant_id"], receipt["exchange_id"]))

@@ -10,6 +10,7 @@ import asyncio
 import json
 import os
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
@@ -21,6 +22,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from audit.usage_index import get_line_terms
 from contracts import exchanges
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, Field
@@ -31,12 +33,14 @@ from contracts.limits import Limits
 from contracts.membership import AddIssuer
 from contracts.retention import RetentionDestroyed, RetentionExpire
 from contracts.subjects import SubjectsKey
+from contracts.usage_index import encode_access_id
 from contracts.vocabularies import SUBJECT_ACCESS_TERMS
 from ledger.attachments import items_root
 from ledger.codec import Format, encode
 from ledger.records import parse_record
 from ledger.vrf import VrfKey
 from node.credentials.identity import load_genesis, load_identity
+from node.exchange.access_table import AccessCursor, AccessRow
 from node.exchange.vault import ConsumerEntry, PendingEntry, ProviderEntry, Scope, TagKey, Vault
 from node.privacy import access_log, consent_store
 from node.privacy.consents import SignedConsent, StoredConsent
@@ -164,11 +168,13 @@ class History:
     Attributes:
         grants: Ids of the grants in rotation.
         held_grant, deferred_grant: Ids, or empty unless the plan has such a grant.
+        holds: Ids of all grants under a legal hold.
         requests: The terms of every grant, by id.
         accesses: All lookups of the plan's persons, including expired and undisclosed ones.
         tag_keys: The newest tag key of each grant that was used.
         retained: The unexpired scopes that have lookups.
         lookups: Total number of lookups.
+        lines: Number of receipt lines, by grant id.
         indexed_until_ms: Cutoff of the last index.
         time_ms: Unix time of the last block.
     """
@@ -178,12 +184,14 @@ class History:
     held_grant: bytes = b""
     deferred_grant: bytes = b""
     consent_grant: bytes = b""
+    holds: set[bytes] = field(default_factory=set)
     requests: dict[bytes, GrantRequest] = field(default_factory=dict)
     accesses: dict[str, list[Access]] = field(default_factory=dict)
     consents: list[GivenConsent] = field(default_factory=list)
     tag_keys: dict[bytes, TagKey] = field(default_factory=dict)
     retained: set[Scope] = field(default_factory=set)
     lookups: int = 0
+    lines: Counter[bytes] = field(default_factory=Counter)
     indexed_until_ms: int = 0
     time_ms: int = 0
 
@@ -202,7 +210,7 @@ class History:
         request = self.requests[scope.owner]
         since_ms = max(quarter_start_ms(scope.period + 1), request.deferred_until_ms)
         due_ms = since_ms + self.plan.retentions_ms[request.dataset]
-        return due_ms <= self.time_ms and scope.owner != self.held_grant
+        return due_ms <= self.time_ms and scope.owner not in self.holds
 
 
 @contextmanager
@@ -226,7 +234,12 @@ def open_node_vault(folder: Path) -> closing[Vault]:
 
 
 class HistoryWriter:
-    """Does what the nodes would have done, in chronological order. Times are Unix times."""
+    """Does what the nodes would have done, in chronological order. Times are Unix times.
+
+    Attributes:
+        fills_access_table: Clear it to leave further receipts for the provider's node to add to its
+            `AccessTable`.
+    """
 
     def __init__(
         self,
@@ -236,6 +249,7 @@ class HistoryWriter:
         vaults: Mapping[str, Vault],
         runner: asyncio.Runner,
     ) -> None:
+        self.fills_access_table = True
         self._history = history
         self._plan = history.plan
         self._folders = folders
@@ -245,6 +259,7 @@ class HistoryWriter:
         self._ledger_id = load_genesis(folders[PROVIDER] / "genesis.json").ledger_id
         self._signer = RecordSigner(self._ledger_id, folders)
         self._records: list[bytes] = []
+        self._access_rows: list[tuple[Scope, bytes, AccessRow]] = []
         self._vault_writes: list[Callable[[], Awaitable[None]]] = []
 
     def write_plan(self) -> None:
@@ -285,6 +300,7 @@ class HistoryWriter:
         self._commit()
         acknowledgements = [self._add_receipt(*lookup) for lookup in lookups]
         self._commit()
+        self._write_access_rows()
         for (grant_id, _), item in zip(lookups, acknowledgements, strict=True):
             line = exchanges.SummaryLine(grant_id, 1, items_root([item]))
             body = exchanges.Acknowledgements((line,))
@@ -302,6 +318,12 @@ class HistoryWriter:
                 self._add_record(CONSUMER, "consent.withdraw", ConsentWithdraw(consent.consent_id))
             if len(self._records) >= BLOCK_RECORDS:
                 self._commit()
+        self._commit()
+
+    def add_hold(self, grant_id: bytes) -> None:
+        """Place a grant under a legal hold."""
+        self._history.holds.add(grant_id)
+        self._add_record(PROVIDER, "retention.hold", GrantDecision(grant_id, "a lawsuit"))
         self._commit()
 
     def expire(self, time_ms: int) -> list[Scope]:
@@ -373,8 +395,7 @@ class HistoryWriter:
         history.consent_grant = self._add_grant(datasets[0], legal_basis="dpv:Consent")
         if plan.legal_hold:
             history.held_grant = self._add_grant(datasets[0])
-            hold = GrantDecision(history.held_grant, "a lawsuit")
-            self._add_record(PROVIDER, "retention.hold", hold)
+            self.add_hold(history.held_grant)
         if plan.deferred_quarters:
             until_ms = quarter_start_ms(plan.periods[0] + plan.deferred_quarters)
             history.deferred_grant = self._add_grant(
@@ -438,12 +459,27 @@ class HistoryWriter:
         pending = PendingEntry(exchange_id, None, served, key.period, history.time_ms)
         self._queue(self._vaults[PROVIDER].begin, [pending])
         self._queue(self._vaults[CONSUMER].put_entry, exchange_id, requested, period=key.period)
+        access_id, terms = encode_access_id(record_id, 0), get_line_terms(line, FIELDS)
+        row = AccessRow(history.lines[grant_id], access_id, history.time_ms, terms)
+        self._access_rows.append((key.scope, served.subjects[0].tags[0], row))
+        history.lines[grant_id] += 1
         if person in self._plan.persons:
             access = Access(history.time_ms, grant_id, exchange_id, requested.case)
             history.accesses.setdefault(person, []).append(access)
         return encode(
             exchanges.Acknowledgement(exchange_id, record_id, receipt.request, receipt.response)
         )
+
+    def _write_access_rows(self) -> None:
+        rows, self._access_rows = self._access_rows, []
+        if not self.fills_access_table:
+            return
+        cursors = {}
+        for scope, _, row in rows:
+            position = (row.line + 1, 0)
+            cursors[scope.owner] = AccessCursor(position, position)
+        period = quarter_of(self._history.time_ms)
+        self._vaults[PROVIDER].get_access_table(self._ledger_id, period).append(rows, cursors)
 
     def _build_entries(self, key: TagKey, person: str) -> tuple[ProviderEntry, ConsumerEntry]:
         [tag] = self._vaults[PROVIDER].tag_subjects(key, [person], proofs=True)

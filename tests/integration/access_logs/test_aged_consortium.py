@@ -32,6 +32,11 @@ def test_nodes_serve_the_past_and_new_lookups(aged: AgedConsortium) -> None:
     history = aged.history
     assert aged.fetch_accesses(ADA) == history.list_visible_accesses(ADA)
 
+    deferred = next(x for x in history.accesses[ADA] if x.grant_id == history.deferred_grant)
+    body = {"identifier": ADA, "reason": "a complaint", "period": deferred.scope.period}
+    found = aged.cluster[PROVIDER].client("auditor").post("/v1/subject-accesses", body)
+    assert len(found["unindexed"]) == 1 and found["is_unindexed_whole"]
+
     active, withdrawn, *_ = history.consents
     for grant_id in (history.grants[0], history.consent_grant):
         [row] = aged.look_up(grant_id, active.person)["rows"]
