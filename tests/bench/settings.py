@@ -17,7 +17,7 @@ class AgeingSizes(NamedTuple):
     """
 
     grants: int = 1_500
-    lookups: int = 1_800
+    lookups: int = 4_000
     consents: int = 500
     daily_lookups: int = 2_000
     backlog: int = 500

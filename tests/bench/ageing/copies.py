@@ -16,7 +16,7 @@ from support.proposals import admit_department, init_new_department
 from bench.ageing.manual_jobs import TIMEOUT_S
 from bench.ageing.meter import Figures, Meter, get_pid, time_ms
 from bench.ageing.storage import measure_directory_bytes
-from bench.machine import process_cpu_s
+from bench.machine import process_cpu_s, usage
 from bench.settings import AgeingSizes
 from cli.output import CommandError
 
@@ -61,13 +61,17 @@ def measure_join(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
         height = cluster[PROVIDER].client("operator").get("/v1/status")["height"]
         started_s = time.monotonic()
         node.start()
+        samples = [usage([get_pid(node)])]
         while not _has_ledger(node, height):
             if time.monotonic() > started_s + TIMEOUT_S:
                 raise RuntimeError(f"the new node did not reach block {height}")
             time.sleep(0.2)
+            samples.append(usage([get_pid(node)]))
         return {
             "joining per lookup, wall ms": 1e3 * (time.monotonic() - started_s) / lookups,
             "joining per lookup, new node's CPU ms": 1e3 * process_cpu_s(get_pid(node)) / lookups,
+            "new node, peak MB": max(each.own_max_bytes for each in samples) / 1e6,
+            "the same with mapped files, MB": max(each.rss_max_bytes for each in samples) / 1e6,
         }
 
 
@@ -100,3 +104,5 @@ def _kill_audit(*arguments: str, after_s: float) -> None:
     ) as process:
         time.sleep(after_s)
         os.killpg(process.pid, signal.SIGKILL)
+    if process.returncode != -signal.SIGKILL:
+        raise RuntimeError("the sync ended before it was killed")

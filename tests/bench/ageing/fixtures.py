@@ -23,6 +23,9 @@ WIDE_AGES = (1, 12)
 DEEP_AGES = (3, 12)
 """Ages in quarters. Three are needed for one that expires, a whole one and the current one."""
 
+OVERVIEW_AGES = (9, 12)
+"""The overview compares twelve months with the twelve before, so both ages have two years."""
+
 DEEP_GRANTS = 20
 
 
@@ -32,17 +35,15 @@ def plan_wide(sizes: AgeingSizes) -> list[Plan]:
     return [replace(plan, quarters=quarters) for quarters in WIDE_AGES]
 
 
-def plan_whole_year(sizes: AgeingSizes) -> list[Plan]:
-    """Plan the wide consortium at two ages at which it has twelve months of traffic."""
-    young, old = plan_wide(sizes)
-    return [replace(young, quarters=5), old]
+def plan_overview(sizes: AgeingSizes) -> list[Plan]:
+    """Plan a consortium with all the city's grants. `bench.ageing.usage_stats` adds its traffic."""
+    return [Plan(quarters, grants=2 * sizes.grants, lookups=0) for quarters in OVERVIEW_AGES]
 
 
 def plan_deep(sizes: AgeingSizes) -> list[Plan]:
     """Plan the deep consortium at both ages.
 
     Its history lacks yesterday, at whose end an index and the expiry of the first quarter fell due.
-    A legal hold keeps a part of that quarter.
     """
     today_ms = last_midnight_ms()
     end_ms = today_ms - DAY_MS
@@ -56,7 +57,6 @@ def plan_deep(sizes: AgeingSizes) -> list[Plan]:
             lookups=sizes.lookups,
             consents=sizes.consents,
             retention_days=(retention_days,),
-            legal_hold=True,
             end_ms=end_ms,
         )
         plans.append(plan)

@@ -1,8 +1,9 @@
 """The cost of background jobs, and their effect on lookups."""
 
+import shutil
 import statistics
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
@@ -10,6 +11,7 @@ from typing import NamedTuple
 
 from support.aged_consortium import AgedConsortium
 from support.aged_history import CONSUMER, PROVIDER, RECOUNTER, open_history, open_node_vault
+from support.aged_indexes import INDEX_DIRECTORY
 
 from bench.ageing.manual_jobs import poll
 from bench.ageing.meter import Cost, Figures, LookupClient, Meter, get_pid, time_ms
@@ -22,22 +24,25 @@ from node.handlers.pagination import encode_cursor
 
 
 class Job(NamedTuple):
-    """A background job: who runs it, its name in `manual_jobs`, and its final record."""
+    """A background job: who may run it, its name in `manual_jobs`, and its final record, if any."""
 
     label: str
-    department: str
+    departments: tuple[str, ...]
     component: str
-    record_kind: str
+    record_kind: str | None = None
 
 
-INDEXING = Job("indexing", PROVIDER, "indexer", "subjects.index")
-RECOUNT = Job("recount", RECOUNTER, "indexer", "subjects.recount")
-SWEEP = Job("sweep", PROVIDER, "sweep", "retention.destroyed")
+INDEXING = Job("indexing", (PROVIDER,), "indexer", "subjects.index")
+RECOUNT = Job("recount", (RECOUNTER, CONSUMER), "indexer", "subjects.recount")
+SWEEP = Job("sweep", (PROVIDER,), "sweep", "retention.destroyed")
+ACCESS_TABLE = Job("access table", (PROVIDER,), "access-table")
+COMPARISON = Job("index comparison", (PROVIDER,), "index-comparison")
+SCHEDULING = Job("consent scheduling", (PROVIDER,), "consent-scheduling")
 
 ROLES = {"provider": PROVIDER, "consumer": CONSUMER, "other voter": RECOUNTER}
 
 SERIES_LOOKUPS = 50
-DESTROYED_CONSENTS = 20
+DESTROYED_CONSENTS = 200
 
 
 def measure_indexing(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
@@ -46,7 +51,7 @@ def measure_indexing(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
     The jobs are compared with the two parties' CPU time for an exchange in one client's series.
     That is cheaper than an isolated exchange, because acknowledgements share records.
     """
-    _add_yesterday(aged, lookups=sizes.daily_lookups, expire=False)
+    _add_yesterday(aged, lookups=sizes.daily_lookups)
     with aged.run():
         client, meter = LookupClient(aged), Meter(aged)
 
@@ -54,49 +59,68 @@ def measure_indexing(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
             client.look_up()
             time.sleep(1.5 * BATCH_DELAY_S)  # so that it gets its own acknowledgement record
 
-        table = meter.measure(partial(poll, get_pid(aged.cluster[PROVIDER]), "unindexed"))
+        _poll(aged, COMPARISON)
         single = meter.measure_median(exchange, runs=5)
         series = meter.measure(partial(client.measure_median_ms, SERIES_LOOKUPS))
-        figures = {"table by tag per receipt, CPU ms": table.total_cpu_ms / sizes.daily_lookups}
+        figures = {}
         for role, name in ROLES.items():
             figures[f"isolated exchange, {role}'s CPU ms"] = single.cpu_ms[name]
             figures[f"exchange in a series, {role}'s CPU ms"] = series.cpu_ms[name] / SERIES_LOOKUPS
         exchange_ms = (series.cpu_ms[PROVIDER] + series.cpu_ms[CONSUMER]) / SERIES_LOOKUPS
-        for job in (INDEXING, RECOUNT):
+        for job in (ACCESS_TABLE, INDEXING, RECOUNT):
             cost = _measure_job(aged, job, client, meter)
             cpu_ms = cost.total_cpu_ms / sizes.daily_lookups
             figures[f"{job.label} per receipt, CPU ms"] = cpu_ms
             figures[f"{job.label} per receipt, × the exchange"] = cpu_ms / exchange_ms
             figures[f"{job.label} per receipt, wall ms"] = cost.wall_ms / sizes.daily_lookups
-            figures[f"{job.label}, peak MB"] = cost.peak_mb[job.department]
+            figures[f"{job.label}, peak MB"] = _get_peak_mb(cost, job)
     return figures
 
 
 def measure_expiry(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
-    """Measure the index, the recount and the sweep that follow the expiry of one quarter."""
-    _add_yesterday(aged, lookups=1, expire=True)
+    """Measure the sweep that destroys a whole quarter. No index has to be rebuilt."""
+    _expire_first_quarter(aged, held_grants=[])
+    return _measure_expiry_jobs(aged, [SWEEP])
+
+
+def measure_partial_expiry(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
+    """Measure the expiry of a quarter in which half of the grants are under a legal hold.
+
+    The other half is destroyed, and the quarter's index is rebuilt and recounted from scratch.
+    """
+    _expire_first_quarter(aged, held_grants=aged.history.grants[::2])
+    figures = _measure_expiry_jobs(aged, [INDEXING, RECOUNT, SWEEP])
+    return {"(input) remaining receipts": sizes.lookups / 2, **figures}
+
+
+def _measure_expiry_jobs(aged: AgedConsortium, jobs: Sequence[Job]) -> Figures:
     figures = {}
     with aged.run():
-        client, meter = LookupClient(aged), Meter(aged)
-        _poll(aged, SWEEP)  # a vault's first sweep checks every consent
-        for job in (INDEXING, RECOUNT, SWEEP):
+        client = LookupClient(aged)
+        _poll(aged, COMPARISON)
+        _poll(aged, SCHEDULING)
+        meter = Meter(aged)
+        for job in jobs:
             cost = _measure_job(aged, job, client, meter)
             figures[f"{job.label}, CPU ms"] = cost.total_cpu_ms
-            figures[f"{job.label}, peak MB"] = cost.peak_mb[job.department]
+            figures[f"{job.label}, wall ms"] = cost.wall_ms
+            figures[f"{job.label}, peak MB"] = _get_peak_mb(cost, job)
     return figures
 
 
 def measure_latency(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
     """Compare one client's median latency during each job with that on idle nodes.
 
-    The sweep is a long one: it destroys a quarter, and checks every consent for the first time.
+    The jobs are long ones: besides a day's receipts, half a quarter has expired, and the sweep
+    checks every consent for the first time.
     """
-    _add_yesterday(aged, lookups=sizes.daily_lookups, expire=True)
+    _add_yesterday(aged, lookups=sizes.daily_lookups)
+    _expire_first_quarter(aged, held_grants=aged.history.grants[::2])
     with aged.run(), ThreadPoolExecutor(1) as pool:
         client = LookupClient(aged)
         idle_ms = client.measure_median_ms(SERIES_LOOKUPS)
         figures = {"lookup when idle, ms": idle_ms}
-        for job in (INDEXING, RECOUNT, SWEEP):
+        for job in (ACCESS_TABLE, INDEXING, RECOUNT, SWEEP):
             with _expect_record(aged, job, client):
                 running = pool.submit(_poll, aged, job)
                 times_ms = [time_ms(client.look_up)]
@@ -124,16 +148,30 @@ def measure_consents(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
     }
 
 
-def _add_yesterday(aged: AgedConsortium, *, lookups: int, expire: bool) -> None:
-    midnight_ms = aged.history.plan.end_ms + DAY_MS
+def _add_yesterday(aged: AgedConsortium, *, lookups: int) -> None:
     with open_history(aged.cluster.folder, aged.history) as writer:
-        writer.add_traffic(lookups, until_ms=midnight_ms)
-        if expire and not writer.expire(midnight_ms - 1):
+        writer.fills_access_table = False
+        writer.add_traffic(lookups, until_ms=aged.history.plan.end_ms + DAY_MS)
+    # Whichever department was drawn for the current quarter has followed it so far.
+    followed, other = (aged.cluster[name].folder / INDEX_DIRECTORY for name in RECOUNT.departments)
+    shutil.copytree(followed, other, dirs_exist_ok=True)
+
+
+def _expire_first_quarter(aged: AgedConsortium, *, held_grants: Sequence[bytes]) -> None:
+    with open_history(aged.cluster.folder, aged.history) as writer:
+        for grant_id in held_grants:
+            writer.add_hold(grant_id)
+        if not writer.expire(aged.history.plan.end_ms + DAY_MS - 1):
             raise RuntimeError("no period was due")
 
 
 def _poll(aged: AgedConsortium, job: Job) -> None:
-    poll(get_pid(aged.cluster[job.department]), job.component)
+    for name in job.departments:
+        poll(get_pid(aged.cluster[name]), job.component)
+
+
+def _get_peak_mb(cost: Cost, job: Job) -> float:
+    return cost.peak_mb[max(job.departments, key=cost.cpu_ms.__getitem__)]
 
 
 def _measure_job(aged: AgedConsortium, job: Job, client: LookupClient, meter: Meter) -> Cost:
@@ -146,13 +184,16 @@ def _expect_record(aged: AgedConsortium, job: Job, client: LookupClient) -> Iter
     """Make a job due, and raise RuntimeError unless the block completes it."""
     client.look_up()  # each job waits for a certified block after the previous job's record
     time.sleep(1.5 * BATCH_DELAY_S)
-    auditor = aged.cluster[job.department].client("auditor")
+    auditor = aged.cluster[PROVIDER].client("auditor")
     tree_size = int(auditor.request("GET", "/v1/checkpoint").text.splitlines()[1])
     yield
+    if job.record_kind is None:
+        return
+    client.look_up()  # so that the provider has the block
     cursor = encode_cursor(leaf_key(tree_size - 1))
     while cursor:
         page = auditor.get("/v1/records", kind=job.record_kind, cursor=cursor)
         if page["items"]:
             return
         cursor = page["next"]
-    raise RuntimeError(f"the {job.label} did not record {job.record_kind} in one poll")
+    raise RuntimeError(f"the {job.label} did not record {job.record_kind}")

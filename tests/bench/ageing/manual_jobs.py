@@ -2,7 +2,7 @@
 
     python -m bench.ageing.manual_jobs concordat-node run ...
 
-Each job listens on an abstract Unix socket, and polls once per connection.
+Each job listens on an abstract Unix socket, and does all its due work once per connection.
 """
 
 import asyncio
@@ -10,19 +10,46 @@ import os
 import runpy
 import socket
 import sys
+from collections.abc import Awaitable, Callable
 from contextlib import closing
-from functools import partialmethod
+from functools import partial, partialmethod
 from typing import Any
 
+from contracts.calendars import DAY_MS
 from node.privacy.retention import RetentionEnforcer
 from node.privacy.unindexed_accesses import UnindexedAccesses
 from node.privacy.usage_index import UsageIndexer
 
 LAUNCHER = (sys.executable, "-m", "bench.ageing.manual_jobs")
 
-JOBS = {"indexer": UsageIndexer, "sweep": RetentionEnforcer, "unindexed": UnindexedAccesses}
-
 TIMEOUT_S = 600.0
+
+_Job = Callable[[Any], Awaitable[None]]
+
+
+async def _finish(component: Any) -> None:
+    while await component.poll() == 0:
+        pass
+
+
+async def _compare_indexes(indexer: UsageIndexer) -> None:
+    """Compare the unchanged periods' stores with the ledger, as a node does once after a start."""
+    until_ms = indexer.settled_ms() // DAY_MS * DAY_MS
+    for period in indexer.publisher.list_due(until_ms):
+        if not period.is_index_due(until_ms):
+            await indexer.publisher.update(period, until_ms)
+
+
+async def _schedule_consents(enforcer: RetentionEnforcer) -> None:
+    """Give each consent its due date, as a node does in the hour after it is given."""
+    await enforcer._sweeper.sweep_documents(enforcer._indexer.settled_ms())
+
+
+JOBS: dict[Any, dict[str, _Job]] = {
+    UsageIndexer: {"indexer": _finish, "index-comparison": _compare_indexes},
+    RetentionEnforcer: {"sweep": _finish, "consent-scheduling": _schedule_consents},
+    UnindexedAccesses: {"access-table": _finish},
+}
 
 
 def poll(pid: int, job: str) -> None:
@@ -38,18 +65,21 @@ def _format_address(pid: int, job: str) -> str:
     return f"\0concordat-bench-{pid}-{job}"
 
 
-async def _serve(component: Any, job: str) -> None:
-    async def handle(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _serve(component: Any, jobs: dict[str, _Job]) -> None:
+    async def handle(job: _Job, _: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
-            await component.poll()
+            await job(component)
             writer.write(b".")
 
-    server = await asyncio.start_unix_server(handle, _format_address(os.getpid(), job))
-    await server.serve_forever()
+    servers = [
+        await asyncio.start_unix_server(partial(handle, job), _format_address(os.getpid(), name))
+        for name, job in jobs.items()
+    ]
+    await asyncio.gather(*(server.serve_forever() for server in servers))
 
 
 if __name__ == "__main__":
-    for name, component_type in JOBS.items():
-        component_type.run = partialmethod(_serve, name)
+    for component_type, component_jobs in JOBS.items():
+        component_type.run = partialmethod(_serve, component_jobs)
     del sys.argv[0]
     runpy.run_path(sys.argv[0], run_name="__main__")

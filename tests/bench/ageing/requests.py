@@ -5,11 +5,12 @@ from functools import partial
 import httpx2
 from faults.load import wait_for
 from support.aged_consortium import AgedConsortium
-from support.aged_history import ADA, CONSUMER, PROVIDER, open_history
+from support.aged_history import ADA, CONSUMER, PROVIDER, open_history, quarter_of
 
 from bench.ageing.fixtures import preserve_directory
-from bench.ageing.manual_jobs import TIMEOUT_S, poll
-from bench.ageing.meter import Figures, Meter, get_pid
+from bench.ageing.manual_jobs import TIMEOUT_S
+from bench.ageing.meter import Figures, Meter
+from bench.ageing.usage_stats import write_daily_usage
 from bench.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 
@@ -20,7 +21,7 @@ def measure_my_data(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
 
     def fetch_first_page() -> None:
         log = aged.fetch_access_log(next(persons))
-        if not log["entries"] or log["providers"][0]["missing"]:
+        if not log["entries"] or not log["proof"] or log["providers"][0]["missing"]:
             raise RuntimeError(f"the access log is incomplete: {log['providers']}")
 
     with aged.run():
@@ -36,26 +37,25 @@ def measure_my_data(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
 def measure_unindexed(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
     """Measure the search for one access in a backlog that is proportional to the age.
 
-    The request also proves the latest period, so its cost without a backlog is given too.
+    The request also proves the indexed accesses, so its cost without a backlog is given too.
     """
     history = aged.history
     backlog = sizes.backlog * history.plan.quarters
+    period = quarter_of(history.plan.end_ms)
 
     def search() -> None:
-        body = {"identifier": ADA, "reason": "a benchmark"}
+        body = {"identifier": ADA, "reason": "a benchmark", "period": period}
         found = aged.cluster[PROVIDER].client("auditor").post("/v1/subject-accesses", body)
-        if len(found["unindexed"]) != 1:
+        if len(found["unindexed"]) != 1 or not found["is_unindexed_whole"]:
             raise RuntimeError(f"expected one unindexed access: {found['unindexed']}")
 
     def measure_search_ms() -> float:
         with aged.run():
-            poll(
-                get_pid(aged.cluster[PROVIDER]), "unindexed"
-            )  # as it does every minute during traffic
-            return Meter(aged).measure_median(search).cpu_ms[PROVIDER]
+            return Meter(aged).measure_median(search, runs=15).cpu_ms[PROVIDER]
 
     with open_history(aged.cluster.folder, history) as writer:
         writer.add_lookups([(history.grants[0], ADA)])
+        writer.add_traffic(len(history.grants), until_ms=history.time_ms)  # each has a tag to try
     with preserve_directory(aged.cluster.folder):
         without_ms = measure_search_ms()
     with open_history(aged.cluster.folder, history) as writer:
@@ -64,13 +64,17 @@ def measure_unindexed(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
     return {
         "(input) backlog, receipts": backlog,
         "request without a backlog, CPU ms": without_ms,
+        "request with the backlog, CPU ms": with_ms,
         "request with the backlog, × without": with_ms / without_ms,
     }
 
 
 def measure_overview(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
-    """Measure the console's overview for a week and for twelve months."""
+    """Measure the overview for a week and for twelve months, with every grant in daily use."""
     node = aged.cluster[PROVIDER]
+    database = write_daily_usage(node.folder, aged.history)
+    plan = aged.history.plan
+    grant_days = plan.grants * (plan.end_ms - plan.start_ms) / DAY_MS
     browser = httpx2.Client(
         base_url=node.url,
         headers={"Sec-Fetch-Site": "same-origin"},
@@ -95,4 +99,5 @@ def measure_overview(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
         "week, CPU ms": week_ms,
         "12 months, CPU ms": year_ms,
         "12 months, × the week": year_ms / week_ms,
+        "statistics per grant and day, bytes": database.stat().st_size / grant_days,
     }

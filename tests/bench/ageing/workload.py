@@ -10,7 +10,7 @@ from support.aged_consortium import AgedConsortium, build_aged_consortium
 from support.aged_history import Plan
 
 from bench.ageing import copies, jobs, requests, storage
-from bench.ageing.fixtures import plan_deep, plan_whole_year, plan_wide, use_copy
+from bench.ageing.fixtures import plan_deep, plan_overview, plan_wide, use_copy
 from bench.ageing.meter import Figures
 from bench.machine import Primitives
 from bench.report import Comparison
@@ -19,9 +19,10 @@ from bench.settings import Settings
 ROWS = {
     "my-data": (plan_wide, requests.measure_my_data),
     "expiry": (plan_deep, jobs.measure_expiry),
+    "partial-expiry": (plan_deep, jobs.measure_partial_expiry),
     "indexing": (plan_deep, jobs.measure_indexing),
     "unindexed": (plan_deep, requests.measure_unindexed),
-    "overview": (plan_whole_year, requests.measure_overview),
+    "overview": (plan_overview, requests.measure_overview),
     "consents": (plan_deep, jobs.measure_consents),
     "audit": (plan_deep, copies.measure_audit),
     "join": (plan_deep, copies.measure_join),
