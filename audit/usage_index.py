@@ -351,7 +351,7 @@ def index_batch(
             writes[_ITEM_PREFIX + key + _encode_u64(number)] = item
         values[key] = encode(IndexEntry(key, entry.accesses.append(items)))
         writes[_ENTRY_PREFIX + hash_key(key)] = values[key]
-    pages = _open_tree(store).update(values).pages
+    pages = open_tree(store).update(values).pages
     return writes | {_PAGE_PREFIX + path: page for path, page in pages.items()}
 
 
@@ -373,13 +373,13 @@ def finalize_index(
         for position, item in enumerate(items)
     }
     writes[_ENTRY_PREFIX + hash_key(COVERED_GRANTS_KEY)] = encode(value)
-    pages = _open_tree(store).update({COVERED_GRANTS_KEY: encode(value)}).pages
+    pages = open_tree(store).update({COVERED_GRANTS_KEY: encode(value)}).pages
     return writes | {_PAGE_PREFIX + path: page for path, page in pages.items()}
 
 
 def get_index_summary(store: Get) -> tuple[bytes, int]:
     """Return the index root and the number of receipts whose tags were not opened."""
-    return _open_tree(store).root(), _read_counter(store, _UNOPENED_KEY)
+    return open_tree(store).root(), _read_counter(store, _UNOPENED_KEY)
 
 
 def get_index_entry(store: Get, key: bytes) -> IndexEntry:
@@ -439,12 +439,17 @@ class SubjectAccessProof(Format, frozen=True):
 
 
 def prove_subject_accesses(
-    store: Get, prover: VrfKey, grant_id: bytes, epoch: int, identifier: str
+    store: Get,
+    prover: VrfKey,
+    grant_id: bytes,
+    epoch: int,
+    identifier: str,
+    tree: StateTree | None = None,
 ) -> SubjectAccessProof:
     """Prove all accesses to a person's data under a grant, using the grant's private tag key."""
     proof = tag_proof(prover, grant_id, identifier)
     return SubjectAccessProof(
-        grant_id, epoch, proof, prove_access_list(store, grant_id + tag_from_proof(proof))
+        grant_id, epoch, proof, prove_access_list(store, grant_id + tag_from_proof(proof), tree)
     )
 
 
@@ -670,13 +675,14 @@ def read_access(ledger: Get, grant_id: bytes, access: bytes) -> RecordedAccess:
     return RecordedAccess(time_ms, line, item if isinstance(item, Receipt) else None)
 
 
-def prove_access_list(store: Get, key: bytes) -> AccessListProof:
-    """Prove the access list at a key.
+def prove_access_list(store: Get, key: bytes, tree: StateTree | None = None) -> AccessListProof:
+    """Prove the access list at a key, optionally in a shared tree (`open_tree`).
 
     Raises:
         Malformed: The store contains no index. Another node may have it.
     """
-    return AccessListProof(key, tuple(_iter_index_list(store, key)), _open_tree(store).prove(key))
+    tree = tree or open_tree(store)
+    return AccessListProof(key, tuple(_iter_index_list(store, key)), tree.prove(key))
 
 
 class OmittedAccess(NamedTuple):
@@ -809,7 +815,8 @@ def _iter_index_list(store: Get, key: bytes) -> Iterator[bytes]:
             number += 1
 
 
-def _open_tree(store: Get) -> StateTree:
+def open_tree(store: Get) -> StateTree:
+    """Return an index's tree. It caches pages, so sharing it speeds up a series of proofs."""
     return StateTree(lambda path: store(_PAGE_PREFIX + path))
 
 

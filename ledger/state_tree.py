@@ -259,7 +259,7 @@ class PageStore:
 
     def get(self, path: bytes) -> bytes:
         """Return the stored page at a path, or a page without slots if there is none."""
-        return self._page(path).to_bytes()
+        return self.load(path).to_bytes()
 
     def _update(
         self, depth: int, leaves: list[bytes], pages: dict[bytes, bytes], *, is_new: bool = False
@@ -270,7 +270,7 @@ class PageStore:
             is_new: True if that page does not exist yet.
         """
         path = path_of(leaves[0], depth)
-        page = self._new(path, {}) if is_new else self._page(path)
+        page = self._new(path, {}) if is_new else self.load(path)
         slot_bitmap = 0
         for number, group in _group_by_nibble(leaves, depth):
             slot_bitmap |= 1 << number
@@ -289,7 +289,8 @@ class PageStore:
         pages[path] = page.to_bytes()
         return page.root()
 
-    def _page(self, path: bytes) -> Page:
+    def load(self, path: bytes) -> Page:
+        """Return the hashed page at a path. It is the cached object, so do not change it."""
         page = self._cached.get(path)
         if page is None:
             stored = self._read_page(path)
@@ -409,7 +410,7 @@ class StateTree:
         raise Malformed("state page", "the pages lead on beyond the end of the key")
 
     def _page(self, key_hash: bytes, depth: int) -> Page:
-        return Page(parse_page(self._pages.get(path_of(key_hash, depth))))
+        return self._pages.load(path_of(key_hash, depth))
 
 
 def _proof_ending_at(key_hash: bytes, leaf: bytes, siblings: list[bytes]) -> StateProof:

@@ -869,7 +869,10 @@ class Prover:
             period,
             self._state_part(PROVIDERS_LIST),
             tuple(providers),
-            tuple(ListedGrant(each.hex(), self._grant_part(each)) for each in sorted(grant_ids)),
+            tuple(
+                ListedGrant(each.hex(), self._state_part(grant_key(each)))
+                for each in sorted(grant_ids)
+            ),
         )
 
     @_as_proof

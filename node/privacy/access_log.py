@@ -26,6 +26,7 @@ from audit.usage_index import (
     ACCESS_LOG_BYTES_MAX,
     SubjectAccessProof,
     VerifiableAccessLog,
+    open_tree,
     parse_tag_keys,
     prove_access_list,
     prove_subject_accesses,
@@ -290,7 +291,8 @@ class AccessLogService:
         accesses: list[list[SubjectAccessProof]] = [[] for _ in identifiers]
         try:
             with self._indexer.publisher.open_published(period) as (until_ms, get):
-                covered = prove_access_list(get, COVERED_GRANTS_KEY)
+                tree = open_tree(get)
+                covered = prove_access_list(get, COVERED_GRANTS_KEY, tree)
                 for grant_id, epoch in parse_tag_keys(covered):
                     check_cancelled()
                     grant = self._get_grant(grant_id)
@@ -301,7 +303,8 @@ class AccessLogService:
                         continue
                     for identifier, proofs in zip(identifiers, accesses, strict=True):
                         normalized = normalize_identifier(identifier, grant.normalization)
-                        proofs.append(prove_subject_accesses(get, key, grant_id, epoch, normalized))
+                        proof = prove_subject_accesses(get, key, grant_id, epoch, normalized, tree)
+                        proofs.append(proof)
                 terms = read_terms(get, chain(*accesses))
         except (RpcError, Unavailable) as error:
             raise SourceUnavailable(str(error)) from None
