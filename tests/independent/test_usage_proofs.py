@@ -105,7 +105,7 @@ def verify_omission(statement: Any) -> str:
         uses, siblings, other = statement[listed].values()
         end = other and [chunks(each, 32)[0] for each in other.values()]
         shown = [grant_id + key, chunks(uses, 74), [chunks(siblings, 32), end]]
-        assert compute_index_root(msgpack.packb(shown)) == msgpack.unpackb(state)[0][1], (
+        assert compute_index_root(msgpack.packb(shown)) == msgpack.unpackb(state)[0][2], (
             "another index"
         )
         assert list_item not in chunks(uses, 74), f"the index has it: {listed}"
@@ -116,6 +116,7 @@ def verify_omission(statement: Any) -> str:
 def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> None:
     from audit.usage_index import (
         OpenedTags,
+        PendingReceipt,
         ReceiptBatch,
         get_index_summary,
         index_batch,
@@ -133,8 +134,10 @@ def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> Non
     about = [(use, SUBJECT_TAG) for use in uses] + [(bytes(34), tag) for tag in OTHER_TAGS]
     made = [(use, *receipt(tag)) for use, tag in about]
     terms = AccessTerms(1, "dpv:Purpose", "dpv:LegalBasis", "lookup")
-    line = ReceiptBatch(bytes(32), bytes(32), 0, 0, terms, [(use, each) for use, each, _ in made])
-    store = index_batch(lambda _: None, line, [opened for *_, opened in made])
+    pending = [
+        PendingReceipt(bytes(32), bytes(32), use, 0, terms, each, 1) for use, each, _ in made
+    ]
+    store = index_batch(lambda _: None, ReceiptBatch(pending, {}), [opened for *_, opened in made])
     root, _ = get_index_summary(store.get)
     assert compute_index_root(encode(prove_access_list(store.get, bytes(32) + SUBJECT_TAG))) == root
 

@@ -167,11 +167,11 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
         RetentionExpire(_ID, 0, 7_776_000_000),
     ),
     ("retention destroyed", "A statement of destruction.", RetentionDestroyed(_OTHER, 5)),
-    ("subjects index", "A usage index.", SubjectsIndex(5, _OTHER, 2)),
+    ("subjects index", "A usage index.", SubjectsIndex(4, 5, _OTHER, 2)),
     (
         "subjects recount",
         "Another department's recount of a usage index.",
-        SubjectsRecount("registry", 5, _OTHER, 1),
+        SubjectsRecount("registry", 4, 5, _OTHER, 1),
     ),
     (
         "index entry",

@@ -33,6 +33,7 @@ from contracts.grants import GrantApprove, GrantDecision, GrantRequest
 from contracts.issuers import Issuer, Portal
 from contracts.limits import Limits
 from contracts.membership import AddIssuer
+from contracts.periods import get_provider_periods
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import SubjectsIndex
 from ledger.attachments import items_root
@@ -89,20 +90,21 @@ def omission_proof(branch: Branch) -> bytes:
     branch.block(sign("health", "exchange.receipts", Receipts((line,)), items=items))
     until_ms = START_MS - START_MS % DAY_MS + DAY_MS
     view = branch.replay.view()
+    [period] = get_provider_periods(view, "health").periods
     [complete] = iter_pending_batches(
-        branch.get, view, {}.get, provider="health", until_ms=until_ms
+        branch.get, view, {}.get, provider="health", period=period, until_ms=until_ms
     )
     incomplete = index_batch(
         {}.get, replace(complete, receipts=complete.receipts[1:]), [opened, None]
     )
-    index = SubjectsIndex(until_ms, *get_index_summary(incomplete.get))
+    index = SubjectsIndex(period.number, until_ms, *get_index_summary(incomplete.get))
     branch.block(sign("health", "subjects.index", index, created_ms=until_ms), time_ms=until_ms)
     branch.certify(consortium.departments)
     found = find_omitted_access(
         index_batch({}.get, complete, 3 * [opened]).get, incomplete.get, index.root
     )
     assert found is not None
-    return Prover(branch.genesis, branch).omission("health", until_ms, found, opened)
+    return Prover(branch.genesis, branch).omission("health", period.number, until_ms, found, opened)
 
 
 def bundle_proof(branch: Branch) -> bytes:
