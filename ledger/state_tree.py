@@ -445,22 +445,48 @@ def unflushed_pages(get: Get, height: Height) -> dict[bytes, bytes]:
     Raises:
         Malformed: The store lacks the data to recompute them.
     """
-    values: dict[bytes, bytes] = {}
-    while (changed := get(store_keys.changed_key(height))) is not None:
-        for key in _CHANGED.decode(changed):
-            value = get(store_keys.state_key(key))
-            if value is None:
-                raise Malformed("changed state keys", "one of them has no value")
-            values[key] = value
-        height = Height(height - 1)
-    if not values:
-        return {}
-    return StateTree(lambda path: get(store_keys.state_page_key(path))).update(values).pages
+    return UnflushedPageCache().load(get, height)
 
 
-def open_latest_tree(get: Get, height: Height) -> StateTree:
+class UnflushedPageCache:
+    """Keeps the latest `unflushed_pages` of one store, so that only new blocks are applied.
+
+    It starts again after each flush, which bounds its size. Thread-safe.
+    """
+
+    def __init__(self) -> None:
+        self._latest: tuple[range, dict[bytes, bytes]] = range(0), {}  # heights, and their pages
+
+    def load(self, get: Get, height: Height) -> dict[bytes, bytes]:
+        """Like `unflushed_pages`. The caller must not change the result."""
+        cached_heights, cached_pages = self._latest
+        is_usable = cached_heights and get(store_keys.changed_key(Height(cached_heights[0])))
+        values: dict[bytes, bytes] = {}
+        base: dict[bytes, bytes] = {}
+        first = height + 1
+        while (changed := get(store_keys.changed_key(Height(first - 1)))) is not None:
+            if is_usable and first == cached_heights.stop:
+                first, base = cached_heights.start, cached_pages
+                break
+            for key in _CHANGED.decode(changed):
+                value = get(store_keys.state_key(key))
+                if value is None:
+                    raise Malformed("changed state keys", "one of them has no value")
+                values[key] = value
+            first -= 1
+        pages = base | _open_tree(get, base).update(values).pages if values else base
+        self._latest = range(first, height + 1), pages
+        return pages
+
+
+def open_latest_tree(
+    get: Get, height: Height, cache: UnflushedPageCache | None = None
+) -> StateTree:
     """Open the state tree at a store's latest block for reading. Raises like `unflushed_pages`."""
-    unflushed = unflushed_pages(get, height)
+    return _open_tree(get, (cache or UnflushedPageCache()).load(get, height))
+
+
+def _open_tree(get: Get, unflushed: Mapping[bytes, bytes]) -> StateTree:
     return StateTree(lambda path: unflushed.get(path) or get(store_keys.state_page_key(path)))
 
 

@@ -104,7 +104,7 @@ from ledger.codec import encode
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
-from ledger.state_tree import StateTree, open_latest_tree
+from ledger.state_tree import StateTree, UnflushedPageCache, open_latest_tree
 from ledger.store_keys import find_header, find_record, hash_key
 from ledger.tlog_proofs import TlogProof
 from ledger.tree import (
@@ -171,6 +171,7 @@ class Prover:
         *,
         include_departments: bool = True,
         roots: TileRoots | None = None,
+        state_pages: UnflushedPageCache | None = None,
     ) -> None:
         """Choose the certificate that all proofs are based on.
 
@@ -181,6 +182,7 @@ class Prover:
                 after genesis. This requires replaying the ledger.
             roots: A cache of the roots of the source's full tiles, shared between provers. Without
                 it, each prover hashes up to 255 tiles per level.
+            state_pages: A cache of the source's unflushed state pages, shared likewise.
 
         Raises:
             Unprovable: The source contains a different ledger, or has no certificate.
@@ -188,6 +190,7 @@ class Prover:
         self._genesis = genesis
         self._source = source
         self._roots = roots
+        self._state_pages = state_pages
         if source.get(store_keys.GENESIS_MARK) != genesis.genesis_bytes:
             raise Unprovable(
                 "the store does not belong to this genesis file",
@@ -362,7 +365,7 @@ class Prover:
         source = self._source
         return _State(
             get=lambda key: source.get(store_keys.state_key(key)),
-            tree=open_latest_tree(source.get, Height(self._certificate.height)),
+            tree=open_latest_tree(source.get, Height(self._certificate.height), self._state_pages),
         )
 
     def _replay_state(self, size: int) -> _State:

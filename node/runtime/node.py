@@ -24,6 +24,7 @@ from ledger.checkpoints import Certificate
 from ledger.quotas import GenerationalCache
 from ledger.records import Record
 from ledger.signatures import self_test, verify
+from ledger.state_tree import UnflushedPageCache
 from ledger.tree import TILE_ROOTS_MAX, TileRoots
 from ledger.types import NodeId
 from node.config import Config, replica_settings
@@ -93,6 +94,7 @@ class Node:
         clock: This machine's wall clock.
         ledger_clock: The clock for record timestamps and for the ledger's rules.
         tile_roots: Cache of the roots of full Merkle tiles. Thread-safe.
+        state_pages: Cache of the unflushed state pages, for proofs. Thread-safe.
         peer_monitor: Reachability and clock skew of the peers.
         events: Notifications of record outcomes and block heights.
         metrics: Counters and latencies since the start.
@@ -122,6 +124,7 @@ class Node:
         self.clock = SystemClock()
         self.store = store or open_node_store(config.path(config.node.data), keys=keys_directory)
         self.tile_roots: TileRoots = GenerationalCache(TILE_ROOTS_MAX)
+        self.state_pages = UnflushedPageCache()
         self._watermark = WatermarkFile(keys_directory / "watermark")
         self.alarms = Alarms()
         self.metrics = Metrics()

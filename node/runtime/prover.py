@@ -51,7 +51,12 @@ class CertifiedSnapshot:
 
 
 def create_prover(node: Node, source: KeyValueReader, certificate: Certificate | None) -> Prover:
-    """Create a prover that does not replay the ledger and uses the node's tile root cache."""
+    """Create a prover that does not replay the ledger and uses the node's caches."""
     return Prover(
-        node.genesis, source, certificate, include_departments=False, roots=node.tile_roots
+        node.genesis,
+        source,
+        certificate,
+        include_departments=False,
+        roots=node.tile_roots,
+        state_pages=node.state_pages,
     )

@@ -1,21 +1,27 @@
 """Tests of the state tree against a recursive reference implementation."""
 
 from hashlib import sha256
+from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledger import store_keys
 from ledger.errors import Malformed, ProofMismatch
 from ledger.state_tree import (
     NeighbourLeaf,
     StateProof,
     StateTree,
+    UnflushedPageCache,
+    changed_keys,
     check_absence,
     check_presence,
+    open_latest_tree,
     parse_page,
     parse_state_proof,
 )
+from ledger.types import Height
 
 
 def reference_root(hashed: dict[bytes, bytes], depth: int = 0) -> bytes:
@@ -184,3 +190,27 @@ def test_deep_keys_in_large_state_can_be_proved() -> None:
         check_absence(root, b"no " + key, tree.prove(b"no " + key))
         depths.add(len(proof.siblings))
     assert max(depths) > 12
+
+
+def test_cached_unflushed_pages_match_the_tree_during_and_after_flushes() -> None:
+    store: dict[bytes, bytes] = {}
+    pages: dict[bytes, bytes] = {}
+    flushing: list[tuple[bytes, bytes]] = []
+    rng, tree, cache = Random(1), StateTree(pages.get), UnflushedPageCache()
+    keys, flushing_height = [b"%d" % number for number in range(400)], 0
+    for height in map(Height, range(1, 150)):
+        writes = {key: rng.randbytes(4) for key in rng.sample(keys, 3)}
+        pages |= tree.update(writes).pages
+        store |= {store_keys.state_key(key): value for key, value in writes.items()}
+        store[store_keys.changed_key(height)] = changed_keys(writes)
+        if height % 40 == 0:
+            flushing, flushing_height = sorted(pages.items()), height
+        for _ in range(min(5, len(flushing))):
+            path, page = flushing.pop()
+            store[store_keys.state_page_key(path)] = page
+        for flushed in range(0 if flushing else flushing_height + 1):
+            store.pop(store_keys.changed_key(Height(flushed)), None)
+        if rng.random() < 0.3:
+            opened = open_latest_tree(store.get, height, cache)
+            assert all(opened.prove(key) == tree.prove(key) for key in keys)
+    assert cache.load(store.get, height) is cache.load(store.get, height)
