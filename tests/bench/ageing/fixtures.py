@@ -13,7 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from support.aged_consortium import AgedConsortium
-from support.aged_history import ADA, BEN, Plan, last_midnight_ms, quarter_of, quarter_start_ms
+from support.aged_history import Plan, last_midnight_ms, quarter_of, quarter_start_ms
 
 from bench.ageing.manual_jobs import LAUNCHER
 from bench.settings import AgeingSizes
@@ -31,7 +31,8 @@ DEEP_GRANTS = 20
 
 def plan_wide(sizes: AgeingSizes) -> list[Plan]:
     """Plan the wide consortium at both ages. Nothing expires, and no job is due."""
-    plan = Plan(grants=sizes.grants, lookups=sizes.grants, persons=(ADA, BEN, "SYN-CLEO"))
+    persons = tuple(f"SYN-VISITOR-{number}" for number in range(5))
+    plan = Plan(grants=sizes.grants, lookups=sizes.grants, persons=persons)
     return [replace(plan, quarters=quarters) for quarters in WIDE_AGES]
 
 

@@ -1,6 +1,5 @@
 """The cost of background jobs, and their effect on lookups."""
 
-import shutil
 import statistics
 import time
 from collections.abc import Iterator, Sequence
@@ -11,7 +10,6 @@ from typing import NamedTuple
 
 from support.aged_consortium import AgedConsortium
 from support.aged_history import CONSUMER, PROVIDER, RECOUNTER, open_history, open_node_vault
-from support.aged_indexes import INDEX_DIRECTORY
 
 from bench.ageing.manual_jobs import poll
 from bench.ageing.meter import Cost, Figures, LookupClient, Meter, get_pid, time_ms
@@ -24,32 +22,34 @@ from node.handlers.pagination import encode_cursor
 
 
 class Job(NamedTuple):
-    """A background job: who may run it, its name in `manual_jobs`, and its final record, if any."""
+    """A background job: who runs it, its name in `manual_jobs`, and its final record, if any."""
 
     label: str
-    departments: tuple[str, ...]
+    department: str
     component: str
     record_kind: str | None = None
 
 
-INDEXING = Job("indexing", (PROVIDER,), "indexer", "subjects.index")
-RECOUNT = Job("recount", (RECOUNTER, CONSUMER), "indexer", "subjects.recount")
-SWEEP = Job("sweep", (PROVIDER,), "sweep", "retention.destroyed")
-ACCESS_TABLE = Job("access table", (PROVIDER,), "access-table")
-COMPARISON = Job("index comparison", (PROVIDER,), "index-comparison")
-SCHEDULING = Job("consent scheduling", (PROVIDER,), "consent-scheduling")
+INDEXING = Job("indexing", PROVIDER, "indexer", "subjects.index")
+RECOUNT = Job("recount", RECOUNTER, "indexer", "subjects.recount")
+SWEEP = Job("sweep", PROVIDER, "sweep", "retention.destroyed")
+ACCESS_TABLE = Job("access table", PROVIDER, "access-table")
+COMPARISON = Job("index comparison", PROVIDER, "index-comparison")
+SCHEDULING = Job("consent scheduling", PROVIDER, "consent-scheduling")
 
 ROLES = {"provider": PROVIDER, "consumer": CONSUMER, "other voter": RECOUNTER}
 
 SERIES_LOOKUPS = 50
+LOAD_LOOKUPS = 640
+LOAD_CLIENTS = 16
 DESTROYED_CONSENTS = 200
 
 
 def measure_indexing(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
     """Measure the index and the recount of one day's receipts, beside the exchange itself.
 
-    The jobs are compared with the two parties' CPU time for an exchange in one client's series.
-    That is cheaper than an isolated exchange, because acknowledgements share records.
+    The jobs are compared with the two parties' CPU time for an exchange under load. That is the
+    cheapest exchange, because several share each record and block.
     """
     _add_yesterday(aged, lookups=sizes.daily_lookups)
     with aged.run():
@@ -60,20 +60,21 @@ def measure_indexing(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
             time.sleep(1.5 * BATCH_DELAY_S)  # so that it gets its own acknowledgement record
 
         _poll(aged, COMPARISON)
+        jobs = (ACCESS_TABLE, INDEXING, RECOUNT)
+        costs = {job: _measure_job(aged, job, client, meter) for job in jobs}
         single = meter.measure_median(exchange, runs=5)
-        series = meter.measure(partial(client.measure_median_ms, SERIES_LOOKUPS))
-        figures = {}
+        load = meter.measure(partial(client.look_up_concurrently, LOAD_LOOKUPS, LOAD_CLIENTS))
+        figures = {"exchange under load, wall ms": load.wall_ms / LOAD_LOOKUPS}
         for role, name in ROLES.items():
             figures[f"isolated exchange, {role}'s CPU ms"] = single.cpu_ms[name]
-            figures[f"exchange in a series, {role}'s CPU ms"] = series.cpu_ms[name] / SERIES_LOOKUPS
-        exchange_ms = (series.cpu_ms[PROVIDER] + series.cpu_ms[CONSUMER]) / SERIES_LOOKUPS
-        for job in (ACCESS_TABLE, INDEXING, RECOUNT):
-            cost = _measure_job(aged, job, client, meter)
+            figures[f"exchange under load, {role}'s CPU ms"] = load.cpu_ms[name] / LOAD_LOOKUPS
+        exchange_ms = (load.cpu_ms[PROVIDER] + load.cpu_ms[CONSUMER]) / LOAD_LOOKUPS
+        for job, cost in costs.items():
             cpu_ms = cost.total_cpu_ms / sizes.daily_lookups
             figures[f"{job.label} per receipt, CPU ms"] = cpu_ms
             figures[f"{job.label} per receipt, × the exchange"] = cpu_ms / exchange_ms
             figures[f"{job.label} per receipt, wall ms"] = cost.wall_ms / sizes.daily_lookups
-            figures[f"{job.label}, peak MB"] = _get_peak_mb(cost, job)
+            figures[f"{job.label}, peak MB"] = cost.peak_mb[job.department]
     return figures
 
 
@@ -104,7 +105,7 @@ def _measure_expiry_jobs(aged: AgedConsortium, jobs: Sequence[Job]) -> Figures:
             cost = _measure_job(aged, job, client, meter)
             figures[f"{job.label}, CPU ms"] = cost.total_cpu_ms
             figures[f"{job.label}, wall ms"] = cost.wall_ms
-            figures[f"{job.label}, peak MB"] = _get_peak_mb(cost, job)
+            figures[f"{job.label}, peak MB"] = cost.peak_mb[job.department]
     return figures
 
 
@@ -152,9 +153,6 @@ def _add_yesterday(aged: AgedConsortium, *, lookups: int) -> None:
     with open_history(aged.cluster.folder, aged.history) as writer:
         writer.fills_access_table = False
         writer.add_traffic(lookups, until_ms=aged.history.plan.end_ms + DAY_MS)
-    # Whichever department was drawn for the current quarter has followed it so far.
-    followed, other = (aged.cluster[name].folder / INDEX_DIRECTORY for name in RECOUNT.departments)
-    shutil.copytree(followed, other, dirs_exist_ok=True)
 
 
 def _expire_first_quarter(aged: AgedConsortium, *, held_grants: Sequence[bytes]) -> None:
@@ -166,12 +164,7 @@ def _expire_first_quarter(aged: AgedConsortium, *, held_grants: Sequence[bytes])
 
 
 def _poll(aged: AgedConsortium, job: Job) -> None:
-    for name in job.departments:
-        poll(get_pid(aged.cluster[name]), job.component)
-
-
-def _get_peak_mb(cost: Cost, job: Job) -> float:
-    return cost.peak_mb[max(job.departments, key=cost.cpu_ms.__getitem__)]
+    poll(get_pid(aged.cluster[job.department]), job.component)
 
 
 def _measure_job(aged: AgedConsortium, job: Job, client: LookupClient, meter: Meter) -> Cost:
@@ -184,12 +177,11 @@ def _expect_record(aged: AgedConsortium, job: Job, client: LookupClient) -> Iter
     """Make a job due, and raise RuntimeError unless the block completes it."""
     client.look_up()  # each job waits for a certified block after the previous job's record
     time.sleep(1.5 * BATCH_DELAY_S)
-    auditor = aged.cluster[PROVIDER].client("auditor")
+    auditor = aged.cluster[job.department].client("auditor")
     tree_size = int(auditor.request("GET", "/v1/checkpoint").text.splitlines()[1])
     yield
     if job.record_kind is None:
         return
-    client.look_up()  # so that the provider has the block
     cursor = encode_cursor(leaf_key(tree_size - 1))
     while cursor:
         page = auditor.get("/v1/records", kind=job.record_kind, cursor=cursor)

@@ -98,6 +98,12 @@ class LookupClient:
         person = format_resident(next(self._numbers) % SOURCE_RESIDENTS)
         self._aged.look_up(self._aged.history.grants[0], person)
 
+    def look_up_concurrently(self, lookups: int, clients: int) -> None:
+        """Perform a number of lookups, `clients` at a time."""
+        with ThreadPoolExecutor(clients) as pool:
+            for running in [pool.submit(self.look_up) for _ in range(lookups)]:
+                running.result()
+
     def measure_median_ms(self, lookups: int) -> float:
         """Return the median latency of a number of lookups."""
         return statistics.median(time_ms(self.look_up) for _ in range(lookups))

@@ -25,7 +25,7 @@ def measure_my_data(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
             raise RuntimeError(f"the access log is incomplete: {log['providers']}")
 
     with aged.run():
-        cost = Meter(aged).measure_median(fetch_first_page, runs=3)
+        cost = Meter(aged).measure_median(fetch_first_page, runs=len(aged.history.plan.persons))
     return {
         "first page, CPU ms": cost.total_cpu_ms,
         "first page, provider's CPU ms": cost.cpu_ms[PROVIDER],
