@@ -82,7 +82,7 @@ def verify_access_log(
     is_confirmed = all(each["is_newest"] and each["confirmed"] for each in providers)
     return logs, {
         "identifiers": list(identifiers),
-        "period": statement.period,
+        "period": covered[0].number if len(covered) == 1 else statement.period,
         "periods": [each._asdict() for each in periods.summarize()],
         "providers": providers,
         "accesses": sorted(accesses, key=lambda entry: -entry["time_ms"]),

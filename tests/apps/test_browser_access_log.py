@@ -329,7 +329,6 @@ def test_changed_access_log_is_refused_or_shown_unchanged(
         files[each.description] = text.encode()
     original, *in_browser = show(project, register, data, *files.values())
     assert original is not None
-    allowed = (None, original, original | {"period": None})  # one period is the whole history
     for (name, changed), shown in zip(files.items(), in_browser, strict=True):
-        assert shown in allowed, name
-        assert show_with_auditor(register, changed) in allowed, name
+        assert shown in (None, original), name
+        assert show_with_auditor(register, changed) in (None, original), name

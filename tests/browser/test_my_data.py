@@ -201,7 +201,7 @@ def test_whole_history_is_prepared_and_verifies(city: City) -> None:
         page.get_by_role("link", name="Download with proofs").click()
     page.goto("/verify")
     page.locator("#file").set_input_files(download.value.path())
-    expect(page.locator("#result")).to_contain_text("about the whole history since")
+    expect(page.locator("#result")).to_contain_text("Periods on the ledger: ")
 
 
 def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(

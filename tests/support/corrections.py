@@ -1,9 +1,8 @@
 """Has a person's data corrected on a pair of nodes, and fetches the proof of the notices."""
 
 from contracts.subject_requests import RequestDraft
-from node.handlers.schemas.subject_requests import IdTokenBody
+from node.handlers.notices import prove_my_notices
 from node.handlers.subject_requests import submit_for_person
-from node.http.routes import notices
 from support import id_tokens
 from support.node_pair import (
     Pair,
@@ -26,8 +25,7 @@ async def correct_name(pair: Pair) -> str:
 
 async def fetch_proof(pair: Pair, request_id: str) -> bytes:
     await catch_up(pair)
-    body = IdTokenBody(id_token=id_tokens.token(ADA))
-    return bytes((await notices.prove_my_notices(pair.consumer, TOKEN, request_id, body)).body)
+    return await prove_my_notices(pair.consumer, TOKEN, request_id, id_tokens.token(ADA))
 
 
 async def record_root(pair: Pair) -> None:

@@ -299,7 +299,7 @@ CHECKS["access-log"] = async (_, { statement }, { state_root: root, time_ms: now
   const isConfirmed = providers.every((each) => each.is_newest && each.confirmed.length);
   return {
     identifiers,
-    period: statement.period,
+    period: statement.period ?? (periods.length === 1 ? periods[0].number : null),
     periods,
     providers,
     accesses: [...verified.values()].flatMap(({ accesses }) => accesses).sort((a, b) => b.time_ms - a.time_ms),
@@ -313,7 +313,7 @@ CHECKS["access-log"] = async (_, { statement }, { state_root: root, time_ms: now
 
 /**
  * Verifies an access log, with the arguments, result and errors of `verify`. The `facts` are:
- * - `period`: the number of the period that the file covers, or null if it covers all.
+ * - `period`: the number of the period that the file covers, or null if it covers all of several.
  * - `periods`: all retained periods on the ledger, newest first, with their bounds.
  * - `providers`: for each covered period and each department whose data was used in it, the end of its
  *   index (0 if it has none), whether that is the newest, which departments confirmed or disputed it,
