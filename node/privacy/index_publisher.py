@@ -92,6 +92,12 @@ class IndexPublisher:
             False if there is work left. Raises the same as `IndexBuilder`.
         """
         store_id = await in_thread(self._begin_update, period, until_ms)
+        if not period.is_index_due(until_ms) and (snapshot := self._snapshots.get(store_id)):
+            stored = await in_thread(get_index_summary, snapshot.get)
+            latest = get_latest_index(self._node.view(), self._department, period.number)
+            if latest is not None and latest.index.summary == stored:  # as usual after a restart
+                await in_thread(self._finish_update, store_id, until_ms, stored)
+                return True
         summary = await self._builder.run(self._builder.extend, store_id, until_ms)
         if summary is None:
             return False
