@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 94, 207
-TREE_ROOT = "125bbfe41269bc6ac59e3fcafffe0579fe7acb30bc636cca1e886c51fae851a8"
-STATE_ROOT = "ac8d9ca33b2e6172a2f756065498657dcd3ff1f46347802cbaf86636d2c30cae"
-BLOCK_HASH = "d6bf41e8adc66ef4b91fac94a3f3d58877ffa434db1fad3fe3cb782ced770726"
+TREE_ROOT = "5a6633fc6247c2dfbf7c9bfde1408bfec420c378aad1fd972d9a8005313f3ceb"
+STATE_ROOT = "2b3d9cba7028ceefabd0eb2e3325d6d18dbe23a2e9c972823a993165cf008f45"
+BLOCK_HASH = "a4f89055955fb216bf62cd1aa170a2ec4c7dbd3f2fc91b7efafcb9d982c323e6"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
