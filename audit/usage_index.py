@@ -39,7 +39,7 @@ from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.limits import round_up_count
 from contracts.periods import GrantPeriod, Period, get_grant_period
 from contracts.registry import CONTRACTS
-from contracts.state import View, period_grants_list, receipts_list
+from contracts.state import PROVIDERS_LIST, View, period_grants_list, receipts_list
 from contracts.subjects import tag_from_proof, tag_proof, verify_tag_proof
 from contracts.usage_index import (
     ACCESS_ID_BYTES,
@@ -204,6 +204,11 @@ def iter_pending_batches(
                 steps = subjects = 0
     if progress:
         yield ReceiptBatch(receipts, progress)
+
+
+def iter_providers(ledger: Get) -> Iterator[str]:
+    """Yield the departments whose personal data has ever been accessed."""
+    return map(bytes.decode, iter_state_list(ledger, PROVIDERS_LIST))
 
 
 def iter_period_grants(

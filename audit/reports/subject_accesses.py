@@ -22,7 +22,7 @@ from audit.usage_index import (
     VerifiableAccessLog,
     iter_grant_receipts,
     iter_period_grants,
-    iter_state_list,
+    iter_providers,
     read_access,
 )
 from contracts.catalogue import parse_dataset
@@ -30,7 +30,6 @@ from contracts.consortium import get_setting
 from contracts.grants import Grant, get_subject_tag_key, parse_grant
 from contracts.periods import Period, get_provider_periods
 from contracts.retention import get_due_ms
-from contracts.state import PROVIDERS_LIST
 from contracts.usage_index import get_index, is_disclosed
 from ledger.errors import LedgerError, ProofMismatch
 from ledger.store_keys import find_record, prefix_end, state_key
@@ -110,7 +109,7 @@ class _MirrorView(NamedTuple):
 
 def list_retained_periods(mirror: Mirror) -> dict[str, list[int]]:
     """Return the numbers of each provider's retained periods, oldest first."""
-    names = (name.decode() for name in iter_state_list(mirror.ledger.get, PROVIDERS_LIST))
+    names = iter_providers(mirror.ledger.get)
     return {name: list(get_provider_periods(_MirrorView(mirror), name).retained) for name in names}
 
 

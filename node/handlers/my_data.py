@@ -20,7 +20,7 @@ from audit.usage_index import (
     IndexedAccess,
     VerifiableAccessLog,
     get_line_terms,
-    iter_state_list,
+    iter_providers,
     read_access,
 )
 from contracts.calendars import DAY_MS
@@ -31,7 +31,7 @@ from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_t
 from contracts.periods import Period, get_provider_periods, period_end_ms, period_of
 from contracts.refusals import REFUSALS
 from contracts.retention import get_holds
-from contracts.state import PROVIDERS_LIST, View
+from contracts.state import View
 from contracts.state_machine import parse_tip
 from contracts.usage_index import get_index, get_latest_index
 from contracts.vocabularies import is_consent
@@ -260,7 +260,7 @@ def _load_periods(department: DepartmentContext) -> AccessLogPeriods:
 def _read_periods(view: StateView) -> AccessLogPeriods:
     """Return the periods as of the view's newest block, as a verifier derives them. Blocks."""
     get = view.reader.get
-    providers = (item.decode("ascii") for item in iter_state_list(get, PROVIDERS_LIST))
+    providers = iter_providers(get)
     return AccessLogPeriods(view, providers, parse_tip(get(store_keys.TIP_MARK) or b"").time_ms)
 
 

@@ -12,11 +12,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from audit.usage_index import iter_state_list
+from audit.usage_index import iter_providers
 from contracts.consortium import get_setting, is_retired
 from contracts.periods import get_next_cutoff_ms, get_period, get_provider_periods
 from contracts.retention import get_latest_expiry_ms
-from contracts.state import PROVIDERS_LIST
 from contracts.usage_index import IndexState, get_index, get_recounters
 from ledger.blocks import parse_block_header
 from ledger.store_keys import find_header, read_leaf
@@ -143,7 +142,7 @@ class LatenessMonitor:
     def _iter_recount_delays(self) -> Iterator[Delay]:
         """Yield each pending recount for its provider, and for the departments assigned so far."""
         served = {each.name for each in self.departments}
-        for provider in map(bytes.decode, iter_state_list(self._node.store.get, PROVIDERS_LIST)):
+        for provider in iter_providers(self._node.store.get):
             for state in self._iter_current_indexes(provider):
                 if state.is_recounted:
                     continue

@@ -16,18 +16,16 @@ from audit.usage_index import (
     UnindexedAccess,
     get_progress,
     iter_indexed_accesses,
-    iter_state_list,
+    iter_period_grants,
 )
 from contracts.catalogue import normalize_identifier
-from contracts.grants import Grant, get_grant
+from contracts.grants import Grant
 from contracts.periods import (
     GrantPeriod,
     Period,
-    get_grant_period,
     get_period,
     get_provider_periods,
 )
-from contracts.state import grants_list, period_grants_list
 from contracts.subjects import subject_tag
 from contracts.usage_index import AccessTerms
 from ledger.codec import encode
@@ -36,7 +34,7 @@ from node.errors import Unavailable
 from node.exchange.vault import Scope, Vault
 from node.peers.rpc import RpcError
 from node.privacy.access_log import AccessLogService
-from node.privacy.unindexed_accesses import UnindexedAccesses
+from node.privacy.unindexed_accesses import AccessTableUpdater
 from node.runtime.node import Node
 from node.sources.base import SourceUnavailable
 from node.system.threads import in_thread
@@ -88,7 +86,7 @@ class AccessHistory:
         node: Node,
         department: str,
         vault: Vault,
-        unindexed: UnindexedAccesses,
+        unindexed: AccessTableUpdater,
         access_log: AccessLogService,
     ) -> None:
         self._node = node
@@ -161,13 +159,10 @@ class AccessHistory:
         period = get_period(view, self._department, number)
         if period is None:
             return  # it has expired meanwhile
-        list_key = period_grants_list(self._department, number)
-        if query.dataset is not None:
-            list_key = grants_list(self._department, query.dataset)
+        grants = iter_period_grants(self._node.store.get, view, self._department, number)
         with self._unindexed.open_index(period) as index:
-            for grant_id in sorted(set(iter_state_list(self._node.store.get, list_key))):
-                used = get_grant_period(view, grant_id, number)
-                if used is not None and (grant := get_grant(view, grant_id)) is not None:
+            for grant, used in grants:
+                if query.dataset in (None, grant.request.dataset):
                     self._search_grant(index.get, grant, used, query, found)
 
     def _search_grant(

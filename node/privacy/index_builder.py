@@ -34,6 +34,7 @@ from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_respo
 from node.privacy.index_stores import IndexStores, StoreId
 from node.runtime.node import Node
 from node.storage.leveldb import StateView
+from node.system.periodic import Step, run_periodically
 from node.system.threads import in_thread
 
 OPEN_TAGS_METHOD = "open-tags"
@@ -102,11 +103,21 @@ class IndexBuilder:
 
         return await in_thread(run_time_slice, executor=self._executor)
 
-    def stop(self) -> None:
-        """Interrupt the thread, which may be working, sleeping or waiting for another node."""
-        self._stopping.set()
-        for pending in self._pending_calls.copy():
-            pending.cancel()
+    async def run_periodically(self, step: Step, *, interval_s: float) -> None:
+        """Repeat a step that uses this builder, once the node has all blocks.
+
+        Cancellation interrupts the thread, which may be working, sleeping or waiting for a node.
+        """
+        await self._node.wait_for_backfill()
+        poller = asyncio.create_task(run_periodically(step, interval_s=interval_s))
+        try:
+            await asyncio.wait([poller])
+        finally:
+            self._stopping.set()
+            for pending in self._pending_calls.copy():
+                pending.cancel()
+            poller.cancel()
+            await asyncio.gather(poller, return_exceptions=True)
 
     def close(self) -> None:
         """Wait for the thread to end."""

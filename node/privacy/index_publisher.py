@@ -92,12 +92,9 @@ class IndexPublisher:
             False if there is work left. Raises the same as `IndexBuilder`.
         """
         store_id = await in_thread(self._begin_update, period, until_ms)
-        if not period.is_index_due(until_ms) and (snapshot := self._snapshots.get(store_id)):
-            stored = await in_thread(get_index_summary, snapshot.get)
-            latest = get_latest_index(self._node.view(), self._department, period.number)
-            if latest is not None and latest.index.summary == stored:  # as usual after a restart
-                await in_thread(self._finish_update, store_id, until_ms, stored)
-                return True
+        if not period.is_index_due(until_ms) and await in_thread(self._matches, store_id, period):
+            await in_thread(self._finish_update, store_id, until_ms)  # as usual after a restart
+            return True
         summary = await self._builder.run(self._builder.extend, store_id, until_ms)
         if summary is None:
             return False
@@ -107,11 +104,11 @@ class IndexPublisher:
         latest = get_latest_index(self._node.view(), self._department, period.number)
         if latest is None or latest.index.until_ms < until_ms:
             differs = latest is None or latest.index.summary != summary
-            is_rebuilt = store_id.generation > period.indexed_until_ms
+            is_rebuilt = store_id.first_cutoff_ms > period.indexed_until_ms
             if period.is_index_due(until_ms) or (differs and is_rebuilt):
                 body = SubjectsIndex(period.number, until_ms, *summary)
                 await self._submit("subjects.index", body)
-        await in_thread(self._finish_update, store_id, until_ms, summary)
+        await in_thread(self._finish_update, store_id, until_ms)
         return True
 
     def _list_missing_scopes(self, period: Period) -> list[Scope]:
@@ -128,7 +125,7 @@ class IndexPublisher:
     def _begin_update(self, period: Period, until_ms: int) -> StoreId:
         """Return the store to extend, after taking a snapshot of it for readers. Blocking."""
         existing = self._stores.list_ids(self._department, period.number)
-        if not existing or period.has_expiry_since(existing[0].generation):
+        if not existing or period.has_expiry_since(existing[0].first_cutoff_ms):
             return StoreId(self._department, period.number, until_ms)
         store_id = existing[0]
         if store_id not in self._snapshots:
@@ -137,25 +134,31 @@ class IndexPublisher:
                 self._snapshots[store_id] = _Snapshot(store.snapshot_getter(), context.pop_all())
         return store_id
 
-    def _finish_update(self, store_id: StoreId, until_ms: int, summary: tuple[bytes, int]) -> None:
+    def _finish_update(self, store_id: StoreId, until_ms: int) -> None:
         """Compare a finished store with the ledger, and remove the stores it replaces. Blocking."""
         view = self._node.view()
         period = get_period(view, self._department, store_id.period)
-        latest = get_latest_index(view, self._department, store_id.period)
-        if period is None or latest is None or store_id.is_expired(view):
+        if period is None or store_id.is_expired(view):
             return
-        if period.is_index_due(until_ms) or latest.index.until_ms > until_ms:
+        if period.is_index_due(until_ms) or period.indexed_until_ms > until_ms:
             return  # the ledger has moved on, so the next poll starts again
         self._release_snapshot(store_id)
         for older in self._stores.list_ids(self._department, store_id.period)[1:]:
             self._remove(older)
-        if latest.index.summary != summary:
-            with self._stores.open(store_id._replace(generation=until_ms)):  # creates it
+        if not self._matches(store_id, period):
+            with self._stores.open(store_id._replace(first_cutoff_ms=until_ms)):  # creates it
                 raise Unavailable(
                     "this node's usage index differs from the published one",
                     remedy="No action is needed: the node rebuilds the index.",
                 )
-        self._matched.add((period.number, latest.index.until_ms))
+        self._matched.add((period.number, period.indexed_until_ms))
+
+    def _matches(self, store_id: StoreId, period: Period) -> bool:
+        """Return True if a store contains the period's latest index. Blocking."""
+        view = self._node.view()
+        latest = get_index(view, self._department, period.number, period.indexed_until_ms)
+        with self._stores.open(store_id) as store:
+            return latest is not None and latest.index.summary == get_index_summary(store.get)
 
     @contextmanager
     def open_published(self, period: int) -> Iterator[PublishedIndex]:

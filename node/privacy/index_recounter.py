@@ -1,4 +1,4 @@
-"""Recounts other providers' usage indexes when it is this department's turn.
+"""Recounts other providers' usage indexes when this department is assigned to them.
 
 A recounter has one store per draw (`contracts.usage_index.RecountDraw`). It therefore extends its
 store daily while it follows an open period, and starts from scratch for a closing or rebuilt root.
@@ -13,14 +13,13 @@ from pathlib import Path
 from audit.usage_index import (
     OmittedAccess,
     find_omitted_access,
-    iter_state_list,
+    iter_providers,
     read_access,
     read_receipt,
 )
 from contracts.consortium import get_setting, is_retired
 from contracts.grants import get_grant
-from contracts.periods import get_provider_periods
-from contracts.state import PROVIDERS_LIST
+from contracts.periods import get_period, get_provider_periods
 from contracts.usage_index import (
     IndexState,
     SubjectsRecount,
@@ -43,10 +42,10 @@ from node.runtime.prover import CertifiedSnapshot, create_prover
 from node.system.files import write_atomically
 from node.system.threads import in_thread
 
-OPEN_PERIOD_TURNS = 24
+OPEN_RECOUNTERS_PER_INTERVAL = 24
 """Number of departments per index interval that become due to recount an open period."""
 
-CLOSED_PERIOD_TURNS = 4
+CLOSED_RECOUNTERS_PER_INTERVAL = 4
 """The same for a closed period, whose recount takes longer because it starts from scratch."""
 
 
@@ -59,11 +58,11 @@ def list_due_recounters(node: Node, state: IndexState) -> Sequence[str]:
     header = read_leaf(node.store.get, leaf_index)
     seed = block_hash(header)
     recounters = get_recounters(view, state.event.department, seed, state.draw.previous)
-    turns = CLOSED_PERIOD_TURNS if state.is_closed else OPEN_PERIOD_TURNS
-    turn_ms = get_setting(view, "index-interval-ms") // turns
+    count = CLOSED_RECOUNTERS_PER_INTERVAL if state.is_closed else OPEN_RECOUNTERS_PER_INTERVAL
+    escalation_ms = get_setting(view, "index-interval-ms") // count
     since_ms = max(state.event.time_ms, parse_block_header(header).time_ms)
     waited_ms = max(0, node.clock.now_ms() - since_ms)
-    return recounters[: 1 + waited_ms // turn_ms]
+    return recounters[: 1 + waited_ms // escalation_ms]
 
 
 class IndexRecounter:
@@ -97,7 +96,7 @@ class IndexRecounter:
         view = self._node.view()
         latest = {
             (provider, period.number, period.indexed_until_ms)
-            for provider in map(bytes.decode, iter_state_list(self._node.store.get, PROVIDERS_LIST))
+            for provider in iter_providers(self._node.store.get)
             if provider != self._department and not is_retired(view, provider)
             for period in get_provider_periods(view, provider).retained.values()
             if period.expired_ms < period.indexed_until_ms <= settled_ms
@@ -203,6 +202,13 @@ class IndexRecounter:
             if grant and int.from_bytes(receipt_note[HASH_BYTES:], "big") < grant.expired_until_ms:
                 path.with_suffix(".json").unlink(missing_ok=True)  # it contains a tag
                 path.unlink(missing_ok=True)
+
+    def clear_expired_alarms(self) -> None:
+        """Clear the alarms about indexes whose period has wholly expired."""
+        for name in self._node.alarms.get_subjects("usage-index-mismatch"):
+            provider, _, period = name.rpartition("-")
+            if get_period(self._node.view(), provider, int(period)) is None:
+                self._node.alarms.clear("usage-index-mismatch", about=name)
 
     def _is_needed(self, store_id: StoreId) -> bool:
         view = self._node.view()

@@ -1,8 +1,8 @@
 """The key-value stores of a department's own usage indexes, and of those that it recounts.
 
-Each index has its own directory, `PROVIDER@PERIOD@GENERATION`. Deleting from LevelDB does not
+Each index has its own directory, `PROVIDER@PERIOD@FIRST_CUTOFF`. Deleting from LevelDB does not
 erase, so an index expires by removing its directory. If only some of its receipts expire, the rest
-is indexed again in a store of a later generation.
+is indexed again in a new store.
 """
 
 import re
@@ -39,17 +39,17 @@ class StoreId(NamedTuple):
     """Identifies the store of a usage index.
 
     Attributes:
-        generation: An index cutoff. The store contains nothing that expired before this Unix time.
+        first_cutoff_ms: The cutoff at which it was begun. It contains nothing that expired earlier.
     """
 
     provider: str
     period: int
-    generation: int
+    first_cutoff_ms: int
 
     def is_expired(self, view: View) -> bool:
         """Return True if the store may contain expired tags."""
         period = get_period(view, self.provider, self.period)
-        return period is None or period.has_expiry_since(self.generation)
+        return period is None or period.has_expiry_since(self.first_cutoff_ms)
 
 
 class IndexStores:

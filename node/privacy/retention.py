@@ -9,7 +9,7 @@ A restored vault stays locked until a sweep has seen the current ledger.
 import asyncio
 from collections.abc import Callable, Sequence
 
-from audit.usage_index import iter_state_list
+from audit.usage_index import iter_providers
 from contracts.consortium import get_setting, is_retired
 from contracts.retention import (
     Custodian,
@@ -18,7 +18,6 @@ from contracts.retention import (
     get_latest_expiry_ms,
     has_recounted,
 )
-from contracts.state import PROVIDERS_LIST
 from ledger.codec import Format
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR, TIMEOUT_S
@@ -132,7 +131,7 @@ class RetentionEnforcer:
         view, department = self._node.view(), self._author.department
         custodian = Custodian(department, self._node.identity.node_id)
         stated_ms = max(1, get_destroyed_until_ms(view, custodian))
-        providers = map(bytes.decode, iter_state_list(self._node.store.get, PROVIDERS_LIST))
+        providers = iter_providers(self._node.store.get)
         names = [department, *(name for name in providers if has_recounted(view, department, name))]
         expired_ms = {name: get_latest_expiry_ms(view, name) for name in names}
         pending = [name for name in names if expired_ms[name] >= stated_ms]

@@ -10,8 +10,9 @@ projection of the ledger, and these rules keep it exact:
 3. Each node adds the receipts of all nodes of its department. While another node is down, it adds
    its own, and returns to the others later.
 4. A receipt that no node can open marks the table as incomplete, until an index covers its line.
-5. The table is updated every `UPDATE_INTERVAL_S` and before each search, whatever the state of the
-   indexes. A search therefore reads only the latest receipts, and the person's own rows.
+5. The table is updated every `UPDATE_INTERVAL_S` and before each search, even if the next index is
+   late. A search therefore reads only the latest receipts, and the person's own rows. Updates and
+   searches both pause while a lost index is rebuilt.
 """
 
 import asyncio
@@ -42,7 +43,6 @@ from node.privacy.index_builder import IndexBuilder
 from node.privacy.index_publisher import IndexPublisher, PublishedIndex
 from node.runtime.node import Node
 from node.storage.leveldb import StateView
-from node.system.periodic import run_periodically
 
 UPDATE_INTERVAL_S = 60.0
 
@@ -55,7 +55,7 @@ class _Step(NamedTuple):
     reached: GrantProgress
 
 
-class UnindexedAccesses:
+class AccessTableUpdater:
     """Updates one department's `AccessTable` of each period.
 
     Args:
@@ -85,14 +85,7 @@ class UnindexedAccesses:
 
     async def run(self) -> None:
         """Call `poll` every `UPDATE_INTERVAL_S`."""
-        await self._node.wait_for_backfill()
-        poller = asyncio.create_task(run_periodically(self.poll, interval_s=UPDATE_INTERVAL_S))
-        try:
-            await asyncio.wait([poller])
-        finally:
-            self._builder.stop()
-            poller.cancel()
-            await asyncio.gather(poller, return_exceptions=True)
+        await self._builder.run_periodically(self.poll, interval_s=UPDATE_INTERVAL_S)
 
     def close(self) -> None:
         """Wait for the thread to end."""

@@ -38,11 +38,10 @@ from node.privacy.index_builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBui
 from node.privacy.index_publisher import IndexPublisher
 from node.privacy.index_recounter import IndexRecounter, list_due_recounters
 from node.privacy.index_stores import IndexStores, StoreId
-from node.privacy.unindexed_accesses import UnindexedAccesses
+from node.privacy.unindexed_accesses import AccessTableUpdater
 from node.replica import ports
 from node.runtime.node import Node
 from node.runtime.prover import NotCertified
-from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 
 RESPONSE_TARGET_BYTES = 1024 * 1024
@@ -77,7 +76,7 @@ class UsageIndexer:
         self.publisher = IndexPublisher(
             node, name, vault, self._stores, self._builder, self._submit
         )
-        self.unindexed = UnindexedAccesses(
+        self.unindexed = AccessTableUpdater(
             node=node,
             department=name,
             vault=vault,
@@ -91,14 +90,7 @@ class UsageIndexer:
 
     async def run(self) -> None:
         """Call `poll` every `POLL_INTERVAL_S`, and continuously while there is work left."""
-        await self._node.wait_for_backfill()
-        poller = asyncio.create_task(run_periodically(self.poll, interval_s=POLL_INTERVAL_S))
-        try:
-            await asyncio.wait([poller])
-        finally:
-            self._builder.stop()
-            poller.cancel()
-            await asyncio.gather(poller, return_exceptions=True)
+        await self._builder.run_periodically(self.poll, interval_s=POLL_INTERVAL_S)
 
     async def poll(self) -> float | None:
         """Give one time slice to each index and recount that is due.
@@ -106,6 +98,7 @@ class UsageIndexer:
         Returns:
             0 if there is work left, so that the next poll starts at once.
         """
+        self._recounter.clear_expired_alarms()
         async with self._poll_lock:
             if not await in_thread(self._list_jobs):
                 return None

@@ -17,7 +17,7 @@ from typing import Any
 
 from contracts.calendars import DAY_MS
 from node.privacy.retention import RetentionEnforcer
-from node.privacy.unindexed_accesses import UnindexedAccesses
+from node.privacy.unindexed_accesses import AccessTableUpdater
 from node.privacy.usage_index import UsageIndexer
 
 LAUNCHER = (sys.executable, "-m", "bench.ageing.manual_jobs")
@@ -48,7 +48,7 @@ async def _schedule_consents(enforcer: RetentionEnforcer) -> None:
 JOBS: dict[Any, dict[str, _Job]] = {
     UsageIndexer: {"indexer": _finish, "index-comparison": _compare_indexes},
     RetentionEnforcer: {"sweep": _finish, "consent-scheduling": _schedule_consents},
-    UnindexedAccesses: {"access-table": _finish},
+    AccessTableUpdater: {"access-table": _finish},
 }
 
 

@@ -46,7 +46,7 @@ def stop_background_work(monkeypatch: pytest.MonkeyPatch) -> None:
         pass
 
     monkeypatch.setattr(UsageIndexer, "run", do_nothing)
-    monkeypatch.setattr(unindexed_accesses.UnindexedAccesses, "run", do_nothing)
+    monkeypatch.setattr(unindexed_accesses.AccessTableUpdater, "run", do_nothing)
     monkeypatch.setattr(unindexed_accesses, "RECEIPTS_MAX", 3)
 
 
