@@ -76,7 +76,13 @@ class ErasableTable:
         changed = set()
         for prefix in prefixes:
             for name, content in self._iter_buckets(prefix):
-                for offset in _iter_offsets(content, prefix):
+                offsets = list(_iter_offsets(content, prefix))
+                if not offsets and _FREE in content:
+                    # An earlier attempt may have left its zeros only in the page cache. After a
+                    # failed sync, they reach the disk only if they are written again.
+                    self._write(name, 0, content)
+                    changed.add(name)
+                for offset in offsets:
                     self._write(name, offset, _FREE)
                     changed.add(name)
         self._sync(changed)
@@ -108,12 +114,12 @@ class ErasableTable:
             raise unavailable(error, self.directory / name) from None
         return content[: len(content) - len(content) % ROW_BYTES]  # an append may have failed
 
-    def _write(self, name: str, offset: int, row: bytes) -> None:
+    def _write(self, name: str, offset: int, rows: bytes) -> None:
         try:
             descriptor = os.open(self.directory / name, os.O_WRONLY | os.O_CREAT, 0o600)
             with self._lock, os.fdopen(descriptor, "wb") as file:
                 file.seek(offset)
-                file.write(row)
+                file.write(rows)
         except OSError as error:
             raise unavailable(error, self.directory / name) from None
 

@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from node.errors import Unavailable
 from node.storage import erasable_table
 from node.storage.erasable_table import ROW_BYTES, ErasableTable, copy_buckets
 
@@ -49,3 +50,14 @@ def test_failed_append_is_overwritten(table: ErasableTable) -> None:
     (table.directory / "6.bucket").write_bytes(b"a" * 50)
     table.add([b"b" * ROW_BYTES])
     assert list(table.scan()) == [b"b" * ROW_BYTES]
+
+
+def test_erasure_is_written_and_synced_again_after_a_failed_sync(table: ErasableTable) -> None:
+    row = b"b" * ROW_BYTES
+    table.add([row])
+    with patch("os.fsync", side_effect=OSError), pytest.raises(Unavailable):
+        table.erase([row])
+    with patch("os.fsync") as fsync, patch.object(table, "_write", wraps=table._write) as write:
+        table.erase([row])
+    write.assert_called_once_with("6.bucket", 0, bytes(ROW_BYTES))
+    fsync.assert_called_once()
