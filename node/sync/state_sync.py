@@ -17,7 +17,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import structlog
 
@@ -84,9 +84,9 @@ OFFER_INTERVAL_S = 60.0
 LEASE_S = 300.0
 """Seconds for which a snapshot is retained for a node that makes no progress."""
 
-ROWS_ATTEMPTS_MAX = 6
+ATTEMPTS_MAX = 6
 RETRY_DELAY_S = 15.0
-"""How often and after which pause a page is requested. All attempts fit into `LEASE_S`."""
+"""How often and after which pause a request is sent. All attempts fit into `LEASE_S`."""
 
 SNAPSHOT_EXPIRED = "snapshot-expired"
 """The RPC error code for a request without a lease, which is not worth retrying."""
@@ -99,6 +99,8 @@ REQUEST_TIMEOUT_S = 30.0
 
 WRITE_BATCH_BYTES = 8 * 1024 * 1024
 """Approximate size of the rows in one write to the store."""
+
+Result = TypeVar("Result")
 
 log = structlog.get_logger("concordat")
 
@@ -409,7 +411,7 @@ class _SnapshotClient:
         # Nothing is deleted without a valid offer. But clearing a large store outlasts its lease.
         await self._accept_offer(address, buffer, last_index)
         await in_thread(self._clear, buffer, True)
-        state_sync = await self._accept_offer(address, buffer, last_index)
+        state_sync = await _retry(partial(self._accept_offer, address, buffer, last_index), address)
         height = state_sync.header.height
         await _fetch_pipelined(
             partial(self._fetch_rows, address, height),
@@ -433,15 +435,8 @@ class _SnapshotClient:
     async def _fetch_rows(self, address: str, height: int, after: bytes) -> tuple[Row, ...]:
         """Fetch a page, with retries, because giving up discards everything copied so far."""
         request = encode(RowsRequest(height, after))
-        for _ in range(ROWS_ATTEMPTS_MAX - 1):
-            try:
-                return ROWS.decode(await self._request(address, ROWS_METHOD, request))
-            except (PeerUnavailable, RpcError) as error:
-                if isinstance(error, RpcError) and error.code == SNAPSHOT_EXPIRED:
-                    raise
-                log.info("retrying a state sync request", address=address, error=str(error))
-            await asyncio.sleep(RETRY_DELAY_S)
-        return ROWS.decode(await self._request(address, ROWS_METHOD, request))
+        send = partial(self._request, address, ROWS_METHOD, request)
+        return ROWS.decode(await _retry(send, address))
 
     def _last_entry_index(self) -> int:
         """Return the index of the last stored Raft entry, or 0. A snapshot replaces all entries."""
@@ -481,6 +476,19 @@ class _SnapshotClient:
             resolver=self._resolver,
             timeout_s=REQUEST_TIMEOUT_S,
         )
+
+
+async def _retry(send: Callable[[], Coroutine[Any, Any, Result]], address: str) -> Result:
+    """Send a request up to `ATTEMPTS_MAX` times, unless its snapshot has expired."""
+    for _ in range(ATTEMPTS_MAX - 1):
+        try:
+            return await send()
+        except (PeerUnavailable, RpcError) as error:
+            if isinstance(error, RpcError) and error.code == SNAPSHOT_EXPIRED:
+                raise
+            log.info("retrying a state sync request", address=address, error=str(error))
+        await asyncio.sleep(RETRY_DELAY_S)
+    return await send()
 
 
 async def _fetch_pipelined(

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -108,3 +108,14 @@ def test_other_nodes_do_not_end_a_lease(monkeypatch: pytest.MonkeyPatch) -> None
     asyncio.run(scenario())
     still_open = [each for each in member.snapshots if not each.close.called]
     assert still_open == [member.snapshots[0], member.snapshots[-1]]
+
+
+def test_offer_is_retried_once_the_store_is_cleared(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_sync, "RETRY_DELAY_S", 0.0)
+    client = Mock(
+        _store=Mock(batch_number=0),
+        _accept_offer=AsyncMock(side_effect=[Mock(), RpcError("busy", "not certified"), Mock()]),
+        _fetch_rows=AsyncMock(return_value=()),
+    )
+    asyncio.run(state_sync._SnapshotClient._sync_from(client, "member"))
+    client._apply_rows.assert_called_once()
