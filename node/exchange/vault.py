@@ -670,6 +670,16 @@ class Vault:
         """Return True if the scope has been written to, and is not yet completely destroyed."""
         return self._scoped.is_used(scope)
 
+    def get_first_seen_ms(self, scope: Scope) -> int | None:
+        """Return the Unix time at which a sweep found a scope without its document, or None."""
+        stored = self._scoped.get(scope, "first-seen", b"")
+        return None if stored is None else int.from_bytes(stored, "big")
+
+    def put_first_seen_ms(self, scope: Scope, time_ms: int) -> None:
+        """Save the time for `get_first_seen_ms`. It is destroyed with the scope. Blocking."""
+        values = {b"": time_ms.to_bytes(8, "big")}
+        self._scoped.write(self._scoped.prepare(scope, "first-seen", values))
+
     def get_progress(self, job: bytes) -> Progress:
         """Return how far a job has followed a list on the ledger. Blocking."""
         stored = self._store.get(b"j" + job)

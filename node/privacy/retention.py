@@ -74,7 +74,9 @@ class RetentionEnforcer:
         """Return the Unix time since which the oldest destruction is due, or None. Blocking.
 
         It reads the ledger and the vault's schedule, so it is also true while sweeps fail or hang.
-        That takes one read per grant and a bounded number for requests and consents.
+        That takes several reads per grant with retained data, and checks of up to three times
+        `BACKLOG_CHECKS_MAX` requests and consents. Checking a consent reads the keyring, and
+        decrypts all consents of the same person and grant.
 
         A period under a legal hold is not due. If a released hold or a new setting moves a due date
         into the past, it counts from the previous call or sweep. An expired period counts from its
@@ -100,10 +102,10 @@ class RetentionEnforcer:
         statement = await in_thread(self._prepare_statement, settled_ms)
         async with self._sweep_lock:
             expiries = await self._sweeper.sweep_periods(settled_ms)
-            await self._sweeper.sweep_documents(settled_ms)
+            is_complete = await self._sweeper.sweep_documents(settled_ms)
             if self._vault.is_locked:
-                self._vault.unlock()
-                await self._sweeper.sweep_documents(settled_ms)  # now also the consents
+                self._vault.unlock()  # the consents can now be checked too
+                is_complete = await self._sweeper.sweep_documents(settled_ms)
         await in_thread(self.find_overdue_since_ms)  # notes until when everything was on time
         if self._are_caches_stale:
             self._are_caches_stale = False
@@ -115,7 +117,7 @@ class RetentionEnforcer:
         interval_s = min(INTERVAL_S, get_setting(view, "index-interval-ms") / 1_000)
         if is_retired(view, self._author.department):
             return interval_s  # it can record nothing, so the other party expires its grants
-        if statement is not None:
+        if statement is not None and is_complete:
             await self._submit("retention.destroyed", [statement])
         for start in range(0, len(expiries), BATCH_RECORDS):
             batch = expiries[start : start + BATCH_RECORDS]

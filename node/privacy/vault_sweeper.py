@@ -13,7 +13,10 @@ destroyed always depends on the current ledger. These rules keep a check from co
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import count, islice
+
+import structlog
 
 from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.consents import Consent, get_consent
@@ -33,7 +36,7 @@ from ledger.store_keys import hash_key, list_item_key
 from node.exchange.vault import Progress, Scope, Vault
 from node.privacy.consent_store import find_consent_end_ms, find_verified_ms, list_related_consents
 from node.privacy.request_store import UNRECORDED_MS, find_submitted_ms
-from node.replica.errors import NodeError
+from node.replica.errors import NodeError, StoreCorrupt
 from node.runtime.node import Node
 from node.storage.scope_schedule import UNKNOWN, QueueEntry
 from node.system.threads import in_thread
@@ -43,6 +46,8 @@ PAGE_SCOPES = 100
 
 BACKLOG_CHECKS_MAX = 1_000
 """Maximum number of scopes that `find_earliest_due_ms` checks in each backlog."""
+
+log = structlog.get_logger("concordat")
 
 
 class VaultSweeper:
@@ -113,13 +118,26 @@ class VaultSweeper:
 
     # Requests and consents.
 
-    async def sweep_documents(self, settled_ms: int) -> None:
-        """Destroy the requests and consents that are due. In a locked vault, only the requests."""
+    async def sweep_documents(self, settled_ms: int) -> bool:
+        """Destroy the requests and consents that are due. In a locked vault, only the requests.
+
+        Returns:
+            False if damage prevented a check. Such a scope is kept, because destroying a withdrawn
+            consent could revive one that it replaced.
+        """
         while not self._vault.is_locked and await in_thread(self._queue_withdrawals):
             pass
         entries = self._schedule.iter_queue(until_ms=self._get_latest_due_end_ms(settled_ms))
-        while await in_thread(self._sweep_page, entries, settled_ms):
-            pass
+        is_complete = True
+        while page := await in_thread(lambda: list(islice(entries, PAGE_SCOPES))):
+            if errors := await in_thread(self._sweep_page, page, settled_ms):
+                is_complete = False
+                log.error(
+                    "retention skipped damaged requests or consents",
+                    count=len(errors),
+                    error=str(errors[0]),
+                )
+        return is_complete
 
     def _get_latest_due_end_ms(self, time_ms: int) -> int:
         return max(UNKNOWN, time_ms - get_setting(self._node.view(), "request-retention-ms"))
@@ -131,7 +149,9 @@ class VaultSweeper:
         affected = []
         for consent in page:
             if self._vault.is_used(Scope(consent.consent_id, 0)):
-                affected += [consent, *list_related_consents(view, self._vault, consent)]
+                affected.append(consent)
+                with suppress(StoreCorrupt):  # the consent's own check reports it
+                    affected += list_related_consents(view, self._vault, consent)
         self._schedule.update_queue(QueueEntry(Scope(each.consent_id, 0)) for each in affected)
         self._vault.put_progress(self._job, Progress(start + len(page)))
         return bool(page)
@@ -145,10 +165,10 @@ class VaultSweeper:
             assert consent is not None, "a listed consent is in the state"
             yield consent
 
-    def _sweep_page(self, entries: Iterator[QueueEntry], settled_ms: int) -> bool:
-        """Destroy or requeue the next page of entries. Return False if there is none."""
-        view, page = self._node.view(), list(islice(entries, PAGE_SCOPES))
-        kept = []
+    def _sweep_page(self, page: list[QueueEntry], settled_ms: int) -> list[StoreCorrupt]:
+        """Destroy or requeue each entry, and return the errors of the checks that failed."""
+        view = self._node.view()
+        kept, errors = [], []
         for entry in page:
             scope = entry.scope
             if self._vault.is_destroyed(scope):
@@ -157,15 +177,20 @@ class VaultSweeper:
             elif self._vault.is_locked and get_subject_request(view, scope.owner) is None:
                 kept.append(entry)  # its check reads the vault
             else:
-                end_ms, due_ms = self._find_dates(view, scope)
+                try:
+                    end_ms, due_ms = self._find_dates(view, scope, may_write=True)
+                except StoreCorrupt as error:
+                    errors.append(error)
+                    kept.append(entry)
+                    continue
                 if _has_passed(due_ms, settled_ms):
                     self._destroy(scope)
                 else:
                     kept.append(QueueEntry(scope, end_ms))
         self._schedule.update_queue(kept, remove=page)
-        return bool(page)
+        return errors
 
-    def _find_dates(self, view: View, scope: Scope) -> tuple[int, int | None]:
+    def _find_dates(self, view: View, scope: Scope, *, may_write: bool) -> tuple[int, int | None]:
         """Return a scope's end or `UNKNOWN`, and when it must be destroyed or None."""
         vault, owner = self._vault, scope.owner
         if (grant := get_grant(view, owner)) is not None:  # an access that is dated in period 0
@@ -175,6 +200,10 @@ class VaultSweeper:
             end_ms = request.deadline_ms if is_abandoned else request.ended_ms
         elif (end_ms := find_consent_end_ms(view, vault, owner)) is None:  # never recorded
             stored_ms = find_submitted_ms(vault, owner) or find_verified_ms(vault, owner)
+            if stored_ms is None:  # its write is in progress, or was interrupted
+                stored_ms = vault.get_first_seen_ms(scope)
+            if stored_ms is None and may_write:
+                vault.put_first_seen_ms(scope, self._node.clock.now_ms())
             return UNKNOWN, None if stored_ms is None else stored_ms + UNRECORDED_MS
         if end_ms is None:
             return UNKNOWN, None
@@ -206,7 +235,7 @@ class VaultSweeper:
                 if not self._vault.is_used(scope):
                     continue
                 try:
-                    yield self._find_dates(view, scope)[1]
+                    yield self._find_dates(view, scope, may_write=False)[1]
                 except NodeError:  # it is locked or damaged, so only the ledger can tell
                     if (consent := get_consent(view, scope.owner)) is not None:
                         yield consent.ended_ms + get_setting(view, "request-retention-ms")

@@ -24,6 +24,7 @@ from node.errors import Unavailable
 from node.exchange.vault import Scope, Vault
 from node.privacy.consent_store import index_by_grant
 from node.privacy.consents import SignedConsent, StoredConsent
+from node.privacy.request_store import UNRECORDED_MS
 from node.privacy.retention import RetentionEnforcer
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, PURPOSE, fake_id
@@ -235,3 +236,32 @@ def test_consent_is_overdue_while_sweeps_hang_or_fail(provider: Provider) -> Non
     assert provider.enforcer.find_overdue_since_ms() == due_ms
     assert provider.sweep() == set()
     assert provider.enforcer.find_overdue_since_ms() is None
+
+
+@pytest.mark.parametrize("damaged", ["replaced", "withdrawn"])
+def test_damaged_consent_delays_only_related_consents(provider: Provider, damaged: str) -> None:
+    provider.keep_requests_for_a_day()
+    ledger, scoped = provider.ledger, provider.vault._scoped
+    related = {name: provider.give("ada") for name in ("replaced", "withdrawn")}
+    provider.withdraw(related["withdrawn"])
+    provider.withdraw(provider.give("ben"))
+    provider.use_grant()
+    store_key = scoped.store_key(related[damaged], "consent", related[damaged].owner)
+    assert store_key is not None
+    scoped.write({store_key: bytes(64)})
+    provider.sweep(after_ms=2_000 * DAY_MS)
+    assert provider.sweep() == set(related.values())
+    assert PROVIDER in dict(list_unconfirmed_custodians(ledger.state, ledger.grant()))
+    assert provider.enforcer.find_overdue_since_ms() is not None
+
+
+def test_rows_of_a_document_that_was_never_written_are_destroyed(provider: Provider) -> None:
+    scope, scoped = Scope(REQUEST_ID, 0), provider.vault._scoped
+    scoped.prepare(scope, "consent", {}, terms=[b"ada"])
+    scoped.write({})  # saves only the key and the search term, like an interrupted write
+    provider.sweep()
+    provider.sweep(after_ms=UNRECORDED_MS - 1)
+    assert not provider.vault.is_destroyed(scope)  # the write may still be repeated
+    provider.sweep()
+    assert not list(scoped._keyring.scan())
+    assert not list(provider.vault.schedule.iter_queue(until_ms=2**63))
