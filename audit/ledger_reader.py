@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from audit.evidence.forks import KeyValueReader, iter_all_leaves
+from audit.evidence.forks import KeyValueReader
 from contracts.access_modes import ALL_MODES
 from contracts.exchanges import (
     Acknowledgement,
@@ -163,22 +163,6 @@ class GrantTracker:
         if self.has_external_delivery(version):
             return msgspec.structs.replace(version.limits, hours=None)
         return version.limits
-
-
-def iter_blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[tuple[int, Record]]]]:
-    """Yield each block's header and its (leaf index, record) pairs, in ledger order.
-
-    Raises:
-        Malformed: A block is missing.
-    """
-    records: list[tuple[int, Record]] = []
-    for index, data in enumerate(iter_all_leaves(source)):
-        leaf = parse_any_leaf(data)
-        if isinstance(leaf, BlockHeader):
-            yield leaf, records
-            records = []
-        else:
-            records.append((index, parse_leaf(data)))
 
 
 def read_header(source: KeyValueReader, height: int) -> BlockHeader:

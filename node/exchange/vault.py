@@ -719,12 +719,6 @@ class Vault:
         """
         self._scoped.destroy(scope)
 
-    def exchanges(self) -> Iterator[tuple[bytes, Entry]]:
-        """Yield the id and entry of every unexpired exchange, ordered by id. Blocking."""
-        for store_key in self._store.keys(b"x"):
-            if (entry := self.get(store_key[1:])) is not None:
-                yield store_key[1:], entry
-
     def _field_usage_key(self, grant_id: bytes) -> bytes:
         return b"f" + self._identity.derive("fields", grant_id)
 

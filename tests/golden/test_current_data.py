@@ -13,6 +13,7 @@ from demo.cluster import Cluster
 from faults.load import has_converged, verify, wait_for
 from support import event_loop
 from support.browser_verifier import compare
+from support.forensics import list_exchanges
 from support.golden_data import unpack_golden
 from vectors.proof_files import proof_to_json
 
@@ -143,7 +144,7 @@ def test_golden_vaults_open(golden: Path) -> None:
     for name, side in (("health", ProviderEntry), ("housing", ConsumerEntry)):
         vault = Vault(golden / name / "spool" / "vault", load_identity(golden / name / "keys"))
         try:
-            entries = [entry for _, entry in vault.exchanges()]
+            entries = [entry for _, entry in list_exchanges(vault)]
             counts = [vault.get_field_usage(entry.grant_id) for entry in entries]
         finally:
             vault.close()

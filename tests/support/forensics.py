@@ -15,7 +15,7 @@ from audit.sources.leveldb_files import (
     log_records,
 )
 from node.credentials.identity import Identity
-from node.exchange.vault import Vault
+from node.exchange.vault import Entry, Vault
 from node.replica.errors import StoreCorrupt
 from node.storage.scoped_store import Cipher, Scope
 
@@ -96,3 +96,9 @@ def table_blocks(data: bytes) -> Iterator[tuple[int, bytes]]:
     for value in _read_block_values(data, index):
         (offset, size), _ = _read_handle(value, 0)
         yield offset, _read_block(data, (offset, size))
+
+
+def list_exchanges(vault: Vault) -> list[tuple[bytes, Entry]]:
+    """List the id and entry of every unexpired exchange, ordered by id."""
+    ids = (key[1:] for key in vault._store.keys(b"x"))
+    return [(each, entry) for each in ids if (entry := vault.get(each)) is not None]

@@ -6,14 +6,30 @@ from contextlib import closing
 
 import msgspec
 
-from audit.evidence.forks import KeyValueReader
-from audit.ledger_reader import GrantTracker, iter_blocks, read_attachment
+from audit.evidence.forks import KeyValueReader, iter_all_leaves
+from audit.ledger_reader import GrantTracker, read_attachment
 from audit.openings import Opening
 from audit.reports.policy_replay import DECISION_KINDS, PolicyReplayer, ReplayedDecision
 from audit.reports.reconciliation import GRACE_MS, SCHEMA, Discrepancy, Reconciler
 from audit.reports.subject_counts import Recount, recount
-from ledger.blocks import BlockHeader
-from ledger.records import Record
+from ledger.blocks import BlockHeader, parse_any_leaf
+from ledger.records import Record, parse_leaf
+
+
+def iter_blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[tuple[int, Record]]]]:
+    """Yield each block's header and its (leaf index, record) pairs, in ledger order.
+
+    Raises:
+        Malformed: A block is missing.
+    """
+    records: list[tuple[int, Record]] = []
+    for index, data in enumerate(iter_all_leaves(source)):
+        leaf = parse_any_leaf(data)
+        if isinstance(leaf, BlockHeader):
+            yield leaf, records
+            records = []
+        else:
+            records.append((index, parse_leaf(data)))
 
 
 def _iter_records(source: KeyValueReader) -> Iterator[tuple[BlockHeader, Record]]:

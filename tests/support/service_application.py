@@ -15,6 +15,7 @@ from ledger.vrf import VrfKey
 from node.exchange.vault import ProviderEntry
 from support import id_tokens, services
 from support.consents import give
+from support.forensics import list_exchanges
 from support.node_pair import Pair, pass_proposal, run
 from support.pair_servers import add_token, serve
 from support.services import JSON, RegistryService, Reply
@@ -66,7 +67,7 @@ class Application:
     def count_accesses(self, identifier: str) -> int:
         """Return the number of receipts on the ledger that have a person's tag."""
         provider = self.pair.provider
-        entries = dict(provider.vault.exchanges())
+        entries = dict(list_exchanges(provider.vault))
         count = 0
         for receipt in self.pair.receipts():
             entry = entries[receipt.exchange_id]

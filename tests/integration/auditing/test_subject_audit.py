@@ -10,6 +10,7 @@ from unittest.mock import patch
 import httpx2
 import pytest
 from click.testing import CliRunner
+from support.forensics import list_exchanges
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.pair_servers import serve_node
 from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
@@ -66,7 +67,7 @@ async def check_route(pair: Pair, url: str, auditor: str, hers: list[str]) -> No
     shown = response.content + base64.b64decode(response.json()["log"])
     tags = {
         exchange_id.hex(): {tag for group in entry.subjects for tag in group.tags}
-        for exchange_id, entry in department.vault.exchanges()
+        for exchange_id, entry in list_exchanges(department.vault)
         if isinstance(entry, ProviderEntry)
     }
     others = set().union(*tags.values()) - tags[hers[0]] - tags[hers[1]]

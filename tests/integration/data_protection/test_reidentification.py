@@ -19,6 +19,7 @@ import pytest
 import structlog
 from support import id_tokens
 from support.canaries import find_needles, iter_stored_data, make_needles
+from support.forensics import list_exchanges
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO, EVE
 from support.subject_portal import enable_portal, fetch_access_log, get_portal_grant
@@ -153,7 +154,7 @@ def test_member_with_all_identifiers_cannot_reidentify_anyone(
 def tags_known_to(department: DepartmentContext, grant_id: bytes) -> set[bytes]:
     """Return the tags that a consumer can link to the people it queried."""
     key, found = get_subject_tag_key(department.node.view(), grant_id, 1), set()
-    for _, entry in department.vault.exchanges():
+    for _, entry in list_exchanges(department.vault):
         if isinstance(entry, ConsumerEntry) and entry.grant_id == grant_id and entry.tag_proofs:
             assert key is not None and len(entry.tag_proofs) == PROOF_BYTES
             for person in (ADA, CLEO):
@@ -244,7 +245,7 @@ def test_lookup_reveals_neither_subject_of_anonymous_row_nor_result_size(
         sizes = [(each.rows, each.size_bytes, each.subjects) for each in (much, nothing)]
         assert sizes == [(10, 50_000, 10)] * 2
         assert get_portal_grant(pair).exchanges == 2
-        kept = [entry.grant_id for _, entry in pair.consumer.vault.exchanges()]
+        kept = [entry.grant_id for _, entry in list_exchanges(pair.consumer.vault)]
         assert get_portal_grant(pair).grant_id not in kept, (
             "the portal has no list of those who looked"
         )

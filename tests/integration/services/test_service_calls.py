@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 from support import services
+from support.forensics import list_exchanges
 from support.node_pair import Pair, run
 from support.services import PDF, PERSON, RegistryService, Reply, read_body
 from support.transfers import SkippingClock, after_each_chunk, wait_for_voids, wait_until_clean
@@ -67,7 +68,7 @@ class World:
     def get_last_tagged(self) -> dict[str, tuple[str, ...]]:
         """Return the fields about each person in the latest receipt."""
         provider, exchange_id = self.pair.provider, self.pair.receipts()[-1].exchange_id
-        entry = dict(provider.vault.exchanges())[exchange_id]
+        entry = dict(list_exchanges(provider.vault))[exchange_id]
         assert isinstance(entry, ProviderEntry)
         public_key = get_subject_tag_key(provider.node.view(), self.grant_id, entry.subjects_epoch)
         key = VrfKey(provider.vault.get_tag_key(public_key or b"") or b"")
@@ -122,7 +123,7 @@ def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path)
             media_type=CALL_MEDIA_TYPE,
             hashes=leaf_hashes([encode(response.head), PDF]),
         )
-        entry = dict(world.pair.consumer.vault.exchanges())[response.exchange_id]
+        entry = dict(list_exchanges(world.pair.consumer.vault))[response.exchange_id]
         assert isinstance(entry, ConsumerEntry) and parse_call(entry.query) == request.parsed.call
         assert world.get_last_tagged() == {PARENT: ("get_certificate",)}
 

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 from support import event_loop, services, write_cluster
+from support.forensics import list_exchanges
 from support.services import Received, Reply
 from support.write_cluster import CONSUMERS, NOTICES, PROVIDERS, VOTER
 
@@ -158,7 +159,7 @@ class World:
         return sorted(
             sum(len(group.tags) for group in entry.subjects)
             for name in PROVIDERS
-            for _, entry in self.nodes[name].vault.exchanges()
+            for _, entry in list_exchanges(self.nodes[name].vault)
             if isinstance(entry, ProviderEntry) and entry.grant_id == self.grant_id
         )
 

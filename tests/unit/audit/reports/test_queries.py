@@ -13,12 +13,12 @@ from click.testing import CliRunner, Result
 from support.audit_tables import build_tables, query_results
 from support.exchange_ledger import ExchangeLedger
 from support.forged_ledgers import write_store
+from support.ledger_checks import iter_blocks
 from support.leveldb_ledger import grant_request
 from support.mirrors import mirror_branch
 from support.sample_ledger import SampleLedger, make_sample_ledger
 from vectors.proof_files import golden_branch, omission_proof
 
-from audit.ledger_reader import iter_blocks
 from audit.mirror import sync_mirror
 from audit.reports.database import Database, QueryError
 from audit.reports.queries import NAMED_QUERIES

@@ -20,6 +20,7 @@ import pytest
 from click.testing import CliRunner, Result
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from faults.load import wait_for
+from support.forensics import list_exchanges
 from support.in_process_cluster import bootstrap_single_node, get_recovery_key
 from support.requirements import needs_root, needs_tool
 
@@ -70,7 +71,7 @@ def put_entry(vault: Vault, number: int, size: int = 10, *, sequence: int = 0) -
 
 def sequence_numbers(vault: Vault) -> list[int]:
     """Return the sorted sequence numbers of the vault's entries."""
-    entries = [entry for _, entry in vault.exchanges()]
+    entries = [entry for _, entry in list_exchanges(vault)]
     return sorted(each.subjects_epoch for each in entries if isinstance(each, ProviderEntry))
 
 

@@ -4,6 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from support.forensics import list_exchanges
 
 from contracts.subjects import subject_tag, tag_proof
 from ledger.vrf import VrfKey
@@ -114,7 +115,7 @@ def test_listing_returns_only_provider_and_consumer_entries(tmp_path: Path) -> N
     vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
     contents = [provider_entry(), received, provider_entry()]
     ids = [bytes([number]) * 32 for number in (1, 2, 3)]
-    assert list(vault.exchanges()) == list(zip(ids, contents, strict=True))
+    assert list_exchanges(vault) == list(zip(ids, contents, strict=True))
     roles: dict[IndexedAttribute, str] = {"case": "A-17", "actor": "P-1"}
     for role, value in roles.items():
         assert list(vault.find_requests(role, value)) == [(b"\x02" * 32, received)]
