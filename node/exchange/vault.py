@@ -12,6 +12,7 @@ commitments and tags can no longer be opened, but every proof on the ledger rema
 | `subject-count`  | public key          | number of distinct subjects tagged under the key       |
 | `tagged-access`  | period, tag, number | an `AccessRow` (`node.exchange.access_table`)          |
 | `write-call`     | commitment          | the call of a consumer's write, for its proof of filing |
+| `first-seen`     | empty               | when a sweep found the scope without its document      |
 | any other        | document id         | a document: a tag key, a request, a notice, a consent  |
 
 The other entries say nothing about a person, and outlive the scopes. They are encrypted under the
