@@ -78,16 +78,21 @@ class Period(Format, frozen=True):
 
     def has_expiry_since(self, time_ms: int) -> bool:
         """Return True if some of the period's receipts expired at or after a time."""
-        return self.expired_ms >= time_ms
+        return self.expired_ms > 0 and self.expired_ms >= time_ms
 
     def has_disclosure_between(self, until_ms: int, now_ms: int) -> bool:
         """Return True if an index with the cutoff `until_ms` lacks a grant disclosed by now."""
         return any(until_ms < each <= now_ms for each in self.disclosures)
 
     def is_covered_by(self, until_ms: int, now_ms: int) -> bool:
-        """Return False if the period has ended, or a deferral in it, since an index's cutoff."""
+        """Return False if the period has ended, or a deferral in it, since an index's cutoff.
+
+        Also False after an expiry, because nobody can dispute that index any more.
+        """
         has_ended_since = until_ms < self.end_ms <= now_ms
-        return not has_ended_since and not self.has_disclosure_between(until_ms, now_ms)
+        if has_ended_since or self.has_expiry_since(until_ms):
+            return False
+        return not self.has_disclosure_between(until_ms, now_ms)
 
 
 class ProviderPeriods(Format, frozen=True):

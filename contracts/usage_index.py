@@ -337,6 +337,19 @@ def is_recount_settled(index: IndexState, department: str, earlier: Sequence[str
     return len(differing) > 1 or not set(earlier).isdisjoint(index.confirmed)
 
 
+def needs_new_recount(view: View, state: IndexState) -> bool:
+    """Return True if a closed index is both confirmed and disputed, and may be published again.
+
+    One false dispute would otherwise discredit a period until it expires. If an active department
+    disputes twice in a row, the dispute stands, so that it cannot force endless recounts.
+    """
+    if not (state.is_closed and state.confirmed and state.differing):
+        return False
+    previous = get_index(view, state.event.department, state.index.period, state.before_ms)
+    repeated = set(state.differing).intersection(() if previous is None else previous.differing)
+    return repeated.isdisjoint(get_active_departments(view))
+
+
 def _has_nodes(view: View, name: str) -> bool:
     """Return True if a department has its own nodes.
 
@@ -350,8 +363,9 @@ def _has_nodes(view: View, name: str) -> bool:
 def publish(context: Context, body: SubjectsIndex) -> Refusal | None:
     """Record a provider's index of a period. A suspended provider must keep publishing them.
 
-    An index that is not due is accepted only if it differs from the previous one. A provider that
-    has lost a closed index and some of its openings could otherwise never serve that period again.
+    An index that is not due is accepted if it differs from the previous one. A provider that has
+    lost a closed index and some of its openings could otherwise never serve that period again. It
+    is also accepted if the previous one `needs_new_recount`.
     """
     provider = context.department
     period = get_period(context.state, provider, body.period)
@@ -360,8 +374,10 @@ def publish(context: Context, body: SubjectsIndex) -> Refusal | None:
     if (error := _find_cutoff_error(context, period, body.until_ms)) is not None:
         return Refusal("invalid-index", f"its cutoff {format_time(body.until_ms)} {error}")
     previous = get_latest_index(context.state, provider, body.period)
-    is_changed = previous is not None and previous.index.summary != body.summary
-    if not is_changed and not period.is_index_due(body.until_ms):
+    is_replaceable = previous is not None and (
+        previous.index.summary != body.summary or needs_new_recount(context.state, previous)
+    )
+    if not is_replaceable and not period.is_index_due(body.until_ms):
         return Refusal("invalid-index", f"period {body.period} needs no new index")
     pending_height = context.height
     if previous is not None and not previous.is_recounted:

@@ -29,7 +29,7 @@ from contracts.catalogue import parse_dataset
 from contracts.consortium import get_setting
 from contracts.grants import Grant, get_subject_tag_key, parse_grant
 from contracts.periods import Period, get_provider_periods
-from contracts.retention import get_due_ms
+from contracts.retention import get_due_ms, get_holds
 from contracts.usage_index import get_index, is_disclosed
 from ledger.errors import LedgerError, ProofMismatch
 from ledger.store_keys import find_record, prefix_end, state_key
@@ -140,13 +140,14 @@ class SubjectAudit:
         self._accesses: dict[bytes, Access] = {}
         self._coverage: list[Coverage] = []
 
-    def add(self, responses: Sequence[SubjectAccesses]) -> None:
+    def add(self, responses: Sequence[SubjectAccesses], url: str) -> None:
         """Verify one provider's responses, and add their accesses.
 
         Faults are recorded in its `Coverage`.
 
         Args:
             responses: One per period, and at least one.
+            url: Where they came from. A node names its own department, so a finding cites the URL.
         """
         provider = responses[0].provider
         stored = get_provider_periods(self._view, provider)
@@ -164,6 +165,7 @@ class SubjectAudit:
             coverage.gaps.append(f"it has a period that the mirror lacks ({_SYNC})")
         if not is_valid:
             coverage.proven_until_ms, coverage.is_finding = None, True
+            coverage.gaps.append(f"these responses came from {url}")
 
     def list_coverage(self) -> list[Coverage]:
         """Return the coverage of each response, and of the other providers of personal data."""
@@ -244,6 +246,8 @@ class SubjectAudit:
             raise ProofMismatch("access log", "it is that of another period")
         if period.indexed_until_ms < until_ms:
             return [f"its usage index is newer than the mirror ({_SYNC})"]
+        if self._may_have_expired_since_sync(log):
+            return [f"it left out accesses that may have expired ({_SYNC})"]
         index = get_index(self._view, provider, period.number, until_ms)
         is_whole = log.check(self._view, provider, [self._identifier], index)
         assert index is not None, "the log was verified"
@@ -260,10 +264,23 @@ class SubjectAudit:
             "it did not use its newest index": until_ms < period.indexed_until_ms,
             "its index ends before the period did": until_ms < period.end_ms <= self._mirror_ms,
             "its index predates the end of a deferral": lacks_disclosure,
+            "its index predates an expiry": period.has_expiry_since(until_ms),
             "no other department has confirmed its index yet": not index.confirmed,
             f"its index is disputed by {', '.join(index.differing)}": index.differing,
         }
         return [text for text, applies in gaps.items() if applies]
+
+    def _may_have_expired_since_sync(self, log: VerifiableAccessLog) -> bool:
+        """Return True if a log lacks a tag key that the mirror retains, but that is due by now."""
+        proven = {(proof.grant_id, proof.epoch) for proofs in log.accesses for proof in proofs}
+        for grant_id, epoch in log.tag_keys.keys() - proven:
+            grant = self._grants.get(grant_id)
+            if grant is None or get_holds(self._view, grant):
+                continue
+            key = grant.get_tag_epoch(epoch)
+            if key is not None and get_due_ms(self._view, grant, key.period) <= self._now_ms:
+                return True
+        return False
 
     def _check_covered_grants(
         self, provider: str, period: Period, log: VerifiableAccessLog

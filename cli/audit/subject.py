@@ -88,8 +88,8 @@ def subject(
     responses, failures = _fetch_accesses(clients, periods, identifier, reason)
     with Mirror.open(mirror_path) as mirror:
         audit = SubjectAudit(mirror, identifier, now_ms=time.time_ns() // 1_000_000)
-        for provider_responses in responses:
-            audit.add(provider_responses)
+        for url, provider_responses in responses:
+            audit.add(provider_responses, url)
         rows, coverage, status = audit.list_accesses(), audit.list_coverage(), mirror.status
     is_complete = not failures and not any(each.gaps for each in coverage)
     verdict = "The list is complete for these periods." if is_complete else "It may be INCOMPLETE."
@@ -123,8 +123,8 @@ def _read_identifier(argument: str | None) -> str:
 
 def _fetch_accesses(
     clients: list[Client], periods: dict[str, list[int]], identifier: str, reason: str
-) -> tuple[list[list[SubjectAccesses]], list[str]]:
-    """Return each provider's responses, and a sentence per failure.
+) -> tuple[list[tuple[str, list[SubjectAccesses]]], list[str]]:
+    """Return each provider's URL and responses, and a sentence per failure.
 
     Raises:
         CommandError: No provider has responded.
@@ -147,7 +147,7 @@ def _fetch_accesses(
         if latest is not None:
             others = [each for each in periods.get(latest.provider, ()) if each != latest.period]
             fetched = [fetch(client, period) for period in others]
-            responses.append([latest, *filter(None, fetched)])
+            responses.append((client.url, [latest, *filter(None, fetched)]))
     if not responses:
         raise next(iter(errors.values()))
     return responses, [

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from audit.usage_index import get_index_summary, iter_period_grants
 from contracts.consortium import is_retired
 from contracts.periods import Period, get_period, get_provider_periods
-from contracts.usage_index import SubjectsIndex, get_index, get_latest_index
+from contracts.usage_index import SubjectsIndex, get_index, get_latest_index, needs_new_recount
 from ledger.codec import Format
 from ledger.store_keys import Get
 from node.errors import Unavailable
@@ -79,8 +79,17 @@ class IndexPublisher:
             period
             for period in reversed(periods)
             if period.indexed_until_ms <= until_ms and not period.has_expiry_since(until_ms)
-            if period.is_index_due(until_ms) or period.number in unmatched
+            if self._is_due(period, until_ms) or period.number in unmatched
         ]
+
+    def _is_due(self, period: Period, until_ms: int) -> bool:
+        if period.is_index_due(until_ms):
+            return True
+        view = self._node.view()
+        latest = get_index(view, self._department, period.number, period.indexed_until_ms)
+        if latest is None or latest.index.until_ms >= until_ms:
+            return False
+        return needs_new_recount(view, latest)
 
     async def update(self, period: Period, until_ms: int) -> bool:
         """Extend a period's index for one time slice, and publish it if it is finished.
@@ -92,7 +101,7 @@ class IndexPublisher:
             False if there is work left. Raises the same as `IndexBuilder`.
         """
         store_id = await in_thread(self._begin_update, period, until_ms)
-        if not period.is_index_due(until_ms) and await in_thread(self._matches, store_id, period):
+        if not self._is_due(period, until_ms) and await in_thread(self._matches, store_id, period):
             await in_thread(self._finish_update, store_id, until_ms)  # as usual after a restart
             return True
         summary = await self._builder.run(self._builder.extend, store_id, until_ms)
@@ -105,7 +114,7 @@ class IndexPublisher:
         if latest is None or latest.index.until_ms < until_ms:
             differs = latest is None or latest.index.summary != summary
             is_rebuilt = store_id.first_cutoff_ms > period.indexed_until_ms
-            if period.is_index_due(until_ms) or (differs and is_rebuilt):
+            if self._is_due(period, until_ms) or (differs and is_rebuilt):
                 body = SubjectsIndex(period.number, until_ms, *summary)
                 await self._submit("subjects.index", body)
         await in_thread(self._finish_update, store_id, until_ms)
@@ -140,7 +149,7 @@ class IndexPublisher:
         period = get_period(view, self._department, store_id.period)
         if period is None or store_id.is_expired(view):
             return
-        if period.is_index_due(until_ms) or period.indexed_until_ms > until_ms:
+        if self._is_due(period, until_ms) or period.indexed_until_ms > until_ms:
             return  # the ledger has moved on, so the next poll starts again
         self._release_snapshot(store_id)
         for older in self._stores.list_ids(self._department, store_id.period)[1:]:

@@ -48,12 +48,23 @@ OPEN_RECOUNTERS_PER_INTERVAL = 24
 CLOSED_RECOUNTERS_PER_INTERVAL = 4
 """The same for a closed period, whose recount takes longer because it starts from scratch."""
 
+RECOUNT_WINDOW_INTERVALS = 7
+"""Age, in index intervals, from which a confirmed index is assigned to nobody.
+
+The order of recounters changes with the membership, which must not reopen the tags of old periods.
+"""
+
+
+def _is_final(node: Node, state: IndexState) -> bool:
+    window_ms = RECOUNT_WINDOW_INTERVALS * get_setting(node.view(), "index-interval-ms")
+    return bool(state.confirmed) and node.clock.now_ms() > state.event.time_ms + window_ms
+
 
 def list_due_recounters(node: Node, state: IndexState) -> Sequence[str]:
     """Return the departments that have become due to recount an index so far, in order."""
     view = node.view()
     leaf_index = find_header(node.store.get, state.draw.height + 1)
-    if leaf_index is None:
+    if leaf_index is None or _is_final(node, state):
         return ()
     header = read_leaf(node.store.get, leaf_index)
     seed = block_hash(header)
@@ -109,7 +120,9 @@ class IndexRecounter:
             assigned = list_due_recounters(self._node, state)
             if must_recount(state, self._department, assigned):
                 due.append(state)
-            elif is_recount_settled(state, self._department, assigned):
+            elif _is_final(self._node, state) or is_recount_settled(
+                state, self._department, assigned
+            ):
                 self._finished.add(key)
         return due
 

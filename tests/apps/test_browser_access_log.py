@@ -154,7 +154,9 @@ def test_only_an_expiry_on_the_ledger_excuses_a_missing_epoch(project: Path) -> 
     assert_refused(project, register, register.prove(without), "is omitted")
     from_ms = register.expire(expiring)
     facts = show_in_both(project, register, register.prove(without))
-    assert (facts["accesses"], facts["from_ms"], facts["is_complete"]) == ([], from_ms, True)
+    assert (facts["accesses"], facts["from_ms"], facts["is_complete"]) == ([], from_ms, False)
+    [provider] = facts["providers"]
+    assert provider["is_whole"] and not provider["is_current"], "until the index is rebuilt"
     assert [each["is_partly_expired"] for each in facts["periods"]] == [True]
 
 

@@ -211,12 +211,13 @@ function describePart(part, verified, now) {
   const { cutoff = part.indexed_until_ms, unopened = 0, confirmed = [], differing = [], isWhole = false } = verified ?? {};
   const isNewest = cutoff === part.indexed_until_ms;
   const hasEndedSince = cutoff < part.end_ms && part.end_ms <= now;
+  const hasExpirySince = part.expired_ms > 0 && part.expired_ms >= cutoff; // nobody can dispute it any more
   return {
     provider: part.provider,
     period: part.number,
     until_ms: Math.min(cutoff, part.end_ms),
     is_newest: isNewest, unopened, confirmed, differing,
-    is_current: !hasEndedSince && !hasDisclosureBetween(part, cutoff, now),
+    is_current: !hasEndedSince && !hasExpirySince && !hasDisclosureBetween(part, cutoff, now),
     is_whole: isWhole,
   };
 }
@@ -318,7 +319,8 @@ CHECKS["access-log"] = async (_, { statement }, { state_root: root, time_ms: now
  * - `providers`: for each covered period and each department whose data was used in it, the end of its
  *   index (0 if it has none), whether that is the newest, which departments confirmed or disputed it,
  *   and the number of accesses that it attributes to nobody (`unopened`). `is_current` is false if the
- *   period or a deferral has ended since. `is_whole` is false if the log is absent or a tag key was lost.
+ *   period or a deferral has ended since, or receipts have expired.
+ *   `is_whole` is false if the log is absent or a tag key was lost.
  * - `accesses`: the person's accesses, newest first. Each has the IDs of its `records`.
  * - `notices`: the lifetime totals of searches and exports under each grant, which are reported to everybody.
  * - `from_ms`: accesses before this time may have expired. It is 0 if none has.

@@ -27,9 +27,11 @@ from support.usage_indexes import add_block
 
 from contracts.calendars import DAY_MS
 from contracts.periods import get_provider_periods
-from contracts.usage_index import IndexState, get_latest_index
+from contracts.usage_index import IndexState, SubjectsRecount, get_latest_index
+from node.admin.dev import _submit
 from node.handlers.context import DepartmentContext
 from node.privacy import index_builder, usage_index
+from node.privacy.index_recounter import list_due_recounters
 from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow
@@ -181,5 +183,21 @@ def test_lost_indexes_are_rebuilt_and_lost_openings_are_stated(
             with nodes.provider.usage_indexer.publisher.open_published(period) as served:
                 assert served.until_ms == state.index.until_ms
         assert all(map(nodes.provider.vault.is_used, aged.history.retained)), "so they will expire"
+
+    run_nodes(aged, scenario)
+
+
+def test_false_dispute_of_an_old_period_is_settled_by_a_new_recount(tmp_path: Path) -> None:
+    aged = build_aged_consortium(tmp_path, Plan(quarters=1, end_ms=get_closed_end_ms()))
+
+    async def scenario(nodes: Nodes) -> None:
+        [(period, old)] = nodes.get_indexes().items()
+        assert not list_due_recounters(nodes.provider.node, old), "nobody gets its tags any more"
+        dispute = SubjectsRecount(PROVIDER, period, old.index.until_ms, bytes(32), 0)
+        await _submit(nodes.portal, "subjects.recount", dispute, None)
+        await nodes.publish()
+        await nodes.recount()
+        new = nodes.get_indexes()[period]
+        assert (new.index.root, new.confirmed, new.differing) == (old.index.root, (RECOUNTER,), ())
 
     run_nodes(aged, scenario)

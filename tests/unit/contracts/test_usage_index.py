@@ -176,3 +176,17 @@ def test_new_index_keeps_the_height_since_which_a_recount_is_pending(scenario: S
     assert publish() == publish() == first
     scenario.accept(recount_record(scenario))
     assert publish() > first
+
+
+def test_dispute_of_a_confirmed_closed_index_stands_only_if_it_is_repeated() -> None:
+    governance = GovernanceScenario()
+    period = add_access(governance)
+    end_ms = period_end_ms(governance.state, period)
+    for time_ms in (end_ms, end_ms + DAY_MS):
+        publish_at(governance, period, time_ms, bytes(32))
+        dispute = recount_record(governance, department=THIRD_PARTY, unopened=1)
+        governance.accept(recount_record(governance), dispute)
+    governance.execute(time_ms=end_ms + 2 * DAY_MS)
+    assert governance.codes(index_record(governance)) == ["invalid-index"]
+    with_suspended(governance, THIRD_PARTY)
+    governance.accept(index_record(governance))

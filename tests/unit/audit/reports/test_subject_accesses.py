@@ -44,7 +44,7 @@ def respond(log: VerifiableAccessLog | None, *unindexed: UnindexedAccess) -> Sub
 def audit_ada(mirror: Mirror, *responses: SubjectAccesses, now_ms: int = UNTIL_MS) -> SubjectAudit:
     audit = SubjectAudit(mirror, "ada", now_ms=now_ms)
     if responses:
-        audit.add(responses)
+        audit.add(responses, "https://health.example")
     return audit
 
 
@@ -146,6 +146,7 @@ def test_provider_cannot_hide_a_period_from_an_auditor(tmp_path: Path) -> None:
         ):
             [coverage] = audit.list_coverage()
             assert gap in coverage.gaps[0] and coverage.is_finding == is_finding
+            assert ("https://health.example" in coverage.gaps[-1]) == is_finding
 
 
 def test_auditor_notices_an_outdated_index(tmp_path: Path) -> None:
@@ -163,3 +164,23 @@ def test_auditor_notices_an_outdated_index(tmp_path: Path) -> None:
         "its index ends before the period did",
         "its index predates the end of a deferral",
     ]
+
+
+def test_expiry_is_no_finding_but_outdates_the_index(tmp_path: Path) -> None:
+    register = PatientRegister()
+    expiring, kept = register.add_grant(), register.add_grant()
+    for grant_id in (expiring, kept):
+        register.exchange(grant_id, {"BEN": ("name",)})
+    register.publish_index(register.end_ms)
+    log = register.build_log("ada", until_ms=register.end_ms)
+    proofs = tuple(each for each in log.accesses[0] if each.grant_id == kept)
+    response = respond(replace(log, accesses=(proofs,)))
+    with open_branch_mirror(register.branch, tmp_path / "before") as mirror:
+        [too_early] = audit_ada(mirror, response).list_coverage()
+        [not_synced] = audit_ada(mirror, response, now_ms=2 * UNTIL_MS).list_coverage()
+    register.expire(expiring)
+    with open_branch_mirror(register.branch, tmp_path / "after") as mirror:
+        [synced] = audit_ada(mirror, response, now_ms=2 * UNTIL_MS).list_coverage()
+    assert too_early.is_finding
+    assert not not_synced.is_finding and "may have expired" in not_synced.gaps[0]
+    assert not synced.is_finding and "predates an expiry" in synced.gaps[0]
