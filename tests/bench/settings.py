@@ -17,10 +17,10 @@ class AgeingSizes(NamedTuple):
     """
 
     grants: int = 1_500
-    lookups: int = 4_000
-    consents: int = 500
+    lookups: int = 2_000
+    consents: int = 300
     daily_lookups: int = 2_000
-    backlog: int = 500
+    backlog: int = 400
 
 
 @dataclass(frozen=True, slots=True)

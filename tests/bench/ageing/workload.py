@@ -55,6 +55,7 @@ def ageing(directory: Path, settings: Settings, _primitives: Primitives) -> Iter
         young, old = figures
         quarters = (plans[0].quarters, plans[1].quarters)
         for figure in young:
+            click.echo(f"    {figure}: {young[figure]:.3f} and {old[figure]:.3f}")
             yield Comparison(row, figure, quarters, young[figure], old[figure])
     if errors:
         raise ExceptionGroup("some rows failed", errors)
