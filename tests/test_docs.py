@@ -22,6 +22,7 @@ from node.config import SECTIONS
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.error_codes import FAILURES, REPORT_REFUSALS
 from node.handlers.problems import PROBLEMS
+from node.health import lateness
 from node.peers.frames import PEER_ERRORS
 from node.replica.alarms import ALARMS
 from node.replica.rollback_guard import ReplicaStatus
@@ -125,7 +126,8 @@ def test_every_health_check_is_documented() -> None:
         section(read("guides/monitoring.md"), HEALTH_SECTION),
         re.M,
     )
-    assert codes_in("node", "HealthCheck", "failed_check", "ExternalCheck") == set(table)
+    named = codes_in("node", "HealthCheck", "failed_check", "ExternalCheck")
+    assert named | set(lateness._REMEDIES) == set(table)
 
 
 def test_every_proposal_action_is_documented() -> None:

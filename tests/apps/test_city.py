@@ -264,8 +264,9 @@ def test_guide_names_who_approved_a_grant(auditor: Auditor) -> None:
 
 @on_city
 def test_guide_lists_each_period_with_its_latest_index(auditor: Auditor) -> None:
-    title = "Is a usage index missing, unconfirmed or disputed?"
-    [command] = page_section(title, guide="auditing.md")
+    [command] = page_section(
+        "Is a usage index missing, unconfirmed or disputed?", guide="auditing.md"
+    )
     rows = auditor.rows(command)
     assert "civil-affairs" in {row["provider"] for row in rows}
     assert len({(row["provider"], row["start_ms"]) for row in rows}) == len(rows)
