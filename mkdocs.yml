@@ -54,6 +54,7 @@ nav:
       - Auditing a ledger: guides/auditing.md
       - Governance: guides/governance.md
   - Operator guides:
+      - Capacity planning: guides/capacity-planning.md
       - Installing a node: guides/installation.md
       - Founding a consortium: guides/founding-a-consortium.md
       - Running on Kubernetes: guides/kubernetes.md
