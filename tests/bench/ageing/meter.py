@@ -8,6 +8,7 @@ from itertools import count
 from typing import NamedTuple
 
 from demo.cluster import Department
+from faults.load import wait_for
 from support.aged_consortium import SOURCE_RESIDENTS, AgedConsortium
 from support.aged_history import format_resident
 
@@ -18,6 +19,9 @@ Figures = dict[str, float]
 
 IDLE_SAMPLE_S = 0.2
 MEMORY_SAMPLE_S = 0.02
+
+IDLE_LOAD_MAX = 0.1
+"""Share of a core below which a node counts as idle."""
 
 
 class Cost(NamedTuple):
@@ -45,14 +49,19 @@ def get_pid(node: Department) -> int:
 
 
 class Meter:
-    """Measures actions on running nodes, which must be idle when it is created."""
+    """Measures actions on running nodes. Creating it waits until they are idle."""
 
     def __init__(self, aged: AgedConsortium) -> None:
         self._pids = {name: get_pid(node) for name, node in aged.cluster.departments.items()}
         self._idle_load = dict.fromkeys(self._pids, 0.0)
+        wait_for(self._is_idle, "idle nodes", timeout_s=120)
         samples = [self.measure(lambda: time.sleep(IDLE_SAMPLE_S)) for _ in range(3)]
         for name in self._pids:
             self._idle_load[name] = min(each.cpu_ms[name] / each.wall_ms for each in samples)
+
+    def _is_idle(self) -> bool:
+        cost = self.measure(lambda: time.sleep(IDLE_SAMPLE_S))
+        return max(cost.cpu_ms.values()) < IDLE_LOAD_MAX * cost.wall_ms
 
     def measure(self, action: Callable[[], object]) -> Cost:
         """Perform an action once."""
