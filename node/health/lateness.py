@@ -123,7 +123,22 @@ class LatenessMonitor:
                 report.checks.append(_check_delays(name, delays, report.limit_ms))
         with catch_as_failed_check("recount", report.checks):
             report.checks.extend(self._check_recount_results())
+        with catch_as_failed_check("usage-index", report.checks):
+            report.checks.extend(self._check_missing_indexes())
         return report
+
+    def _check_missing_indexes(self) -> Iterator[HealthCheck]:
+        missing = [
+            _describe_index(department.name, period.start_ms)
+            for department in self.departments
+            for period in reversed(department.indexer.publisher.list_missing())
+        ]
+        if missing:
+            text = LocalizedText(
+                "some access logs are unavailable until this node has built %(indexes)s",
+                indexes=format_names(missing),
+            )
+            yield HealthCheck("usage-index", "warning", text, _REMEDIES["usage-index"])
 
     def _iter_index_delays(self) -> Iterator[Delay]:
         view = self._node.view()

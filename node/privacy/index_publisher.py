@@ -186,6 +186,19 @@ class IndexPublisher:
                     return
         raise Unavailable("this node is building its usage index", remedy="Try again later.")
 
+    def list_missing(self) -> list[Period]:
+        """Return the periods whose index this node lacks, as after a restore. Blocking."""
+        missing = []
+        for period in get_provider_periods(self._node.view(), self._department).retained.values():
+            cutoff_ms = period.indexed_until_ms
+            if cutoff_ms and (period.number, cutoff_ms) not in self._matched:
+                try:
+                    with self.open_published(period.number):
+                        pass
+                except Unavailable:
+                    missing.append(period)
+        return missing
+
     def _match_published(self, period: int, get: Get) -> PublishedIndex | None:
         view, summary = self._node.view(), get_index_summary(get)
         state = get_latest_index(view, self._department, period)

@@ -93,7 +93,7 @@ class UsageIndexer:
         await self._builder.run_periodically(self.poll, interval_s=POLL_INTERVAL_S)
 
     async def poll(self) -> float | None:
-        """Give one time slice to each index and recount that is due.
+        """Work on the indexes and recounts that are due, for at most one time slice each.
 
         Returns:
             0 if there is work left, so that the next poll starts at once.
@@ -122,12 +122,17 @@ class UsageIndexer:
         return jobs
 
     async def _run_jobs(self, jobs: _Jobs) -> float | None:
-        """Run each job once. An error is logged unless it repeats, and the next poll retries."""
-        errors, pause_s = {}, None
+        """Run each provider's jobs until one is unfinished, so that its newest period is first.
+
+        An error is logged unless it repeats, and the next poll retries.
+        """
+        errors, unfinished = {}, set()
         for (provider, period), job in jobs.items():
+            if provider in unfinished:
+                continue
             try:
                 if not await job():
-                    pause_s = 0.0
+                    unfinished.add(provider)
             except Exception as error:
                 errors[provider, period] = str(error)
                 if self._last_errors.get((provider, period)) != str(error):
@@ -140,7 +145,7 @@ class UsageIndexer:
                         exc_info=not isinstance(error, _EXPECTED_ERRORS),
                     )
         self._last_errors = errors
-        return pause_s
+        return 0.0 if unfinished else None
 
     def settled_ms(self) -> int:
         """Return the time up to which receipts are final, or 0 without a certified block.

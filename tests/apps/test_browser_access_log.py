@@ -10,6 +10,7 @@ from typing import Any
 import msgpack
 import msgspec
 import pytest
+from click.testing import CliRunner
 from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register, record_correction
 from support.mutations import mutate
 from support.reference_vrf import (
@@ -26,6 +27,7 @@ from audit.proofs.build import Prover
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import check_proof
 from audit.usage_index import VerifiableAccessLog
+from cli.main import main
 from contracts.calendars import DAY_MS
 from ledger.vrf import VrfKey, verify_proof
 
@@ -334,3 +336,15 @@ def test_changed_access_log_is_refused_or_shown_unchanged(
     for (name, changed), shown in zip(files.items(), in_browser, strict=True):
         assert shown in (None, original), name
         assert show_with_auditor(register, changed) in (None, original), name
+
+
+def test_check_command_reports_a_missing_period_in_its_exit_code(tmp_path: Path) -> None:
+    register = PatientRegister()
+    register.exchange(register.add_grant(), {"ADA": ("name",)})
+    register.publish_index()
+    genesis, proof = tmp_path / "genesis.json", tmp_path / "log.json"
+    genesis.write_bytes(register.branch.genesis.to_json())
+    for log, exit_code in ((register.build_log("ADA"), 0), (None, 4)):
+        proof.write_bytes(register.prove(log))
+        command = ["audit", "check", str(proof), "--genesis", str(genesis)]
+        assert CliRunner().invoke(main, command).exit_code == exit_code

@@ -17,7 +17,7 @@ class AgeingSizes(NamedTuple):
     """
 
     grants: int = 1_500
-    lookups: int = 2_000
+    lookups: int = 1_500
     consents: int = 300
     daily_lookups: int = 2_000
     backlog: int = 400

@@ -21,6 +21,9 @@ async def get_access_log(
     extends to each department's newest usage index, which is built nightly. Accesses under a
     deferred grant are not included. Searches and exports are reported to everybody, in `notices`.
     Exchanges through other systems are listed only if they were reported. Datasets without a
-    subject field are not covered. To read the whole log, request each of the response's `periods`.
+    subject field are not covered.
+
+    A response never spans periods: `since_ms`, `until_ms` and `has_more` apply within one. To read
+    the whole log, repeat the request with `period` set to the `number` of each of its `periods`.
     """
     return await cancel_on_disconnect(request, my_data.get_access_log(department, token, payload))

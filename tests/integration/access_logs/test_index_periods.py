@@ -173,8 +173,14 @@ def test_lost_indexes_are_rebuilt_and_lost_openings_are_stated(
     shutil.rmtree(tmp_path / PROVIDER / (INDEX_DIRECTORY if has_vault else "spool"))
 
     async def scenario(nodes: Nodes) -> None:
-        before = nodes.get_indexes()
+        before, indexer = nodes.get_indexes(), nodes.provider.usage_indexer
+        await add_block(nodes.provider)
+        assert await indexer.poll() == 0
+        assert list(list_stores(tmp_path / PROVIDER)) == [max(before)], "the newest comes first"
+        await nodes.provider.health.lateness.poll()
+        assert "access logs are unavailable" in repr(nodes.provider.health.lateness.report.checks)
         await nodes.publish()
+        assert indexer.publisher.list_missing() == []
         await nodes.recount()
         assert (nodes.get_indexes() == before) == has_vault
         for period, state in nodes.get_indexes().items():

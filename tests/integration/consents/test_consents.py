@@ -108,7 +108,7 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
     view, vault = pair.provider.node.view(), pair.provider.vault
     sweeper, scope = pair.provider.retention._sweeper, Scope(seen.consent_id, 0)
     now_ms = pair.provider.node.clock.now_ms()
-    _, due_ms = sweeper._find_dates(view, scope)
+    _, due_ms = sweeper._find_dates(view, scope, may_write=False)
     assert due_ms is not None and now_ms < due_ms <= now_ms + UNRECORDED_MS
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(vault._scoped, "is_locked", True)

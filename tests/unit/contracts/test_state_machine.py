@@ -345,6 +345,7 @@ def test_batch_for_sixteen_grants_stays_within_operation_limit(
 
 
 def test_single_record_validation_matches_next_block(scenario: Scenario) -> None:
+    scenario.accept(scenario.receipts())  # the first one also adds the period
     execution = BlockExecution(
         ledger_id=CITY.ledger_id,
         height=Height(scenario.tip.height + 1),
@@ -357,7 +358,7 @@ def test_single_record_validation_matches_next_block(scenario: Scenario) -> None
     assert execution.execute_record(to_candidate(record)) is None
     assert set(execution.writes) == {b"grant/" + scenario.grant_id}
     [(list_key, number, item)] = execution.list_items
-    assert (list_key, number) == (b"list/receipts/" + scenario.grant_id, 0)
+    assert (list_key, number) == (b"list/receipts/" + scenario.grant_id, 1)
     assert item == record.record_id + bytes(2)
     unchecked = parse_candidate(scenario.receipts().to_bytes())
     refusal = execution.execute_record(unchecked)
