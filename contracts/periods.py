@@ -29,6 +29,13 @@ from contracts.state import (
 from ledger.codec import Decoder, Format
 from ledger.types import Natural
 
+CLOCK_JUMP_MS_MAX = 36 * 60 * 60 * 1000
+"""The largest forward jump of the clocks that nodes follow without an operator's confirmation.
+
+Ledger time cannot go back, so it can be this far ahead once the clocks have been corrected. The
+limit is below the two days by which a voter accepts committed entries ahead of its own clock.
+"""
+
 _CYCLE_DAYS, _CYCLE_QUARTERS = 146_097, 1_600  # the Gregorian calendar repeats every 400 years
 _UNIX_EPOCH = date(1970, 1, 1)
 
