@@ -51,9 +51,11 @@ class ConsentTerms(Format, frozen=True):
     valid_until_ms: Natural
     blinding: Hash
 
-    def commit(self, ledger_id: bytes) -> bytes:
+    def commit(self, first_ledger_id: bytes) -> bytes:
         """Compute the 32-byte commitment. In hexadecimal, it is the `nonce` of her sign-in."""
-        return commitment(ledger_id, role="consent", blinding=self.blinding, content=encode(self))
+        return commitment(
+            first_ledger_id, role="consent", blinding=self.blinding, content=encode(self)
+        )
 
     def covers(self, grant: Grant) -> bool:
         """Return True if the grant's current version has the same purpose and no further fields."""

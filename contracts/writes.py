@@ -11,7 +11,7 @@ names and counts against the grant's limits, whatever happens afterwards (decisi
 
 | what       | bytes                                                                        |
 |------------|------------------------------------------------------------------------------|
-| blinding   | SHA-256("concordat/write/blinding/v1" ‖ 00 ‖ ledger id ‖                     |
+| blinding   | SHA-256("concordat/write/blinding/v1" ‖ 00 ‖ first ledger id ‖               |
 |            | encoded (consumer, owner of the key, idempotency key))                       |
 | write id   | SHA-256("concordat/write/id/v1" ‖ 00 ‖ blinding)                             |
 | `call`     | commitment of the role `write` to the encoded (provider, dataset, call JSON) |
@@ -122,10 +122,10 @@ def get_write(view: View, consumer: str, write_id: bytes) -> WriteState | None:
     return read(view, write_key(consumer, write_id), _WRITE)
 
 
-def derive_write_blinding(ledger_id: bytes, *, consumer: str, owner: str, key: str) -> bytes:
+def derive_write_blinding(first_ledger_id: bytes, *, consumer: str, owner: str, key: str) -> bytes:
     """Derive the 32-byte request blinding of a write from an application's idempotency key."""
     scoped_key = encode((consumer, owner, key))
-    return sha256(b"concordat/write/blinding/v1\x00" + ledger_id + scoped_key).digest()
+    return sha256(b"concordat/write/blinding/v1\x00" + first_ledger_id + scoped_key).digest()
 
 
 def derive_write_id(blinding: bytes) -> bytes:
@@ -138,13 +138,13 @@ def derive_second_exchange_id(exchange_id: bytes) -> bytes:
     return sha256(b"concordat/write/response/v1\x00" + exchange_id).digest()
 
 
-def call_commitment(ledger_id: bytes, grant: Grant, *, blinding: bytes, call: bytes) -> bytes:
+def call_commitment(first_ledger_id: bytes, grant: Grant, *, blinding: bytes, call: bytes) -> bytes:
     """Compute the commitment to a grant's service and to a call, given as JSON.
 
     Unlike a receipt's request commitment, it stays the same if the grant is amended or replaced.
     """
     content = encode((grant.request.provider, grant.request.dataset, call))
-    return commitment(ledger_id, role="write", blinding=blinding, content=content)
+    return commitment(first_ledger_id, role="write", blinding=blinding, content=content)
 
 
 def classify_status(status: int | None) -> Outcome:

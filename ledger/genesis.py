@@ -282,6 +282,20 @@ class GenesisFile:
         return sha256(self.genesis_bytes).digest()
 
     @property
+    def first_ledger_id(self) -> bytes:
+        """The id of the oldest ledger in the lineage, 32 bytes.
+
+        Commitments and derived ids use it, so that they remain valid on a successor ledger.
+        Signatures use `ledger_id`, so that they cannot be replayed there.
+        """
+        return self.lineage[0].ledger_id
+
+    @property
+    def ledger_ids(self) -> tuple[bytes, ...]:
+        """The ids of all predecessors, oldest first, followed by `ledger_id`."""
+        return tuple(file.ledger_id for file in self.lineage)
+
+    @property
     def fingerprint(self) -> str:
         """The ledger id as digits, to compare by telephone."""
         return fingerprint(self.ledger_id)

@@ -62,7 +62,7 @@ class ConsentPortal:
                 raise ExchangeRefused(error.code, error.detail) from None
             if not responses:
                 raise ExchangeRefused("provider-unavailable", f"{department} is not responding")
-        digest = terms.commit(self._node.genesis.ledger_id)
+        digest = terms.commit(self._node.first_ledger_id)
         body = ConsentGive(terms.consent_id, terms.grant_id, digest)
         await self._certify("consent.give", body, unless="consent-exists")
         entries = self._store.evaluate([stored], grant)

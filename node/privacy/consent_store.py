@@ -136,7 +136,7 @@ class ConsentStore:
         for stored in consents:
             signed = stored.signed
             state = get_consent(view, signed.terms.consent_id)
-            if state is None or state.terms != signed.terms.commit(self._node.genesis.ledger_id):
+            if state is None or state.terms != signed.terms.commit(self._node.first_ledger_id):
                 continue
             if state.given.department == signed.portal and state.grant_id == grant.grant_id:
                 recorded.append((stored, state))

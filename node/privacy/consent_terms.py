@@ -45,4 +45,4 @@ def derive_terms(
 
 def compute_nonce(node: Node, terms: ConsentTerms) -> str:
     """Return the `nonce` with which a person signs in to consent to the terms."""
-    return terms.commit(node.genesis.ledger_id).hex()
+    return terms.commit(node.first_ledger_id).hex()

@@ -274,7 +274,9 @@ class NoticeSender:
             for response in await call_department(self._node, consumer, NOTICE_METHOD, body):
                 with suppress(LedgerError):
                     opening = NoticeOpening(notice, _OPENING.decode(response).confirmation)
-                    get_notice_state(self._node.view(), [self._node.ledger_id], consumer, opening)
+                    get_notice_state(
+                        self._node.view(), self._node.genesis.ledger_ids, consumer, opening
+                    )
                     await self._store_response(opening)
 
     async def serve_collect(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:

@@ -341,10 +341,7 @@ class NoticeService:
         )
 
     def _list_recipients(self, report: NoticeReport) -> list[RecipientStatus]:
-        view, ledger_ids = (
-            self._node.view(),
-            [each.ledger_id for each in self._node.genesis.lineage],
-        )
+        view, ledger_ids = self._node.view(), self._node.genesis.ledger_ids
         recipients = []
         for opening in report.openings:
             notice, confirmation = opening.notice, opening.confirmation

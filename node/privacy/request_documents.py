@@ -99,6 +99,8 @@ class SubjectRequest:
     reply: str | None
 
 
-def commit_to(ledger_id: bytes, part: RequestContent | BlindedAccess | Reply) -> bytes:
+def commit_to(first_ledger_id: bytes, part: RequestContent | BlindedAccess | Reply) -> bytes:
     """Return the 32-byte commitment to a part of a request."""
-    return commitment(ledger_id, role="question", blinding=part.blinding, content=encode(part))
+    return commitment(
+        first_ledger_id, role="question", blinding=part.blinding, content=encode(part)
+    )

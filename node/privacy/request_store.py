@@ -102,7 +102,7 @@ class RequestStore:
 
     def get_own_id(self, content: RequestContent) -> bytes:
         """Return the id that a request has if this department is its author."""
-        return derive_request_id(self._department, commit_to(self._node.ledger_id, content))
+        return derive_request_id(self._department, commit_to(self._node.first_ledger_id, content))
 
     def iter_states(
         self, start: int = 0, *, reverse: bool = False
@@ -174,7 +174,7 @@ class RequestStore:
 
     async def put_access(self, blinded: BlindedAccess) -> None:
         """Store an access in the scope of its receipt."""
-        commitment = commit_to(self._node.ledger_id, blinded)
+        commitment = commit_to(self._node.first_ledger_id, blinded)
         scope = self._get_receipt_scope(blinded.access)
         await self._vault.put_document(_ACCESS_KIND, commitment, encode(blinded), scope=scope)
 
@@ -185,7 +185,7 @@ class RequestStore:
     async def put_reply(self, request_id: bytes, reply: Reply) -> None:
         """Store a reply. If there are several, `load` returns the one that the ledger accepted."""
         encoded = encode(reply)
-        document_id = request_id + commit_to(self._node.ledger_id, _REPLY.decode(encoded))
+        document_id = request_id + commit_to(self._node.first_ledger_id, _REPLY.decode(encoded))
         await self._vault.put_document(
             _REPLY_KIND, document_id, encoded, scope=Scope(request_id, 0)
         )
@@ -271,7 +271,7 @@ class RequestStore:
         """Store the received parts that this node lacks, if the ledger commits to them."""
         own, decision = await in_thread(self.load, state), state.decision
         reply, submission, access = received.reply, received.submission, received.access
-        commit = partial(commit_to, self._node.ledger_id)
+        commit = partial(commit_to, self._node.first_ledger_id)
         if reply and not own.reply and decision and commit(reply) == decision.commitment:
             await self.put_reply(state.request_id, reply)
         if submission is None or commit(submission.content) != state.body.commitment:

@@ -107,7 +107,7 @@ class SubjectRequestService:
         """
         draft = replace(draft, text=_normalize(draft.text), fields=tuple(sorted({*draft.fields})))
         await in_thread(self._validate, draft, access)
-        ledger_id, now_ms = self._node.ledger_id, self._node.clock.now_ms()
+        first_ledger_id, now_ms = self._node.first_ledger_id, self._node.clock.now_ms()
         if person is not None and self._rate_limiter.acquire(person.principal, now_ms):
             raise RequestRefused("too-many-subject-requests", "too many were sent within an hour")
         blinded = None if access is None else BlindedAccess(access, secrets.token_bytes(32))
@@ -117,7 +117,7 @@ class SubjectRequestService:
             sender="" if person is None else person.principal,
             identifiers=identifiers if person is None else person.identifiers,
             is_represented=person is not None and person.represents_until_ms is not None,
-            access_commitment=None if blinded is None else commit_to(ledger_id, blinded),
+            access_commitment=None if blinded is None else commit_to(first_ledger_id, blinded),
             created_ms=now_ms,
             blinding=secrets.token_bytes(32),
         )
@@ -130,7 +130,9 @@ class SubjectRequestService:
             if content is new and blinded is not None:
                 await self.store.put_access(blinded)
         if not is_recorded:
-            body = SubjectRequestOpen(draft.addressee, draft.kind, commit_to(ledger_id, content))
+            body = SubjectRequestOpen(
+                draft.addressee, draft.kind, commit_to(first_ledger_id, content)
+            )
             await self._record("subject-request.open", body, actor)
         return await self._deliver(request_id)
 
@@ -197,7 +199,7 @@ class SubjectRequestService:
         reply = self._build_reply(state.request_id, text)
         await self.store.put_reply(state.request_id, reply)
         body = SubjectRequestDecide(
-            state.request_id, outcome, commit_to(self._node.ledger_id, reply)
+            state.request_id, outcome, commit_to(self._node.first_ledger_id, reply)
         )
         await self._record("subject-request.decide", body, actor)
         return await self._deliver(state.request_id)

@@ -91,6 +91,8 @@ class Node:
     """One running node. Create it on the event loop, then call `start` first and `stop` last.
 
     Attributes:
+        ledger_id: The current ledger's id, for signatures.
+        first_ledger_id: The id for commitments and derived ids, which a successor ledger keeps.
         clock: This machine's wall clock.
         ledger_clock: The clock for record timestamps and for the ledger's rules.
         tile_roots: Cache of the roots of full Merkle tiles. Thread-safe.
@@ -120,6 +122,7 @@ class Node:
         self.identity = self._keys.load_identity()
         self.genesis = load_genesis(config.path(config.node.genesis))
         self.ledger_id = self.genesis.ledger_id
+        self.first_ledger_id = self.genesis.first_ledger_id
         self.department = config.node.department
         self.clock = SystemClock()
         self.store = store or open_node_store(config.path(config.node.data), keys=keys_directory)

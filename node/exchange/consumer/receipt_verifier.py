@@ -148,7 +148,9 @@ class ReceiptVerifier:
         record = parse_leaf(read_leaf(self._node.store.get, location.leaf_index)).header
         outcome = CONTRACTS[record.kind].body.decode(bytes(record.body))
         blinding = request.request_blinding
-        call = call_commitment(self._node.ledger_id, grant, blinding=blinding, call=request.query)
+        call = call_commitment(
+            self._node.first_ledger_id, grant, blinding=blinding, call=request.query
+        )
         if not (
             isinstance(outcome, WriteOutcome)
             and outcome.request.write_id == derive_write_id(blinding)

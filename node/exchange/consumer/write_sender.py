@@ -61,7 +61,7 @@ class WriteSender:
         blinding = self.derive_blinding(derive_owner(request.application, request.actor), key)
         grant = self._consumer.get_grant(request.grant_id)
         query = encode_call(request.parsed.call)
-        call = call_commitment(self._node.ledger_id, grant, blinding=blinding, call=query)
+        call = call_commitment(self._node.first_ledger_id, grant, blinding=blinding, call=query)
         if blinding in self._running:
             _check_same_call(self._running[blinding], call)
             raise WriteNotRepeated("write-in-progress", "this node is sending the write")
@@ -78,8 +78,10 @@ class WriteSender:
 
     def derive_blinding(self, owner: str, key: str) -> bytes:
         """Derive the blinding that identifies a write. `owner` comes from `derive_owner`."""
-        ledger_id = self._node.ledger_id
-        return derive_write_blinding(ledger_id, consumer=self._department, owner=owner, key=key)
+        first_ledger_id = self._node.first_ledger_id
+        return derive_write_blinding(
+            first_ledger_id, consumer=self._department, owner=owner, key=key
+        )
 
     async def find(self, blinding: bytes) -> WriteState | None:
         """Return a write's current, certified state, or None if it has no request so far.

@@ -145,7 +145,7 @@ class WriteExecutor:
         self, request: ExchangeRequest, grant: Grant, adapter: CallAdapter
     ) -> WriteRequest:
         blinding = request.request_blinding
-        ledger_id = self._node.ledger_id
+        first_ledger_id = self._node.first_ledger_id
         return WriteRequest(
             write_id=derive_write_id(blinding),
             grant_id=request.grant_id,
@@ -155,7 +155,7 @@ class WriteExecutor:
             operation=adapter.parsed.operation.name,
             node_id=self._node.identity.node_id,
             exchange_id=request.exchange_id,
-            call=call_commitment(ledger_id, grant, blinding=blinding, call=request.query),
+            call=call_commitment(first_ledger_id, grant, blinding=blinding, call=request.query),
         )
 
     def _is_duplicate(self, write: WriteRequest) -> bool:
