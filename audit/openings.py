@@ -80,19 +80,19 @@ class Opening(JsonObject, frozen=True):
     request: RequestOpening | None = None
     fields: Annotated[list[FieldName], Meta(max_length=FIELDS_MAX)] | None = None
 
-    def opens(self, ledger_id: bytes, root: bytes) -> bool:
+    def opens(self, first_ledger_id: bytes, root: bytes) -> bool:
         """Return True if a receipt's `subjects_root` commits to the tags and their fields."""
         if root == bytes(32):
             return not any(group.tags for group in self.subjects)
-        return root == self.compute_root(ledger_id)
+        return root == self.compute_root(first_ledger_id)
 
-    def compute_root(self, ledger_id: bytes) -> bytes | None:
+    def compute_root(self, first_ledger_id: bytes) -> bytes | None:
         """Return the 32-byte root of the tags and their fields, or None if they are undisclosed."""
         if self.blinding is None:
             return None
         groups = [group.to_group() for group in self.subjects]
         count = round_up_count(len(list_tags(groups)))
-        return subjects_root(ledger_id, bytes.fromhex(self.blinding), groups, count=count)
+        return subjects_root(first_ledger_id, bytes.fromhex(self.blinding), groups, count=count)
 
     def to_line(self) -> bytes:
         """Encode the opening as one JSON line, including the newline."""

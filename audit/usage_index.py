@@ -132,14 +132,12 @@ class PendingReceipt(NamedTuple):
     """A receipt that has yet to be indexed.
 
     Attributes:
-        ledger_id: The ledger for which its record was signed.
         access: Its id (`encode_access_id`).
         time_ms: The Unix time of its block.
         terms: The terms of its line, without fields.
         epoch: The tag epoch of its line.
     """
 
-    ledger_id: bytes
     grant_id: bytes
     access: bytes
     time_ms: int
@@ -287,27 +285,23 @@ def _read_line(
     for number, receipt in enumerate(map(read_item, items), first):
         if isinstance(receipt, Receipt):
             access = encode_access_id(record_id, number)
-            receipts.append(
-                PendingReceipt(
-                    header.ledger_id, line.grant_id, access, time_ms, terms, receipt, epoch
-                )
-            )
+            receipts.append(PendingReceipt(line.grant_id, access, time_ms, terms, receipt, epoch))
     return line, receipts
 
 
-def read_receipt(ledger: Get, access: bytes) -> tuple[bytes, Receipt]:
-    """Return the ledger id and the receipt for an indexed access, or raise Malformed."""
+def read_receipt(ledger: Get, access: bytes) -> Receipt:
+    """Return the receipt for an indexed access, or raise Malformed."""
     location = find_record(ledger, access[:HASH_BYTES])
     attached = None if location is None else ledger(attached_key(location.leaf_index))
     if location is None or attached is None:
         raise Malformed("ledger", f"the items of record {access[:HASH_BYTES].hex()} are missing")
     receipt = read_item(parse_items(attached)[int.from_bytes(access[HASH_BYTES:], "big")])
     assert isinstance(receipt, Receipt), "an index contains only receipts"
-    return parse_leaf(read_leaf(ledger, location.leaf_index)).header.ledger_id, receipt
+    return receipt
 
 
 def verify_opened_tags(
-    ledger_id: bytes, receipt: Receipt, opening: OpenedTags | None
+    first_ledger_id: bytes, receipt: Receipt, opening: OpenedTags | None
 ) -> Sequence[TagGroup] | None:
     """Return the opened tags and fields, or None if they are absent or do not match the receipt."""
     if opening is None:
@@ -315,7 +309,7 @@ def verify_opened_tags(
     tags = opening.tags
     if receipt.subjects != round_up_count(len(tags)) or len(set(tags)) < len(tags):
         return None
-    root = subjects_root(ledger_id, opening.blinding, opening.groups, count=receipt.subjects)
+    root = subjects_root(first_ledger_id, opening.blinding, opening.groups, count=receipt.subjects)
     return opening.groups if root == receipt.subjects_root else None
 
 

@@ -10,8 +10,8 @@ A receipt commits to content that is never stored on the ledger:
 
 | what              | bytes                                                              |
 |-------------------|--------------------------------------------------------------------|
-| commitment        | SHA-256("concordat/commitment/v1" ‖ 00 ‖ role ‖ 00 ‖ ledger id ‖   |
-|                   | blinding ‖ content)                                                |
+| commitment        | SHA-256("concordat/commitment/v1" ‖ 00 ‖ role ‖ 00 ‖               |
+|                   | first ledger id ‖ blinding ‖ content)                              |
 | blinding of tag i | HMAC-SHA-256(the receipt's blinding,                               |
 |                   | "concordat/subject/blinding/v1" ‖ 00 ‖ i, 8 bytes), i from 0       |
 | subjects root     | RFC 6962 root whose leaf i is the commitment of the role `subject` |
@@ -612,7 +612,7 @@ BLINDING_BYTES = 32
 Role = Literal["request", "response", "case", "actor", "subject", "consent", "question", "write"]
 
 
-def commitment(ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes) -> bytes:
+def commitment(first_ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes) -> bytes:
     """Compute the 32-byte commitment to `content`.
 
     Args:
@@ -621,20 +621,22 @@ def commitment(ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes)
     Raises:
         ValueError: The ledger id or the blinding is not 32 bytes long.
     """
-    if len(ledger_id) != 32 or len(blinding) != BLINDING_BYTES:
+    if len(first_ledger_id) != 32 or len(blinding) != BLINDING_BYTES:
         raise ValueError("the ledger id and the blinding must be 32 bytes each")
     prefix = b"concordat/commitment/v1\x00" + role.encode("ascii") + b"\x00"
-    return sha256(prefix + ledger_id + blinding + content).digest()
+    return sha256(prefix + first_ledger_id + blinding + content).digest()
 
 
-def request_commitment(ledger_id: bytes, request: ExchangeRequest) -> bytes:
+def request_commitment(first_ledger_id: bytes, request: ExchangeRequest) -> bytes:
     """Compute the commitment to a request's fields and query."""
     content = encode((request.fields, request.query))
-    return commitment(ledger_id, role="request", blinding=request.request_blinding, content=content)
+    return commitment(
+        first_ledger_id, role="request", blinding=request.request_blinding, content=content
+    )
 
 
 def response_commitment(
-    ledger_id: bytes, *, blinding: bytes, media_type: str, hashes: Sequence[bytes]
+    first_ledger_id: bytes, *, blinding: bytes, media_type: str, hashes: Sequence[bytes]
 ) -> bytes:
     """Compute the commitment to a response's media type and content.
 
@@ -642,16 +644,16 @@ def response_commitment(
         hashes: The RFC 6962 leaf hashes of the content's chunks, in order.
     """
     content = encode((media_type, root_of(hashes)))
-    return commitment(ledger_id, role="response", blinding=blinding, content=content)
+    return commitment(first_ledger_id, role="response", blinding=blinding, content=content)
 
 
 def verify_opening(
-    value: bytes, ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes
+    value: bytes, first_ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes
 ) -> bool:
     """Return True if `value` commits to `content` under `blinding`. Compares in constant time."""
     if len(blinding) != BLINDING_BYTES:
         return False
-    expected = commitment(ledger_id, role=role, blinding=blinding, content=content)
+    expected = commitment(first_ledger_id, role=role, blinding=blinding, content=content)
     return hmac.compare_digest(expected, value)
 
 
@@ -687,7 +689,7 @@ def list_tags(groups: Iterable[TagGroup]) -> list[bytes]:
 
 
 def subjects_root(
-    ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
+    first_ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
 ) -> bytes:
     """Compute the 32-byte RFC 6962 root of a receipt's blinded subject tags and their fields.
 
@@ -696,11 +698,11 @@ def subjects_root(
         groups: In any order. No tag may occur twice.
         count: Number of leaves, at least one per tag. The extra leaves commit to empty content.
     """
-    return root_of(leaf_hashes(subject_leaves(ledger_id, blinding, groups, count=count)))
+    return root_of(leaf_hashes(subject_leaves(first_ledger_id, blinding, groups, count=count)))
 
 
 def subject_leaves(
-    ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
+    first_ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
 ) -> list[bytes]:
     """Compute the 32-byte leaves of the subject tree. Arguments are as for `subjects_root`."""
     contents: list[bytes] = []
@@ -711,7 +713,10 @@ def subject_leaves(
     padded = [*sorted(contents), *[b""] * (count - len(contents))]
     return [
         commitment(
-            ledger_id, role="subject", blinding=subject_blinding(blinding, number), content=content
+            first_ledger_id,
+            role="subject",
+            blinding=subject_blinding(blinding, number),
+            content=content,
         )
         for number, content in enumerate(padded)
     ]

@@ -70,7 +70,7 @@ def build_successor_genesis(
         settings=tuple(entry for entry in before.genesis.settings if entry.name in _FIXED_SETTINGS),
         continues=Predecessor(
             certificate,
-            tuple(file.ledger_id for file in before.lineage[:-1]),
+            before.ledger_ids[:-1],
             tuple(sorted(suspended)),
         ),
     )

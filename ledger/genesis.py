@@ -381,9 +381,7 @@ class GenesisFile:
                 of this file.
             BadSignature: `stored` is corrupt.
         """
-        lineage, stored_lineage = (
-            [file.ledger_id for file in source.lineage] for source in (self, stored)
-        )
+        lineage, stored_lineage = self.ledger_ids, stored.ledger_ids
         if lineage[0] == stored_lineage[0] and lineage[: len(stored_lineage)] != stored_lineage:
             raise ConflictingGenesis(name, "the department has signed another successor ledger")
         return self.merged([stored]) if lineage == stored_lineage else self
@@ -430,8 +428,7 @@ class GenesisFile:
                 raise Malformed("genesis", "the file lacks the genesis of the predecessor")
             return
         predecessor.check()
-        ids = tuple(file.ledger_id for file in predecessor.lineage)
-        if (*continues.earlier, continues.certificate.ledger_id) != ids:
+        if (*continues.earlier, continues.certificate.ledger_id) != predecessor.ledger_ids:
             raise Malformed("genesis", "its certificate does not belong to its predecessor")
         tolerated, allowed = self.genesis.byzantine_voters, predecessor.genesis.byzantine_voters
         if tolerated != allowed:

@@ -904,7 +904,7 @@ class Prover:
             raise Malformed("tags", "the receipt does not contain this subject tag")
         leaf = opened.tags.index(tag)
         leaves = subject_leaves(
-            record.header.ledger_id, opened.blinding, opened.groups, count=receipt.subjects
+            self._genesis.first_ledger_id, opened.blinding, opened.groups, count=receipt.subjects
         )
         return OmissionStatement(
             provider=provider,

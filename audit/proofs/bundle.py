@@ -72,10 +72,10 @@ def verify_bundle(
         write = _decode_body(outcome_record)
         named = (write.request.grant_id, write.request.exchange_id)
         _require(named == (grant.grant_id, receipt.exchange_id))
-    ledger_id, response = record.header.ledger_id, (write or receipt).response
+    first_ledger_id, response = certified.first_ledger_id, (write or receipt).response
     facts = {
         "exchange_id": receipt.exchange_id.hex(),
-        "ledger_id": ledger_id.hex(),
+        "first_ledger_id": first_ledger_id.hex(),
         "time_ms": header.time_ms,
         "provider": terms.provider,
         "consumer": grant.consumer,
@@ -94,7 +94,9 @@ def verify_bundle(
         "description": terms.description,
         "legal_basis": terms.legal_basis,
         "legal_reference": terms.legal_reference,
-        **_verify_openings(statement, ledger_id, receipt, terms, write and write.request.call),
+        **_verify_openings(
+            statement, first_ledger_id, receipt, terms, write and write.request.call
+        ),
         "write": write
         and {
             "operation": write.request.operation,
@@ -102,7 +104,7 @@ def verify_bundle(
             "status": write.status,
         },
         "response": response and response.hex(),
-        "content": _match_content(statement.openings.response, content, ledger_id, response),
+        "content": _match_content(statement.openings.response, content, first_ledger_id, response),
         "is_acknowledged": ack is not None,
         "void": void and {"reason": void.reason, "delivered_bytes": void.delivered_bytes},
         "grant_voids": grant.voided,
@@ -139,14 +141,16 @@ def _verify_terms(
 
 def _verify_openings(
     statement: BundleStatement,
-    ledger_id: bytes,
+    first_ledger_id: bytes,
     receipt: Receipt,
     terms: GrantRequest,
     call_commitment: bytes | None,
 ) -> dict[str, Any]:
     def verify(value: bytes | None, role: Role, blinding: bytes, content: bytes) -> None:
         _require(
-            verify_opening(value or b"", ledger_id, role=role, blinding=blinding, content=content)
+            verify_opening(
+                value or b"", first_ledger_id, role=role, blinding=blinding, content=content
+            )
         )
 
     openings = statement.openings
@@ -172,7 +176,7 @@ def _verify_openings(
 def _match_content(
     opened: OpenedResponse | None,
     content: ContentReader | None,
-    ledger_id: bytes,
+    first_ledger_id: bytes,
     response: bytes | None,
 ) -> str:
     """Return a key of `_CONTENT_SENTENCES`."""
@@ -187,7 +191,7 @@ def _match_content(
     head = () if opened.head is None else (opened.head,)
     hashes = [leaf_hash(chunk) for chunk in chain(head, chunks)] or [leaf_hash(b"")]
     computed = response_commitment(
-        ledger_id, blinding=opened.blinding, media_type=opened.media_type, hashes=hashes
+        first_ledger_id, blinding=opened.blinding, media_type=opened.media_type, hashes=hashes
     )
     return "matches" if computed == response else "does-not-match"
 

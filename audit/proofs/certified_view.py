@@ -26,6 +26,9 @@ class CertifiedView:
     """Verifies the parts of a proof against the certified block's tree root and state root.
 
     It also serves as a contract view of the state values that it has verified.
+
+    Attributes:
+        ledger_ids: The ids of the ledger and its predecessors, oldest first.
     """
 
     def __init__(
@@ -33,6 +36,7 @@ class CertifiedView:
     ) -> None:
         self.checkpoint = checkpoint
         self.ledger_ids = ledger_ids
+        self.first_ledger_id = ledger_ids[0]
         self.header = header
         self._values: dict[bytes, bytes | None] = {}
 

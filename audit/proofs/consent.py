@@ -29,7 +29,7 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
     consent = get_consent(certified, terms.consent_id)
     if consent is None:
         raise InvalidProof("consent", "the proof shows that no consent has this id")
-    is_opened = consent.terms in map(terms.commit, certified.ledger_ids)
+    is_opened = consent.terms == terms.commit(certified.first_ledger_id)
     if not is_opened or consent.grant_id != terms.grant_id:
         raise InvalidProof("consent", "it was given on other terms")
     grant, withdrawn = certified.verify_grant(terms.grant_id, statement.grant), consent.withdrawn

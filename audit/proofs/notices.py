@@ -133,10 +133,13 @@ def _verify_request(
     certified.verify_state(subject_request_key(request_id), statement.request)
     request = get_subject_request(certified, request_id)
     content = _CONTENT.decode(statement.content)
-    if request is None or request.body.commitment not in (
-        commitment(each, role="question", blinding=content.blinding, content=statement.content)
-        for each in certified.ledger_ids
-    ):
+    expected = commitment(
+        certified.first_ledger_id,
+        role="question",
+        blinding=content.blinding,
+        content=statement.content,
+    )
+    if request is None or request.body.commitment != expected:
         raise InvalidProof("notices", "the ledger has no request with this content")
     return request, content
 

@@ -78,6 +78,7 @@ def check_covered(
 
 
 def check_omitted(
+    first_ledger_id: bytes,
     statement: OmissionStatement,
     record: Record,
     lines: tuple[ReceiptLine, ...],
@@ -91,7 +92,7 @@ def check_omitted(
         LedgerError: A Merkle proof is invalid, or the index lists the receipt.
     """
     leaf = commitment(
-        record.header.ledger_id,
+        first_ledger_id,
         role="subject",
         blinding=statement.blinding,
         content=statement.tag + encode(statement.fields),

@@ -122,11 +122,6 @@ class TrustRoot:
         if chain is not None:
             self._apply_chain(chain)
 
-    @property
-    def ledger_ids(self) -> tuple[bytes, ...]:
-        """The ids of the predecessor ledgers, followed by this ledger's id."""
-        return tuple(file.ledger_id for file in self.genesis.lineage)
-
     def department_of(self, node_id: NodeId) -> str:
         """Return the department responsible for a node, or the abbreviated node id if unknown."""
         return self._departments.get(node_id) or f"node {node_id.hex()[:16]}…"

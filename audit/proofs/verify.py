@@ -175,7 +175,7 @@ def _verify_proof(proof: Proof, trust: TrustRoot, content: ContentReader | None)
         )
     block = trust.verify_block(proof.certificate, proof.block)
     certificate = block.certificate
-    certified = CertifiedView(certificate.checkpoint, block.header, trust.ledger_ids)
+    certified = CertifiedView(certificate.checkpoint, block.header, trust.genesis.ledger_ids)
     if isinstance(proof.statement, BundleStatement):
         sentences, facts = verify_bundle(proof.statement, certified, content)
     else:
@@ -214,7 +214,7 @@ def check_tlog_proof(data: bytes, trust: TrustRoot) -> VerifiedProof:
         voters = trust.verify_certificate(certificate)
         part = RecordPart(proof.extra, proof.index, b"".join(proof.path))
         sentences, facts = _verify_and_describe_record(
-            certificate.checkpoint, part, trust.ledger_ids
+            certificate.checkpoint, part, trust.genesis.ledger_ids
         )
     except LedgerError as error:
         raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
@@ -563,7 +563,7 @@ def _verify_omission(statement: OmissionStatement, certified: CertifiedView) -> 
     index = parse_index(value)
     grant = certified.verify_grant(line.grant_id, statement.grant)
     check_covered(statement, record, line, grant, header, index)
-    check_omitted(statement, record, lines, receipt, header, index)
+    check_omitted(certified.first_ledger_id, statement, record, lines, receipt, header, index)
     return (
         f"{provider} published an incorrect usage index up to {until}.",
         f"It omits exchange {facts['exchange_id']}, whose receipt {provider} signed, in "

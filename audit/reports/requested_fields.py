@@ -103,7 +103,7 @@ class ImportSummary:
 
 def import_openings(
     database: Database,
-    ledger_id: bytes,
+    first_ledger_id: bytes,
     openings: Iterator[Opening],
     path: Path,
     selection: Selection,
@@ -116,7 +116,7 @@ def import_openings(
     path.parent.mkdir(exist_ok=True)
     with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=path.parent) as file:
         for number, opening in enumerate(openings):
-            file.write(json.dumps({"number": number, **_describe(opening, ledger_id)}) + "\n")
+            file.write(json.dumps({"number": number, **_describe(opening, first_ledger_id)}) + "\n")
         file.flush()
         database.query(_MATCH_SQL, {"path": file.name, **selection._asdict()})
     sql = "SELECT DISTINCT provider FROM matched WHERE provider NOT NULL ORDER BY 1 LIMIT 2"
@@ -131,9 +131,9 @@ def import_openings(
     return ImportSummary(providers[0] if providers else None, Counter(dict(counts)))
 
 
-def _describe(opening: Opening, ledger_id: bytes) -> dict[str, Any]:
+def _describe(opening: Opening, first_ledger_id: bytes) -> dict[str, Any]:
     """Return what `_MATCH_SQL` needs of an opening, which includes no tag."""
-    root = opening.compute_root(ledger_id)
+    root = opening.compute_root(first_ledger_id)
     groups = [] if root is None else [group for group in opening.subjects if group.tags]
     committed = {name for group in groups for name in group.fields}
     stated = set(opening.fields or ())

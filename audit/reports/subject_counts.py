@@ -181,7 +181,6 @@ class _TrackedReceipt:
     """
 
     receipt: Receipt
-    ledger_id: bytes
     location: ItemLocation
     line: ReceiptLine
     tag_key: bytes | None
@@ -219,7 +218,12 @@ def select_records(database: Database, selection: Selection) -> list[int]:
     return [index for (index,) in database.query(_RECORDS_SQL, selection._asdict()).rows]
 
 
-def recount(source: KeyValueReader, openings: Iterable[Opening], indexes: Sequence[int]) -> Recount:
+def recount(
+    source: KeyValueReader,
+    first_ledger_id: bytes,
+    openings: Iterable[Opening],
+    indexes: Sequence[int],
+) -> Recount:
     """Recount the data subjects of every grant that limits them.
 
     Args:
@@ -259,7 +263,7 @@ def recount(source: KeyValueReader, openings: Iterable[Opening], indexes: Sequen
         entry.has_opening = True
         grant_id = entry.location.grant_id
         tags = first_seen.setdefault((grant_id, entry.line.subjects_epoch), {})
-        _check_opening(result, counts[grant_id], entry, opening, tags)
+        _check_opening(first_ledger_id, result, counts[grant_id], entry, opening, tags)
     by_epoch: dict[tuple[bytes, int], list[_TrackedReceipt]] = {}
     for tracked in receipts.values():
         by_epoch.setdefault((tracked.location.grant_id, tracked.line.subjects_epoch), []).append(
@@ -318,7 +322,6 @@ def _iter_limited_receipts(
                     sequence += 1
                     yield _TrackedReceipt(
                         receipt,
-                        record.header.ledger_id,
                         location,
                         line,
                         grants.get_subject_tag_key(line),
@@ -343,6 +346,7 @@ def _iter_unreleased(
 
 
 def _check_opening(
+    first_ledger_id: bytes,
     result: Recount,
     counts: GrantCounts,
     entry: _TrackedReceipt,
@@ -353,7 +357,7 @@ def _check_opening(
     tags = list_tags(group.to_group() for group in opening.subjects)
     receipt = entry.receipt
     expected_count = 0 if receipt.subjects_root == _EMPTY_ROOT else round_up_count(len(tags))
-    if not opening.opens(entry.ledger_id, receipt.subjects_root):
+    if not opening.opens(first_ledger_id, receipt.subjects_root):
         _report(result, counts, entry, "subjects-mismatch", f"{len(tags)} tags were opened")
         return
     counts.opened += 1
@@ -369,7 +373,7 @@ def _check_opening(
     if opening.request is None:
         return
     counts.queries += 1
-    if _commit_to_request(entry.ledger_id, opening.request) != receipt.request:
+    if _commit_to_request(first_ledger_id, opening.request) != receipt.request:
         _report(result, counts, entry, "query-mismatch", "")
     elif entry.description is None:
         result.undescribed += 1
@@ -475,11 +479,11 @@ def _verify_named_tags(
     }
 
 
-def _commit_to_request(ledger_id: bytes, request: RequestOpening) -> bytes:
+def _commit_to_request(first_ledger_id: bytes, request: RequestOpening) -> bytes:
     """Recompute a receipt's request commitment."""
     content = encode((tuple(request.fields), request.query.encode()))
     blinding = bytes.fromhex(request.request_blinding)
-    return commitment(ledger_id, role="request", blinding=blinding, content=content)
+    return commitment(first_ledger_id, role="request", blinding=blinding, content=content)
 
 
 def _check_limits(

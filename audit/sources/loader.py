@@ -82,7 +82,7 @@ def open_ledger(
 
 def check_ledger(target: str, ledger_id: bytes | None, genesis: GenesisFile) -> None:
     """Raise SourceUnreadable unless `ledger_id` is None or in the genesis file's lineage."""
-    if ledger_id not in (None, *(file.ledger_id for file in genesis.lineage)):
+    if ledger_id not in (None, *genesis.ledger_ids):
         raise SourceUnreadable(
             f"{target} contains a ledger that does not belong to this genesis file",
             "Use that ledger's genesis file, and confirm its fingerprint by telephone.",

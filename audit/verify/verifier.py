@@ -707,7 +707,7 @@ class Verifier:
                 + format_time(self._genesis.genesis.created_ms)
             )
             return
-        if trusted.ledger_id not in [file.ledger_id for file in self._genesis.lineage]:
+        if trusted.ledger_id not in self._genesis.ledger_ids:
             detail = f"its successor was verified up to height {trusted.height}"
             self._add_finding("ledger-superseded", f"block {self.report.height}", detail)
             return

@@ -119,7 +119,7 @@ def openings(
         try:
             summary = import_openings(
                 mirror.database,
-                mirror.genesis.ledger_id,
+                mirror.genesis.first_ledger_id,
                 _parse(files),
                 mirror.path / REQUESTED_FIELDS_FILE,
                 selection,
@@ -173,7 +173,8 @@ def _recount(
     selection: Selection,
 ) -> dict[str, Any]:
     """Recount the limited grants whose openings were asked for."""
-    report = recount(mirror.ledger, _parse(files), select_records(mirror.database, selection))
+    indexes = select_records(mirror.database, selection)
+    report = recount(mirror.ledger, mirror.genesis.first_ledger_id, _parse(files), indexes)
     grants = {
         counts.grant_id: counts
         for counts in report.grants

@@ -56,9 +56,10 @@ def _opens_response(receipt: dict[str, Any], opening: str, media_type: str, root
         blinding = bytes.fromhex(opening)
     except (TypeError, ValueError):
         raise InvalidProof("the node sent no valid opening of the response commitment") from None
-    tag, ledger_id = b"concordat/commitment/v1\x00response\x00", bytes.fromhex(receipt["ledger_id"])
+    tag = b"concordat/commitment/v1\x00response\x00"
+    first_ledger_id = bytes.fromhex(receipt["first_ledger_id"])
     content = msgpack.packb([media_type, root])
-    return bool(digest(tag, ledger_id, blinding, content).hex() == receipt["response"])
+    return bool(digest(tag, first_ledger_id, blinding, content).hex() == receipt["response"])
 
 
 def _split_into_chunks(rows: Iterable[Sequence[Value]]) -> list[list[Sequence[Value]]]:
@@ -95,7 +96,10 @@ def verify_request_commitment(
     except (TypeError, ValueError):
         raise InvalidProof("the node sent no valid opening of the request commitment") from None
     tag = b"concordat/commitment/v1\x00request\x00"
-    ledger_id = bytes.fromhex(receipt["ledger_id"])
+    first_ledger_id = bytes.fromhex(receipt["first_ledger_id"])
     has_other_fields = bool(fields) and list(fields or ()) != result.fields
-    if has_other_fields or digest(tag, ledger_id, blinding, content).hex() != receipt["request"]:
+    if (
+        has_other_fields
+        or digest(tag, first_ledger_id, blinding, content).hex() != receipt["request"]
+    ):
         raise InvalidProof("the result belongs to another query")

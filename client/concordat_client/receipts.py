@@ -87,11 +87,12 @@ def find_receipt(
     Args:
         raw: The encoded record with its attachment.
         path: The result of `parse_inclusion_proof`.
-        ledger_ids: IDs of the ledger and its predecessors.
+        ledger_ids: IDs of the ledger and its predecessors, newest first.
 
     Returns:
-        The (size, root) of the tree that includes the record, and the receipt with its `ledger_id`.
-        The caller must check that the tree is certified.
+        The (size, root) of the tree that includes the record, and the receipt. That has the
+        `ledger_id` of its record and the `first_ledger_id` of its commitments. The caller must
+        check that the tree is certified.
 
     Raises:
         InvalidProof: The record is invalid or does not contain the receipt.
@@ -113,7 +114,7 @@ def find_receipt(
                         "the receipts do not match the root that the provider signed"
                     )
                 size, index, hashes = path
-                extra = {"ledger_id": record["ledger_id"]}
+                extra = {"ledger_id": record["ledger_id"], "first_ledger_id": ledger_ids[-1]}
                 return (size, root_from_path(leaf, index, size, hashes)), to_json_value(
                     facts | extra
                 )

@@ -99,7 +99,7 @@ class TrustRoot:
 
     Attributes:
         ledger_id: The ledger's 32-byte ID.
-        ledger_ids: `ledger_id`, followed by the IDs of all predecessor ledgers.
+        ledger_ids: `ledger_id`, followed by the IDs of all predecessor ledgers, newest first.
         fingerprint: Twelve groups of digits for comparing the ledger ID out of band.
         anchor: The end of the voter chain, or the genesis if there is no chain.
     """
@@ -136,7 +136,10 @@ class TrustRoot:
         self.ledger_ids = (self.ledger_id,)
         if not is_first:
             predecessor = decoded["continues"]
-            self.ledger_ids += (predecessor["certificate"]["ledger_id"], *predecessor["earlier"])
+            self.ledger_ids += (
+                predecessor["certificate"]["ledger_id"],
+                *reversed(predecessor["earlier"]),
+            )
         settings = {entry["name"]: entry["value"] for entry in decoded["settings"]}
         self._byzantine_voters = settings.get("byzantine-voters", 0)
         self._changes: list[tuple[int, VoterSets]] = [(0, (tuple(decoded["voters"]),))]

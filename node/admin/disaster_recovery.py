@@ -208,7 +208,7 @@ def migrate(
     """
     genesis.check()
     current_id = load_genesis(config.path(config.node.genesis)).ledger_id
-    if current_id not in [file.ledger_id for file in genesis.lineage]:
+    if current_id not in genesis.ledger_ids:
         raise ConfigInvalid(
             "the file is not a successor of this node's ledger",
             remedy="Compare its fingerprint with another member by telephone.",

@@ -282,7 +282,7 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
             ),
         )
     genesis = load_genesis(host.path(host.node.genesis))
-    if enrolment.enrolment.ledger_id not in [file.ledger_id for file in genesis.lineage]:
+    if enrolment.enrolment.ledger_id not in genesis.ledger_ids:
         raise ConfigInvalid(
             f"{department} has enrolled for another ledger",
             remedy="Send it this ledger's genesis file, for `concordat-node enrol --join`.",

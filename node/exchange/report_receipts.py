@@ -179,7 +179,7 @@ class ReceiptPreparer:
         tags: Mapping[str, bytes] | None,
     ) -> PreparedReceipt:
         """Build a receipt. `tags` is None if the dataset has no subject field."""
-        ledger_id = self._node.ledger_id
+        first_ledger_id = self._node.first_ledger_id
         report = access.report
         request = self.build_request(grant, report, access.exchange_id, access.fields)
         blinding = secrets.token_bytes(32)
@@ -190,12 +190,14 @@ class ReceiptPreparer:
         if tags is not None:
             groups = group_tags({tags[name]: fields for name, fields in access.subjects.items()})
             count = round_up_count(len(access.subjects))
-            root = subjects_root(ledger_id, subjects_blinding, groups, count=count)
+            root = subjects_root(first_ledger_id, subjects_blinding, groups, count=count)
         response = bytes.fromhex(report.response_sha256 or "")
         receipt = Receipt(
             exchange_id=access.exchange_id,
-            request=request_commitment(ledger_id, request),
-            response=commitment(ledger_id, role="response", blinding=blinding, content=response),
+            request=request_commitment(first_ledger_id, request),
+            response=commitment(
+                first_ledger_id, role="response", blinding=blinding, content=response
+            ),
             case=request.case,
             rows=round_up_count(report.rows) if report.rows else 0,
             size_bytes=round_up_bytes(report.size_bytes) if report.size_bytes else 0,
@@ -228,16 +230,18 @@ class ReceiptPreparer:
 
         The report contains case and official, so their blindings derive from the request's.
         """
-        ledger_id = self._node.ledger_id
+        first_ledger_id = self._node.first_ledger_id
         blinding = secrets.token_bytes(32)
 
         def commit(role: Role, content: str) -> bytes:
             derived = hmac.digest(blinding, role.encode(), "sha256")
-            return commitment(ledger_id, role=role, blinding=derived, content=content.encode())
+            return commitment(
+                first_ledger_id, role=role, blinding=derived, content=content.encode()
+            )
 
         return ExchangeRequest(
             version=1,
-            ledger_id=ledger_id,
+            ledger_id=self._node.ledger_id,
             grant_id=grant.grant_id,
             exchange_id=exchange_id,
             consumer=grant.consumer,

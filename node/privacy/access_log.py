@@ -347,7 +347,7 @@ class AccessLogService:
     ) -> bool:
         """Return True if this node served an exchange, and its query named the person."""
         try:
-            _, receipt = read_receipt(ledger, access)
+            receipt = read_receipt(ledger, access)
         except Malformed:
             return False
         if receipt.exchange_id.endswith(REPORTED_ID_SUFFIX):

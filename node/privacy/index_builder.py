@@ -140,7 +140,7 @@ class IndexBuilder:
             for batch in iter_pending_batches(
                 ledger, view, index, provider=provider, period=period, until_ms=until_ms
             ):
-                receipts = [(pending.ledger_id, pending.receipt) for pending in batch.receipts]
+                receipts = [pending.receipt for pending in batch.receipts]
                 openings = self.collect_openings(provider, period.number, receipts)
                 store.write(index_batch(index, batch, openings))
                 if time.monotonic() - self._started_s > TIME_SLICE_S:
@@ -153,7 +153,7 @@ class IndexBuilder:
         self,
         provider: str,
         period: int,
-        receipts: Sequence[tuple[bytes, Receipt]],
+        receipts: Sequence[Receipt],
         *,
         local_only: bool = False,
     ) -> list[OpenedTags | None]:
@@ -163,18 +163,19 @@ class IndexBuilder:
         openings that match the receipt are accepted.
 
         Args:
-            receipts: At most OPEN_TAGS_IDS_MAX, each with the ledger id in its record.
+            receipts: At most OPEN_TAGS_IDS_MAX.
             local_only: Do not call other nodes.
         """
         openings: list[OpenedTags | None] = [None] * len(receipts)
-        exchange_ids = [receipt.exchange_id for _, receipt in receipts]
+        first_ledger_id = self._node.first_ledger_id
+        exchange_ids = [receipt.exchange_id for receipt in receipts]
 
         def accept_matching(
             positions: Sequence[int], candidates: Iterable[OpenedTags | None]
         ) -> None:
             for position, opening in zip(positions, candidates, strict=False):
                 self.throttle()
-                if verify_opened_tags(*receipts[position], opening) is not None:
+                if verify_opened_tags(first_ledger_id, receipts[position], opening) is not None:
                     openings[position] = opening
 
         if provider == self._department:
@@ -182,7 +183,7 @@ class IndexBuilder:
         if local_only:
             return openings
         # A receipt without subjects has no tags to open.
-        tagged = [position for position, (_, receipt) in enumerate(receipts) if receipt.subjects]
+        tagged = [position for position, receipt in enumerate(receipts) if receipt.subjects]
         for node_id in self.list_other_nodes(provider):
             missing = [position for position in tagged if openings[position] is None]
             while missing:

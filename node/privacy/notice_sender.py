@@ -240,7 +240,7 @@ class NoticeSender:
         subject_fields = {dataset.subject_field, *dict(dataset.about).values()}
         identified = {}
         for access in sorted(accesses, key=lambda each: each.time_ms):
-            exchange_id = read_receipt(get, access.access_id)[1].exchange_id
+            exchange_id = read_receipt(get, access.access_id).exchange_id
             entry = self._vault.get(exchange_id)
             if isinstance(entry, ProviderEntry):
                 identifier = normalize_identifier(access.identifier, grant.normalization)

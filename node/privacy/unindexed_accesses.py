@@ -150,7 +150,7 @@ class AccessTableUpdater:
             openings = self._builder.collect_openings(
                 self._department,
                 period.number,
-                [(each.ledger_id, each.receipt) for each in receipts],
+                [each.receipt for each in receipts],
                 local_only=local_only,
             )
             opened = {each.access: tags for each, tags in zip(receipts, openings, strict=True)}

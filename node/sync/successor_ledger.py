@@ -84,7 +84,7 @@ def _is_successor_saved(node: Node) -> bool:
         genesis = parse_genesis_file(node.config.path(SUCCESSOR_FILE).read_bytes())
     except (OSError, LedgerError):
         return False
-    return node.ledger_id in [file.ledger_id for file in genesis.lineage[:-1]]
+    return node.ledger_id in genesis.ledger_ids[:-1]
 
 
 async def _fetch_successor(node: Node, peer: bytes) -> GenesisFile:

@@ -134,9 +134,7 @@ def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> Non
     about = [(use, SUBJECT_TAG) for use in uses] + [(bytes(34), tag) for tag in OTHER_TAGS]
     made = [(use, *receipt(tag)) for use, tag in about]
     terms = AccessTerms(1, "dpv:Purpose", "dpv:LegalBasis", "lookup")
-    pending = [
-        PendingReceipt(bytes(32), bytes(32), use, 0, terms, each, 1) for use, each, _ in made
-    ]
+    pending = [PendingReceipt(bytes(32), use, 0, terms, each, 1) for use, each, _ in made]
     store = index_batch(lambda _: None, ReceiptBatch(pending, {}), [opened for *_, opened in made])
     root, _ = get_index_summary(store.get)
     assert compute_index_root(encode(prove_access_list(store.get, bytes(32) + SUBJECT_TAG))) == root

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import msgspec
 
-from audit.evidence.forks import KeyValueReader, iter_all_leaves
+from audit.evidence.forks import KeyValueReader, iter_all_leaves, read_ledger_id
 from audit.ledger_reader import GrantTracker, read_attachment
 from audit.openings import Opening
 from audit.reports.policy_replay import DECISION_KINDS, PolicyReplayer, ReplayedDecision
@@ -68,4 +68,4 @@ def replay_decisions(source: KeyValueReader) -> list[ReplayedDecision]:
 def recount_all(source: KeyValueReader, openings: Iterable[Opening]) -> Recount:
     """Recount the data subjects from every record of a ledger, without a mirror."""
     indexes = [index for _, records in iter_blocks(source) for index, _ in records]
-    return recount(source, openings, indexes)
+    return recount(source, read_ledger_id(source) or b"", openings, indexes)

@@ -50,8 +50,7 @@ async def collect_openings(
 ) -> list[OpenedTags | None]:
     """Have a node ask for the tags of the provider's receipts, as it does to build an index."""
     builder = department.usage_indexer._builder
-    pairs = [(department.node.ledger_id, receipt) for receipt in receipts]
-    return await builder.run(builder.collect_openings, "registry", period, pairs)
+    return await builder.run(builder.collect_openings, "registry", period, receipts)
 
 
 async def add_block(department: DepartmentContext) -> None:

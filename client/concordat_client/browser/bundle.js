@@ -69,8 +69,8 @@ function pack(value) {
   return join(size < 2 ** 8 ? [tag, size] : size < 2 ** 16 ? [tag + 1, ...short] : [tag + 2, ...long], data);
 }
 
-const commit = (ledgerId, role, opened, content) =>
-  sha(utf8.encode(`concordat/commitment/v1\0${role}\0`), ledgerId, opened.blinding, content);
+const commit = (firstLedgerId, role, opened, content) =>
+  sha(utf8.encode(`concordat/commitment/v1\0${role}\0`), firstLedgerId, opened.blinding, content);
 
 /** Computes a Merkle root from one or more leaf hashes (RFC 9162 §2.1.1). */
 async function merkleRoot(hashes) {
@@ -80,11 +80,11 @@ async function merkleRoot(hashes) {
 }
 
 /** Compares an iterable of chunks, which may be asynchronous, with the response commitment. */
-async function matchContent(ledgerId, response, opened, chunks) {
+async function matchContent(firstLedgerId, response, opened, chunks) {
   const hashes = opened.head ? [await sha([0], opened.head)] : [];
   for await (const chunk of chunks) hashes.push(await sha([0], chunk));
   const root = hashes.length ? await merkleRoot(hashes) : await sha([0]);
-  const computed = await commit(ledgerId, "response", opened, pack([opened.media_type, root]));
+  const computed = await commit(firstLedgerId, "response", opened, pack([opened.media_type, root]));
   return hex(computed) === response ? "matches" : "does-not-match";
 }
 
@@ -103,9 +103,9 @@ async function verifyTerms(trust, { certificate, statement }, grantValues, versi
   return REQUEST([events[0].body, ...amendments][version - 1]);
 }
 
-async function verifyOpenings({ request, case: caseNumber, official, call, response }, ledgerId, receipt, terms, write) {
+async function verifyOpenings({ request, case: caseNumber, official, call, response }, firstLedgerId, receipt, terms, write) {
   const open = async (value, role, opened, encode = ({ text }) => utf8.encode(text)) =>
-    opened && requireEqual(value, await commit(ledgerId, role, opened, encode(opened)));
+    opened && requireEqual(value, await commit(firstLedgerId, role, opened, encode(opened)));
   await open(write?.request.call, "write", call, ({ text }) => pack([terms.provider, terms.dataset, utf8.encode(text)]));
   await open(receipt.request, "request", request, ({ fields: names, query }) => pack([names, utf8.encode(query)]));
   await open(receipt.case, "case", caseNumber);
@@ -147,8 +147,9 @@ async function verifyReplies(trust, { certificate, statement }, receipt) {
 
 CHECKS.bundle = async (trust, proof, { state_root: root }) => {
   const { certificate, statement } = proof;
+  const { firstLedgerId } = trust;
   const receipt = await CHECKS.receipt(trust, { certificate, statement: statement.receipt });
-  const { ledger_id: ledgerId, body, leaf_index: index } = await readRecord(trust, certificate, statement.receipt.record);
+  const { body, leaf_index: index } = await readRecord(trust, certificate, statement.receipt.record);
   const { version, mode } = RECEIPT_LINE(body[0][statement.receipt.line]);
   const header = HEADER(unpack(statement.block.header));
   const end = header.tree_size + header.record_count;
@@ -165,16 +166,16 @@ CHECKS.bundle = async (trust, proof, { state_root: root }) => {
   return {
     exchange_id, grant_id, application, rows, version, mode, title, response,
     provider, dataset, purpose, description, legal_basis, legal_reference,
-    ...(await verifyOpenings(statement.openings, ledgerId, receipt, terms, write)),
+    ...(await verifyOpenings(statement.openings, firstLedgerId, receipt, terms, write)),
     translations: Object.fromEntries(translations),
-    ledger_id: ledgerId,
+    first_ledger_id: firstLedgerId,
     time_ms: header.time_ms,
     consumer: grant.consumer,
     is_reported: offer.delivery === "external",
     is_service: service !== null,
     is_emergency: grant.emergency !== null,
     write: write && { operation: write.request.operation, outcome: write.outcome, status: write.status },
-    content: opened?.chunks ? await matchContent(ledgerId, response && hex(response), opened, opened.chunks) : "not-attached",
+    content: opened?.chunks ? await matchContent(firstLedgerId, response && hex(response), opened, opened.chunks) : "not-attached",
     is_acknowledged: ack !== null,
     void: voided && { reason: voided.reason, delivered_bytes: voided.delivered_bytes },
     grant_voids: grant.voided,
@@ -197,6 +198,6 @@ export async function verifyBundle(bundle, genesis, voters = null, file = null) 
   const [{ facts }, { response: opened }] = [result, OPENINGS(JSON.parse(bundle).statement.openings)];
   if (file && !opened) facts.content = "no-opening";
   else if (file && opened.media_type === ROWS_MEDIA_TYPE) facts.content = "unsupported";
-  else if (file) facts.content = await matchContent(unhex(facts.ledger_id), facts.response, opened, readChunks(file));
+  else if (file) facts.content = await matchContent(unhex(facts.first_ledger_id), facts.response, opened, readChunks(file));
   return result;
 }

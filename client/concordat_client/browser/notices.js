@@ -91,9 +91,8 @@ CHECKS.notices = async (trust, { statement }, header) => {
   const root = header.state_root;
   const { body, decision, notices } = SUBJECT_REQUEST(await stateValue(root, "subject-request/", statement.request_id, statement.request));
   const content = REQUEST_CONTENT(unpack(statement.content));
-  const opens = async (ledgerId) =>
-    hex(await sha(purposePrefix("commitment"), utf8.encode("question\0"), ledgerId, content.blinding, statement.content)) === hex(body.commitment);
-  require(await holdsForLedger(trust, opens), "foreign-notice");
+  const commitment = await sha(purposePrefix("commitment"), utf8.encode("question\0"), trust.firstLedgerId, content.blinding, statement.content);
+  require(hex(commitment) === hex(body.commitment), "foreign-notice");
   require(notices && hex(notices.root) === hex(await sha(purposePrefix("notices"), statement.leaves)), "foreign-notice");
   const [holder, { draft, identifiers }] = [body.addressee, content];
   require(notices.until_ms >= decision.event.time_ms, "early-index");

@@ -329,6 +329,7 @@ async function loadTrust(genesis, voters) {
   const [certificate, earlier] = isSuccessor ? config.continues : [[], []];
   const trust = {
     ledgerId,
+    firstLedgerId: earlier[0] ?? certificate[0] ?? ledgerId,
     ledgers: [ledgerId, ...certificate.slice(0, 1), ...earlier].map(hex),
     fingerprint,
     byzantine: new Map(config.settings).get("byzantine-voters") ?? 0,

@@ -613,21 +613,24 @@ class Consumer:
         case_blinding = secrets.token_bytes(32)
         actor_blinding = secrets.token_bytes(32)
         actor = (data_request.official or data_request.actor).encode()
-        ledger_id = self._node.ledger_id
+        first_ledger_id = self._node.first_ledger_id
         request = ExchangeRequest(
             version=1,
-            ledger_id=ledger_id,
+            ledger_id=self._node.ledger_id,
             grant_id=data_request.grant_id,
             exchange_id=secrets.token_bytes(32),
             consumer=self._author.department,
-            actor=commitment(ledger_id, role="actor", blinding=actor_blinding, content=actor),
+            actor=commitment(first_ledger_id, role="actor", blinding=actor_blinding, content=actor),
             grant_version=grant.version,
             purpose=data_request.purpose,
             fields=fields,
             query=query,
             request_blinding=secrets.token_bytes(32),
             case=commitment(
-                ledger_id, role="case", blinding=case_blinding, content=data_request.case.encode()
+                first_ledger_id,
+                role="case",
+                blinding=case_blinding,
+                content=data_request.case.encode(),
             ),
             created_ms=self._node.clock.now_ms(),
             repeatable=repeatable,

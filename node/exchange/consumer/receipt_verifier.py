@@ -95,8 +95,8 @@ class ReceiptVerifier:
         if location is None:
             raise ExchangeRefused("receipt-missing", "the receipt is not certified at this node")
         receipt, line = self._find_receipt(request, grant, header, location.leaf_index)
-        ledger_id = self._node.ledger_id
-        expected_commitment = request_commitment(ledger_id, request)
+        first_ledger_id = self._node.first_ledger_id
+        expected_commitment = request_commitment(first_ledger_id, request)
         commitments = (receipt.request, receipt.case, receipt.actor)
         if (
             commitments != (expected_commitment, request.case, request.actor)
@@ -163,7 +163,7 @@ class ReceiptVerifier:
 
     def _commit_to_response(self, header: ReleaseHeader) -> bytes:
         return response_commitment(
-            self._node.ledger_id,
+            self._node.first_ledger_id,
             blinding=header.response_blinding,
             media_type=header.media_type,
             hashes=header.hashes,
@@ -186,7 +186,7 @@ class ReceiptVerifier:
         groups = group_tags(
             {tag: expected.subjects[name] for tag, name in zip(tags, subjects, strict=True)}
         )
-        root = subjects_root(self._node.ledger_id, proofs.blinding, groups, count=count)
+        root = subjects_root(self._node.first_ledger_id, proofs.blinding, groups, count=count)
         return root == receipt.subjects_root
 
     def _find_receipt(

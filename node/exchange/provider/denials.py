@@ -70,7 +70,7 @@ class DenialRecorder:
         await self._batcher.stop()
 
     def _aggregate(self, request: ExchangeRequest, code: str, delay_s: float) -> None:
-        commitment = request_commitment(self._node.ledger_id, request)
+        commitment = request_commitment(self._node.first_ledger_id, request)
         denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
         self._add(request.grant_id, denial, delay_s)
 

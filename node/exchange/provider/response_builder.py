@@ -566,7 +566,10 @@ class ResponseBuilder:
         groups = group_tags({subject.tag: fields for subject, fields in tagged})
         subjects_opening = None if subjects is None else (subjects_blinding, groups)
         response = response_commitment(
-            self._node.ledger_id, blinding=blinding, media_type=media_type, hashes=result.hashes
+            self._node.first_ledger_id,
+            blinding=blinding,
+            media_type=media_type,
+            hashes=result.hashes,
         )
         receipt = self._build_receipt(request, response, amount, subjects_opening)
         vault_entry = PendingEntry(
@@ -620,16 +623,16 @@ class ResponseBuilder:
             response: The commitment to the response.
             subjects_opening: The blinding and the tags, if the dataset has a subject field.
         """
-        ledger_id = self._node.ledger_id
+        first_ledger_id = self._node.first_ledger_id
         subject_count = 0
         root = NO_SUBJECTS
         if subjects_opening is not None:
             subjects_blinding, groups = subjects_opening
             subject_count = round_up_count(sum(len(group.tags) for group in groups))
-            root = subjects_root(ledger_id, subjects_blinding, groups, count=subject_count)
+            root = subjects_root(first_ledger_id, subjects_blinding, groups, count=subject_count)
         return Receipt(
             exchange_id=request.exchange_id,
-            request=request_commitment(ledger_id, request),
+            request=request_commitment(first_ledger_id, request),
             response=response,
             case=request.case,
             rows=amount.rows,

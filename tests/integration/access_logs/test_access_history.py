@@ -55,7 +55,7 @@ async def find(
 ) -> tuple[list[bytes], bool]:
     """Return the exchange ids of a person's accesses, and whether they are said to be all."""
     found = await department.access_history.find([person], dataset)
-    receipts = (read_receipt(department.node.store.get, x.access_id)[1] for x in found.accesses)
+    receipts = (read_receipt(department.node.store.get, x.access_id) for x in found.accesses)
     return sorted(receipt.exchange_id for receipt in receipts), found.is_unindexed_whole
 
 

@@ -189,7 +189,7 @@ def test_recounting_department_recognizes_only_subjects_it_queried(
         ) -> list[OpenedTags | None]:
             shown = honest(self, provider, *about, **options)
             if self is office.usage_indexer._builder:
-                kept.update(zip([each.exchange_id for _, each in about[1]], shown, strict=True))
+                kept.update(zip([each.exchange_id for each in about[1]], shown, strict=True))
             return shown
 
         monkeypatch.setattr(IndexBuilder, "collect_openings", keeping)

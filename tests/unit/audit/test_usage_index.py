@@ -597,6 +597,6 @@ def test_receipt_belongs_to_the_period_of_its_block(registry: Registry) -> None:
         registry.write("health", ("subjects.index", SubjectsIndex(period, until_ms, root, 0)))
         found = find_omitted_access(stores[other].get, stores[period].get, root)
         assert found is not None
-        opened = registry.opened[read_receipt(ledger.get, found.access)[1].exchange_id]
+        opened = registry.opened[read_receipt(ledger.get, found.access).exchange_id]
         with pytest.raises(Unprovable, match="another period"):
             registry.prover().omission("health", period, until_ms, found, opened)

@@ -58,6 +58,7 @@ class Provider:
         node: Any = SimpleNamespace(
             view=lambda: self.view,
             ledger_id=ledger.city.ledger_id,
+            first_ledger_id=ledger.city.ledger_id,
             identity=SimpleNamespace(node_id=member.nodes[0]),
             store=SimpleNamespace(get=self._get_withdrawal),
             clock=SimpleNamespace(now_ms=lambda: ledger.time_ms),
