@@ -17,8 +17,6 @@ from contracts.consortium import get_setting, is_retired
 from contracts.periods import get_next_cutoff_ms, get_period, get_provider_periods
 from contracts.retention import get_latest_expiry_ms
 from contracts.usage_index import IndexState, get_index, get_recounters
-from ledger.blocks import parse_block_header
-from ledger.store_keys import find_header, read_leaf
 from ledger.timestamps import format_date, format_time
 from node.errors import LocalizedText
 from node.health.checks import HealthCheck, catch_as_failed_check, format_names
@@ -26,6 +24,7 @@ from node.privacy.index_recounter import list_due_recounters
 from node.privacy.index_stores import StoreId
 from node.privacy.retention import RetentionEnforcer
 from node.privacy.usage_index import UsageIndexer
+from node.runtime.ledger_time import get_block_time_ms
 from node.runtime.node import Node
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
@@ -254,10 +253,7 @@ class LatenessMonitor:
         return self._node.clock.now_ms() - self._get_block_time_ms(height)
 
     def _get_block_time_ms(self, height: int) -> int:
-        """Return a block's Unix time, or 0 if the store does not have it."""
-        get = self._node.store.get
-        leaf_index = find_header(get, height)
-        return 0 if leaf_index is None else parse_block_header(read_leaf(get, leaf_index)).time_ms
+        return get_block_time_ms(self._node.store.get, height)
 
 
 def _check_delays(name: str, delays: Sequence[Delay], limit_ms: int) -> HealthCheck:

@@ -23,12 +23,16 @@ from joserfc.errors import JoseError
 
 from contracts.consortium import may_act_for
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from contracts.grants import GrantEvent
 from contracts.issuers import get_issuers
+from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.state import View
 from contracts.subject_requests import IDENTIFIERS_MAX
 from ledger.types import NodeId
 from node.exchange.errors import SignInRefused
 from node.privacy.issuer_keys import ALGORITHMS, IssuerKeys, PublicKey
+from node.runtime.ledger_time import is_postdated
+from node.runtime.node import Node
 
 SIGN_IN_AGE_MS_MAX = 600_000
 """Maximum time since the person signed in."""
@@ -148,6 +152,28 @@ async def verify_id_token(
     if not identifiers:
         raise _refusal(f"the claim {issuer.represented_claim} identifies nobody")
     return VerifiedSubject(names, identifiers, until_ms, min(expires_ms, until_ms), nonce)
+
+
+async def verify_recorded_id_token(
+    node: Node, token: str, keys: IssuerKeys, *, event: GrantEvent
+) -> VerifiedSubject:
+    """Verify the ID token behind a portal's record, as of the time when its block was created.
+
+    That is normally the block's timestamp, so a portal cannot use a token for a later record. If
+    ledger time was ahead, the block may have been created up to `CLOCK_JUMP_MS_MAX` earlier, and
+    a token that was valid at any time in that range is accepted.
+
+    Args:
+        event: The record's block and author.
+
+    Raises:
+        SignInRefused: The token is invalid, or was not valid then.
+    """
+    time_ms = event.time_ms
+    if is_postdated(node, height=event.height, time_ms=time_ms):
+        issued_ms = _get_timestamp_ms(_parse_unverified(token)[1], "iat")
+        time_ms = min(time_ms, max(issued_ms, time_ms - CLOCK_JUMP_MS_MAX))
+    return await verify_id_token(node.view(), token, keys, portal=event.department, now_ms=time_ms)
 
 
 def find_signing_key(token: str, keys: IssuerKeys) -> PublicKey:

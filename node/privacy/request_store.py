@@ -36,7 +36,7 @@ from node.exchange.errors import SignInRefused
 from node.exchange.vault import Progress, Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.department_rpc import RPC_TIMEOUT_S, call_department
-from node.privacy.id_token import verify_id_token
+from node.privacy.id_token import verify_recorded_id_token
 from node.privacy.issuer_keys import IssuerKeys
 from node.privacy.request_documents import (
     Access,
@@ -306,10 +306,10 @@ class RequestStore:
                 and (grant.consumer, draft.kind) == (author, "rectification")
                 and grant.request.dataset_name == f"{draft.addressee}/{draft.dataset}"
             )
-        token, opened_ms = documents.submission.id_token, state.event.time_ms
+        token = documents.submission.id_token
         try:
-            person = await verify_id_token(
-                view, token, self._issuer_keys, portal=author, now_ms=opened_ms
+            person = await verify_recorded_id_token(
+                self._node, token, self._issuer_keys, event=state.event
             )
         except SignInRefused:
             return False

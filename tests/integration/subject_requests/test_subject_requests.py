@@ -226,8 +226,8 @@ def test_unreachable_holder_gets_request_late_and_is_provably_overdue(
         with monkeypatch.context() as patch:
             patch.setattr(type(pair.provider.node.clock), "now_ms", lambda _: next_day_ms)
             assert await store._verify(state, documents)
-        replayed = replace(state, event=replace(state.event, time_ms=next_day_ms))
-        assert not await store._verify(replayed, documents)
+            replayed = replace(state, event=replace(state.event, time_ms=next_day_ms))
+            assert not await store._verify(replayed, documents)
 
         invented = RequestDocuments(state.request_id, 0, None, None, Reply("Done.", bytes(32)))
         await steward(f"{REQUESTS}/{own['request_id']}/decision", outcome="rejected", reply="No.")

@@ -5,9 +5,10 @@ import base64
 import hmac
 import json
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -16,13 +17,15 @@ from joserfc.jwk import ECKey, RSAKey
 from support import id_tokens
 from support.id_tokens import FixedKeys
 
+from contracts.grants import GrantEvent
 from contracts.issuers import Issuer
 from contracts.state import ISSUERS
 from ledger.codec import encode
 from node.exchange.errors import SignInRefused
 from node.privacy import id_token
-from node.privacy.id_token import VerifiedSubject, verify_id_token
+from node.privacy.id_token import VerifiedSubject, verify_id_token, verify_recorded_id_token
 from node.privacy.issuer_keys import IssuerKeys
+from node.runtime import ledger_time
 
 ADA = "SYN-0001"
 OTHER_KEY = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})
@@ -215,3 +218,37 @@ def test_arbitrary_signed_claims_are_rejected_or_yield_identifier(changes: dict[
 def test_oversized_token_is_rejected() -> None:
     with pytest.raises(SignInRefused, match="not an ID token"):
         verify(id_tokens.token("SYN-" + "0" * id_token.ID_TOKEN_LENGTH_MAX))
+
+
+@pytest.mark.parametrize(
+    ("block_h", "clock_h", "same_time", "is_accepted"),
+    [
+        pytest.param(0, 500, [50], True, id="delivered late"),
+        pytest.param(24, 24, [50], False, id="reused a day later"),
+        pytest.param(24, 24, [48, 49, 50, 51], False, id="reused in a burst of blocks"),
+        pytest.param(24, 0, [50], True, id="ledger time is ahead"),
+        pytest.param(24, 5, [50], True, id="ledger time is ahead, delivered late"),
+        pytest.param(24, 500, range(49, 70), True, id="early in a past standstill"),
+        pytest.param(24, 500, range(30, 51), True, id="last in a past standstill"),
+        pytest.param(37, 13, range(30, 70), False, id="older than the largest jump"),
+        pytest.param(-1, 500, range(30, 70), False, id="issued after the block"),
+    ],
+)
+def test_recorded_token_is_verified_as_of_the_real_time_of_its_block(
+    monkeypatch: pytest.MonkeyPatch,
+    block_h: int,
+    clock_h: int,
+    same_time: Sequence[int],
+    is_accepted: bool,
+) -> None:
+    """Times are hours after the sign-in. `same_time` lists the heights with block 50's time."""
+    token, issued_ms = id_tokens.token(ADA), time.time_ns() // 1_000_000
+    event = GrantEvent(50, issued_ms + block_h * 3_600_000, id_tokens.PORTAL, "my-data")
+    node = Mock()
+    node.view.return_value = FakeLedger(id_tokens.issuer())
+    node.clock.now_ms.return_value = issued_ms + clock_h * 3_600_000
+    times_ms = dict.fromkeys(same_time, event.time_ms)
+    monkeypatch.setattr(ledger_time, "get_block_time_ms", lambda _, height: times_ms.get(height, 0))
+    with nullcontext() if is_accepted else pytest.raises(SignInRefused, match="not valid now"):
+        person = asyncio.run(verify_recorded_id_token(node, token, FixedKeys(), event=event))
+        assert person.identifiers == (ADA,)
