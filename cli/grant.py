@@ -140,7 +140,8 @@ def request_options(
             "--deferred-until",
             "deferred_until_ms",
             type=TimestampType(),
-            help="Hide exchanges from data subjects until this time (UTC), such as 2027-06-30.",
+            help="Hide exchanges from data subjects until this time (UTC), such as 2027-06-30. "
+            "They are disclosed 36 hours later.",
         ),
     )
     return add_options(command, *options)

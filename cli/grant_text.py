@@ -225,7 +225,8 @@ def summarize_version(details: dict[str, Any]) -> dict[str, str | list[str] | No
 
 def _format_disclosure(details: dict[str, Any]) -> str:
     if details["disclosure"] == "deferred":
-        return f"deferred until {format_time(details['deferred_until_ms'])}"
+        until = format_time(details["deferred_until_ms"])
+        return f"deferred until {until}, disclosed from {format_time(details['disclosed_from_ms'])}"
     return str(details["disclosure"])
 
 

@@ -109,8 +109,8 @@ SETTINGS: dict[str, SettingRule] = {
         366 * DAY_MS,
         0,
         10 * 366 * DAY_MS,
-        "maximum time that exchanges under a deferred grant are hidden from data subjects; 0 "
-        "disables deferral",
+        "maximum deferral of the disclosure of a grant's exchanges to data subjects; 0 disables "
+        "deferral",
     ),
     "department-threshold-percent": SettingRule(
         66,

@@ -38,7 +38,7 @@ from contracts.grants import (
     put_grant,
 )
 from contracts.limits import Limits
-from contracts.periods import record_deferral
+from contracts.periods import get_margin_ms, record_deferral
 from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, find_row_filter_error, normalize_row_filter
 from contracts.services import get_operation_name
@@ -109,7 +109,7 @@ def build_grant(
 
     An emergency grant has no pending version, because it bypasses the ordinary approval process.
     """
-    dataset = _validate_request(context, body, disclosed_from_ms=None)
+    dataset = _validate_request(context, body, deferred_until_ms=None)
     if isinstance(dataset, Refusal):
         return dataset
     pending = None if emergency is not None else _build_pending(context, None, dataset, version=1)
@@ -130,6 +130,7 @@ def build_grant(
         pending=pending,
         emergency=emergency,
         normalization=dataset.tag_normalization,
+        margin_ms=get_margin_ms(context.state) if body.disclosure == "deferred" else 0,
     )
 
 
@@ -167,7 +168,7 @@ def amend(context: Context, body: GrantAmend) -> Refusal | None:
     if amendment.valid_from_ms > context.time_ms + context.setting("record-skew-ms"):
         start = format_time(amendment.valid_from_ms)
         return Refusal("invalid-validity", f"it starts at {start}, which is in the future")
-    dataset = _validate_request(context, amendment, disclosed_from_ms=grant.disclosed_from_ms)
+    dataset = _validate_request(context, amendment, deferred_until_ms=grant.deferred_until_ms)
     if isinstance(dataset, Refusal):
         return dataset
     version = grant.versions + 1
@@ -390,7 +391,7 @@ def withdraw(context: Context, body: GrantDecision) -> Refusal | None:
 
 
 def defer(context: Context, body: GrantDefer) -> Refusal | None:
-    """Change the end of a grant's deferred disclosure, as an approver, before it has passed.
+    """Change the end of a grant's deferral, as an approver, before its exchanges are disclosed.
 
     The maximum deferral counts from the initial request or from the start of the current version,
     whichever is later. Extending it further therefore takes a renewal, which needs all approvers.
@@ -405,13 +406,13 @@ def defer(context: Context, body: GrantDefer) -> Refusal | None:
         return refusal
     if grant.status in ("requested", "refused"):
         return Refusal("already-decided", f"the grant is {grant.status}")
-    ends_ms = grant.disclosed_from_ms
+    ends_ms = grant.deferred_until_ms
     if not ends_ms:
         return Refusal("not-deferred", "its exchanges are disclosed to data subjects immediately")
-    if context.time_ms >= ends_ms:
+    if context.time_ms >= grant.disclosed_from_ms:
+        since = format_time(grant.disclosed_from_ms)
         return Refusal(
-            "not-deferred",
-            f"its exchanges have been disclosed to data subjects since {format_time(ends_ms)}",
+            "not-deferred", f"its exchanges have been disclosed to data subjects since {since}"
         )
     if body.until_ms == ends_ms:
         return Refusal("nothing-to-change", f"it is deferred until {format_time(ends_ms)}")
@@ -419,7 +420,7 @@ def defer(context: Context, body: GrantDefer) -> Refusal | None:
     refusal = _check_deferral(context, from_ms, body.until_ms, before_ms=ends_ms)
     if refusal is not None:
         return refusal
-    record_deferral(context, grant, body.until_ms)
+    record_deferral(context, grant, body.until_ms + grant.margin_ms)
     deferral = Deferral(body.until_ms, body.reason, current_event(context))
     update_grant(context, msgspec.structs.replace(grant, deferral=deferral))
     return None
@@ -553,12 +554,12 @@ def _build_pending(
 
 
 def _validate_request(
-    context: Context, body: GrantRequest, *, disclosed_from_ms: int | None
+    context: Context, body: GrantRequest, *, deferred_until_ms: int | None
 ) -> Dataset | Refusal:
     """Validate a request, an emergency, an amendment or a renewal, and return its dataset.
 
     Args:
-        disclosed_from_ms: That of the amended grant, or None for a new grant.
+        deferred_until_ms: That of the amended grant, or None for a new grant.
     """
     dataset_name = f"{body.provider}/{body.dataset}"
     dataset = get_dataset(context.state, body.provider, body.dataset)
@@ -597,7 +598,7 @@ def _validate_request(
         or _check_operations(body)
         or _check_validity_period(context, body)
         or check_still_shared(context.state, body)
-        or _check_disclosure(context, body, dataset, disclosed_from_ms)
+        or _check_disclosure(context, body, dataset, deferred_until_ms)
         or dataset
     )
 
@@ -630,7 +631,7 @@ def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
 
 
 def _check_disclosure(
-    context: Context, body: GrantRequest, dataset: Dataset, disclosed_from_ms: int | None
+    context: Context, body: GrantRequest, dataset: Dataset, deferred_until_ms: int | None
 ) -> Refusal | None:
     """Return a refusal if the requested disclosure mode is invalid for the dataset."""
     if (body.disclosure == "deferred") != (body.deferred_until_ms > 0):
@@ -640,11 +641,11 @@ def _check_disclosure(
     if body.disclosure != "open" and dataset.subject_field is None:
         dataset_name = f"{dataset.publisher}/{dataset.offer.name}"
         return Refusal("invalid-disclosure", f"{dataset_name} has no subject field")
-    has_ended = disclosed_from_ms is not None and disclosed_from_ms <= context.time_ms
+    has_ended = deferred_until_ms is not None and deferred_until_ms <= context.time_ms
     if body.disclosure != "deferred" or has_ended:
         return None
     from_ms = max(context.time_ms, body.valid_from_ms)
-    return _check_deferral(context, from_ms, disclosed_from_ms or body.deferred_until_ms)
+    return _check_deferral(context, from_ms, deferred_until_ms or body.deferred_until_ms)
 
 
 def _check_deferral(

@@ -73,7 +73,8 @@ class GrantRequest(Format, frozen=True):
         valid_until_ms: End of the validity period in Unix time, exclusive.
         onward: Whether the consumer may share data that it derives from this data.
         disclosure: What data subjects see in their access log. `open`: every exchange. `folded`:
-            one entry per day. `deferred`: nothing before `deferred_until_ms`, then every exchange.
+            one entry per day. `deferred`: nothing until `deferred_until_ms` and a margin for
+            wrong clocks have passed, then every exchange.
         deferred_until_ms: Unix time, or 0 unless disclosure is `deferred`.
         modes: The access modes that the grant allows, sorted and unique.
         row_filter: Conditions that the provider adds to every query, in canonical form
@@ -203,8 +204,8 @@ class GrantDefer(Format, frozen=True):
     """Body of `grant.defer`. The author is the provider or a co-approver.
 
     Attributes:
-        until_ms: The new end of the deferral, a Unix time in the future. From then on, data
-            subjects see the grant's exchanges.
+        until_ms: The new end of the deferral, a Unix time in the future. Data subjects see the
+            grant's exchanges once its `margin_ms` has passed as well.
         reason: Visible to all members.
     """
 
@@ -369,6 +370,8 @@ class Grant(Format, frozen=True):
         tag_epochs: The epochs that have not expired, ending with `subjects_epoch`.
         expiry: The latest expiry, or None if nothing has expired.
         holds: The legal holds, at most one per party, oldest first.
+        margin_ms: How long disclosure waits after the end of a deferral, or 0 if the grant is not
+            deferred. Stored so that the grant alone proves when its exchanges are disclosed.
     """
 
     grant_id: Hash
@@ -404,6 +407,7 @@ class Grant(Format, frozen=True):
     tag_epochs: tuple[TagEpoch, ...] = ()
     expiry: Expiry | None = None
     holds: Annotated[tuple[LegalHold, ...], Meta(max_length=2)] = ()
+    margin_ms: Natural = 0
 
     @property
     def suspensions(self) -> tuple[Suspension, ...]:
@@ -418,14 +422,19 @@ class Grant(Format, frozen=True):
         return tuple(suspension.event.department for suspension in self.suspensions)
 
     @property
+    def deferred_until_ms(self) -> int:
+        """Unix time at which the deferral ends as last decided, or 0 if there is none."""
+        if self.deferral is None:
+            return self.request.deferred_until_ms
+        return self.deferral.until_ms
+
+    @property
     def disclosed_from_ms(self) -> int:
         """Unix time from which data subjects see the exchanges, or 0 if there is no deferral.
 
         Once this time has passed, no record can change it.
         """
-        if self.deferral is None:
-            return self.request.deferred_until_ms
-        return self.deferral.until_ms
+        return self.deferred_until_ms + self.margin_ms
 
     @property
     def expired_until_ms(self) -> int:

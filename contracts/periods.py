@@ -49,7 +49,7 @@ class Period(Format, frozen=True):
         unused_until_ms: The period has no earlier receipt. It is rounded down to an index cutoff,
             so that it does not reveal the time of a deferred access.
         grants: The number of grants with unexpired receipts in the period.
-        disclosures: For each grant that was used while deferred, the end of its deferral. Sorted.
+        disclosures: For each grant that was used while deferred, when it is disclosed. Sorted.
         expired_ms: When some of the period's receipts last expired, or 0 if none has.
         indexed_until_ms: The cutoff of the period's latest usage index, or 0 if there is none.
     """
@@ -168,6 +168,18 @@ def period_end_ms(view: View, period: int) -> int:
     cycles, quarters = divmod(period + 1, _CYCLE_QUARTERS)
     day = date(_UNIX_EPOCH.year + quarters // 4, quarters % 4 * 3 + 1, 1)
     return (cycles * _CYCLE_DAYS + (day - _UNIX_EPOCH).days) * DAY_MS
+
+
+def get_margin_ms(view: View) -> int:
+    """Return how long expiry, disclosure and destruction wait past their nominal time.
+
+    They are final, so no clock jump that the nodes follow may bring them forward. The margin is
+    `CLOCK_JUMP_MS_MAX`, but at most a quarter of a period, which shortens it only for periods of
+    less than six days. Genesis fixes the period, so the margin never changes.
+    """
+    if period_ms := get_setting(view, "retention-period-ms"):
+        return min(CLOCK_JUMP_MS_MAX, period_ms // 4)
+    return CLOCK_JUMP_MS_MAX
 
 
 def get_provider_periods(view: View, provider: str) -> ProviderPeriods:

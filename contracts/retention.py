@@ -5,9 +5,10 @@
       retention.hold, retention.release
 
 Nodes store openings and tag keys per grant and period (`contracts.periods`), and each period has
-its own tag epoch (`contracts.subjects`). A period is due once the dataset's retention has passed
-since the latest of its end, its last tagged receipt, and the end of the grant's deferral. A grant's
-periods expire in order, and expiry is final. The receipts stay valid, but nobody can open them.
+its own tag epoch (`contracts.subjects`). A period is due once the dataset's retention and a margin
+for wrong clocks have passed since the latest of its end, its last tagged receipt, and the grant's
+disclosure. A grant's periods expire in order, and expiry is final. The receipts stay valid, but
+nobody can open them.
 
 A usage index omits exactly the receipts that expired before its cutoff. Only the contract can
 expire a receipt, so a provider cannot hide an access by claiming that it has expired.
@@ -27,7 +28,7 @@ from contracts.consortium import (
 )
 from contracts.grant_lifecycle import current_event, update_grant
 from contracts.grants import Expiry, Grant, GrantDecision, LegalHold, get_grant
-from contracts.periods import period_end_ms, period_of, record_expiry
+from contracts.periods import get_margin_ms, period_end_ms, period_of, record_expiry
 from contracts.refusals import Refusal
 from contracts.state import (
     Context,
@@ -91,6 +92,11 @@ def retention_min_ms(view: View) -> int:
     return RETENTION_INTERVALS_MIN * get_setting(view, "index-interval-ms")
 
 
+def get_document_retention_ms(view: View) -> int:
+    """Return the time from the end of a request or consent until its destruction is due."""
+    return get_setting(view, "request-retention-ms") + get_margin_ms(view)
+
+
 def list_earlier_retentions(
     context: Context, current: Dataset, retention_ms: int
 ) -> tuple[tuple[int, int], ...]:
@@ -113,7 +119,7 @@ def get_due_ms(view: View, grant: Grant, period: int) -> int:
     used_ms = _get_used_until_ms(view, grant, period)
     retentions = [(used_ms, max(dataset.offer.retention_ms, retention_min_ms(view)))]
     retentions += [each for each in dataset.earlier_retentions if each[0] > grant.requested.time_ms]
-    return max(
+    return get_margin_ms(view) + max(
         max(min(used_ms, end_ms), grant.disclosed_from_ms) + retention_ms
         for end_ms, retention_ms in retentions
     )

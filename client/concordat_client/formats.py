@@ -236,6 +236,7 @@ GRANT = fields(
     tag_epochs=array(fields(period=natural, until_ms=natural), maximum=100),
     expiry=optional(fields(period=natural, epoch=natural, until_ms=natural, event=_EVENT)),
     holds=array(fields(reason=REASON, event=_EVENT), maximum=2),
+    margin_ms=natural,
 )
 _EXPRESSION = text(maximum=500)
 _NAMES = array(text(minimum=1, maximum=200), maximum=64)

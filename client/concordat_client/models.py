@@ -182,6 +182,7 @@ class Grant(TypedDict):
     row_filter: list[RowCondition]
     disclosure: str
     deferred_until_ms: int
+    disclosed_from_ms: int
     status: str
     reason: str
     allows_exchange: bool

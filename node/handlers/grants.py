@@ -110,7 +110,7 @@ def _keep_omitted_terms(
         name for name in ("modes", "row_filter", "applications") if getattr(payload, name) is None
     ]
     disclosure = (payload.disclosure, payload.deferred_until_ms)
-    current_disclosure = (current.disclosure, grant.disclosed_from_ms)  # as `GET` returns it
+    current_disclosure = (current.disclosure, grant.deferred_until_ms)  # as `GET` returns it
     if disclosure in ((None, 0), current_disclosure):
         omitted.extend(contract.DISCLOSURE_FIELDS)
     unchanged = {name: getattr(current, name) for name in omitted}

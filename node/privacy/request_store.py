@@ -17,9 +17,10 @@ from itertools import islice
 from msgspec.structs import replace
 
 from contracts.calendars import DAY_MS
-from contracts.consortium import get_setting, is_retired, may_act_for
+from contracts.consortium import is_retired, may_act_for
 from contracts.grants import get_grant
 from contracts.periods import period_of
+from contracts.retention import get_document_retention_ms
 from contracts.state import subject_requests_list
 from contracts.subject_requests import (
     RequestContent,
@@ -136,7 +137,7 @@ class RequestStore:
         """Return True if a request is destroyed or due for it, even if this node never had it."""
         if self._vault.is_destroyed(Scope(state.request_id, 0)):
             return True
-        retention_ms = get_setting(self._node.view(), "request-retention-ms")
+        retention_ms = get_document_retention_ms(self._node.view())
         ended_ms = state.ended_ms
         return ended_ms is not None and ended_ms + retention_ms <= self._node.clock.now_ms()
 

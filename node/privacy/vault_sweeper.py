@@ -20,11 +20,12 @@ import structlog
 
 from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.consents import Consent, get_consent
-from contracts.consortium import get_setting, is_retired
+from contracts.consortium import is_retired
 from contracts.grants import Grant, get_grant
-from contracts.periods import period_end_ms
+from contracts.periods import get_margin_ms, period_end_ms
 from contracts.retention import (
     RetentionExpire,
+    get_document_retention_ms,
     get_due_ms,
     get_expiry,
     get_holds,
@@ -107,7 +108,7 @@ class VaultSweeper:
         expired_ms = None if grant is None else _get_expired_from_ms(view, grant, period)
         if grant is None or not self._is_party(grant):
             # It holds refused requests or, at a portal, the access that a person asked about.
-            default_ms = period_end_ms(view, period) + RETENTION_DEFAULT_MS
+            default_ms = period_end_ms(view, period) + RETENTION_DEFAULT_MS + get_margin_ms(view)
             return default_ms if expired_ms is None else min(default_ms, expired_ms)
         if expired_ms is not None:
             return expired_ms
@@ -140,7 +141,7 @@ class VaultSweeper:
         return is_complete
 
     def _get_latest_due_end_ms(self, time_ms: int) -> int:
-        return max(UNKNOWN, time_ms - get_setting(self._node.view(), "request-retention-ms"))
+        return max(UNKNOWN, time_ms - get_document_retention_ms(self._node.view()))
 
     def _queue_withdrawals(self) -> bool:
         """Queue the consents that a page of withdrawals affects. Return False if there is none."""
@@ -204,10 +205,11 @@ class VaultSweeper:
                 stored_ms = vault.get_first_seen_ms(scope)
             if stored_ms is None and may_write:
                 vault.put_first_seen_ms(scope, self._node.clock.now_ms())
-            return UNKNOWN, None if stored_ms is None else stored_ms + UNRECORDED_MS
+            kept_ms = UNRECORDED_MS + get_margin_ms(view)
+            return UNKNOWN, None if stored_ms is None else stored_ms + kept_ms
         if end_ms is None:
             return UNKNOWN, None
-        return end_ms, end_ms + get_setting(view, "request-retention-ms")
+        return end_ms, end_ms + get_document_retention_ms(view)
 
     def _destroy(self, scope: Scope) -> None:
         self._vault.destroy(scope)
@@ -238,7 +240,7 @@ class VaultSweeper:
                     yield self._find_dates(view, scope, may_write=False)[1]
                 except NodeError:  # it is locked or damaged, so only the ledger can tell
                     if (consent := get_consent(view, scope.owner)) is not None:
-                        yield consent.ended_ms + get_setting(view, "request-retention-ms")
+                        yield consent.ended_ms + get_document_retention_ms(view)
 
 
 def _get_expired_from_ms(view: View, grant: Grant, period: int) -> int | None:

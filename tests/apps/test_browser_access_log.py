@@ -29,6 +29,7 @@ from audit.proofs.verify import check_proof
 from audit.usage_index import VerifiableAccessLog
 from cli.main import main
 from contracts.calendars import DAY_MS
+from contracts.periods import CLOCK_JUMP_MS_MAX
 from ledger.vrf import VrfKey, verify_proof
 
 pytestmark = pytest.mark.slow
@@ -207,6 +208,7 @@ def test_outdated_index_is_never_complete(project: Path, ended: str) -> None:
     if ended == "deferral":
         due_ms = UNTIL_MS + 1_000
         deferred = register.add_grant(disclosure="deferred", deferred_until_ms=due_ms)
+        due_ms += CLOCK_JUMP_MS_MAX
         register.exchange(deferred, {"ADA": ("name",)})
     register.publish_index()
     for time_ms, is_current in ((due_ms - 1, True), (due_ms, False)):
@@ -219,7 +221,8 @@ def test_period_with_only_deferred_accesses_is_listed_once_they_are_due(project:
     register = PatientRegister()
     deferred = register.add_grant(disclosure="deferred", deferred_until_ms=UNTIL_MS)
     register.exchange(deferred, {"ADA": ("name",)})
-    for time_ms, count in ((UNTIL_MS - 1, 0), (UNTIL_MS, 1)):
+    due_ms = UNTIL_MS + CLOCK_JUMP_MS_MAX
+    for time_ms, count in ((due_ms - 1, 0), (due_ms, 1)):
         register.advance(time_ms)
         facts = show_in_both(project, register, register.prove_logs(None, []))
         assert len(facts["periods"]) == len(facts["providers"]) == count
@@ -278,10 +281,10 @@ def test_leading_zeros_are_ignored_for_integer_identifiers(
 
 
 def test_folded_accesses_keep_all_fields_and_deferred_grants_appear_later(project: Path) -> None:
-    register, later_ms = PatientRegister(), UNTIL_MS + DAY_MS
+    register, later_ms = PatientRegister(), UNTIL_MS + 2 * DAY_MS
     folded = register.add_grant(disclosure="folded")
     deferred = register.add_grant(
-        disclosure="deferred", deferred_until_ms=later_ms, modes=("export",)
+        disclosure="deferred", deferred_until_ms=later_ms - CLOCK_JUMP_MS_MAX, modes=("export",)
     )
     register.exchange(folded, {"ADA": ("name",)})
     register.exchange(folded, {"ADA": ("district",)})

@@ -153,7 +153,7 @@ class PatientRegister:
 
     def expire(self, grant_id: bytes) -> int:
         """Expire a grant's exchanges so far, and return the time from which logs are complete."""
-        view, time_ms = self.branch.replay.view(), UNTIL_MS + RETENTION_DEFAULT_MS + 92 * DAY_MS
+        view, time_ms = self.branch.replay.view(), UNTIL_MS + RETENTION_DEFAULT_MS + 94 * DAY_MS
         period = period_of(view, START_MS)
         body = RetentionExpire(grant_id, period, period_end_ms(view, period))
         record = self.branch.consortium.record(

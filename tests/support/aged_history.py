@@ -31,6 +31,7 @@ from contracts.governance import Ballot, Propose
 from contracts.grants import GrantApprove, GrantDecision, GrantRequest, get_grant
 from contracts.limits import Limits
 from contracts.membership import AddIssuer
+from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.retention import RetentionDestroyed, RetentionExpire
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import encode_access_id
@@ -100,7 +101,7 @@ class Plan:
         consents: Consents per quarter, each by another resident. Every tenth is withdrawn.
         persons: The persons about whom the ground truth is kept. In each quarter, each is also
             looked up once per dataset, and once under the held and the deferred grant.
-        retention_days: The retention of each dataset, at least 4.
+        retention_days: The retention of each dataset including the margin, at least 5.
         legal_hold: Adds a grant on the first dataset that is under a legal hold throughout.
         deferred_quarters: If positive, adds a grant on the first dataset whose accesses are
             disclosed after that many quarters. It is still deferred if this exceeds `quarters`.
@@ -132,11 +133,14 @@ class Plan:
     def retentions_ms(self) -> dict[str, int]:
         """The retention of each dataset, by name.
 
-        It is a millisecond short of whole days. Periods thus fall due just before an index, and
-        there is no date on which starting the nodes changes the ground truth.
+        With the margin, it is a millisecond short of whole days. Periods thus fall due just before
+        an index, and there is no date on which starting the nodes changes the ground truth.
         """
         numbered = enumerate(self.retention_days)
-        return {f"residents-{number}": days * DAY_MS - 1 for number, days in numbered}
+        return {
+            f"residents-{number}": days * DAY_MS - CLOCK_JUMP_MS_MAX - 1
+            for number, days in numbered
+        }
 
 
 class Access(NamedTuple):
@@ -200,7 +204,7 @@ class History:
         visible = []
         for access in self.accesses[person]:
             is_indexed = access.time_ms < self.indexed_until_ms
-            is_disclosed = self.requests[access.grant_id].deferred_until_ms <= self.indexed_until_ms
+            is_disclosed = self._get_disclosure_ms(access.grant_id) <= self.indexed_until_ms
             if is_indexed and is_disclosed and access.scope in self.retained:
                 visible.append(access)
         return sorted(visible)
@@ -208,9 +212,13 @@ class History:
     def is_due(self, scope: Scope) -> bool:
         """Return True if a scope may expire at `time_ms`."""
         request = self.requests[scope.owner]
-        since_ms = max(quarter_start_ms(scope.period + 1), request.deferred_until_ms)
-        due_ms = since_ms + self.plan.retentions_ms[request.dataset]
+        since_ms = max(quarter_start_ms(scope.period + 1), self._get_disclosure_ms(scope.owner))
+        due_ms = since_ms + self.plan.retentions_ms[request.dataset] + CLOCK_JUMP_MS_MAX
         return due_ms <= self.time_ms and scope.owner not in self.holds
+
+    def _get_disclosure_ms(self, grant_id: bytes) -> int:
+        until_ms = self.requests[grant_id].deferred_until_ms
+        return until_ms + CLOCK_JUMP_MS_MAX if until_ms else 0
 
 
 @contextmanager
@@ -399,7 +407,7 @@ class HistoryWriter:
         if plan.deferred_quarters:
             until_ms = quarter_start_ms(plan.periods[0] + plan.deferred_quarters)
             history.deferred_grant = self._add_grant(
-                datasets[0], disclosure="deferred", deferred_until_ms=until_ms
+                datasets[0], disclosure="deferred", deferred_until_ms=until_ms - CLOCK_JUMP_MS_MAX
             )
 
     def _publish_dataset(self, name: str, description: Description, **terms: Any) -> None:

@@ -627,6 +627,8 @@ class GrantView(BaseModel):
         reported: The provider's own gateway carries out the exchanges and reports them. The ledger
             cannot show that it reports all of them.
         deferred_until_ms: 0 if data subjects see its exchanges immediately.
+        disclosed_from_ms: When the exchanges of a deferred grant are disclosed, or 0. This is
+            normally 36 hours after `deferred_until_ms`, as a margin for wrong clocks.
         original_request: The consumer's request if only part of it was approved, otherwise null.
         allows_exchange: Whether the ledger allows an exchange now. Only the provider's node knows
             whether a limit on rows, bytes or data subjects has been reached.
@@ -659,6 +661,7 @@ class GrantView(BaseModel):
     reported: bool
     disclosure: Disclosure
     deferred_until_ms: int
+    disclosed_from_ms: int
     original_request: dict[str, Any] | None
     co_approvers: list[str]
     status: str

@@ -30,7 +30,7 @@ from node.handlers.problems import Problem
 from node.privacy import usage_index
 from node.privacy.lookup_rate_limiter import LookupRateLimiter
 
-PERIOD_MS = 4_000
+PERIOD_MS, MARGIN_MS = 4_000, 1_000
 SETTINGS = (Setting("index-interval-ms", 1_000), Setting("retention-period-ms", PERIOD_MS))
 
 SHORT, LONG, ROUNDS = 1, 3, 7
@@ -43,7 +43,7 @@ def get_period() -> int:
 
 @dataclass(eq=False)
 class Terms:
-    """What the test agreed for a grant. All numbers are periods."""
+    """What the test agreed for a grant. All numbers are periods, and include the margin."""
 
     grant_id: bytes
     retention: int
@@ -129,7 +129,7 @@ def test_verified_log_equals_what_happened_in_every_period(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def set_retention(periods: int) -> None:
-        offer = partial(DatasetOffer, retention_ms=periods * PERIOD_MS)
+        offer = partial(DatasetOffer, retention_ms=periods * PERIOD_MS - MARGIN_MS)
         monkeypatch.setattr(dev, "DatasetOffer", offer)
 
     async def scenario(pair: Pair) -> None:
@@ -141,7 +141,7 @@ def test_verified_log_equals_what_happened_in_every_period(
         await dev._submit(pair.provider, "retention.hold", hold, None)
         end = get_period() + 4
         deferred = await create_grant(
-            pair, disclosure="deferred", deferred_until_ms=end * PERIOD_MS
+            pair, disclosure="deferred", deferred_until_ms=end * PERIOD_MS - MARGIN_MS
         )
         grants = [
             Terms(pair.grant_id, SHORT),

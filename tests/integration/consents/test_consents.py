@@ -19,6 +19,7 @@ from support.residents import ADA, BEN, CLEO
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.grants import GrantAmend, GrantApprove, get_grant
 from contracts.membership import AddIssuer
+from contracts.periods import CLOCK_JUMP_MS_MAX
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.config import load_config
@@ -109,7 +110,7 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
     sweeper, scope = pair.provider.retention._sweeper, Scope(seen.consent_id, 0)
     now_ms = pair.provider.node.clock.now_ms()
     _, due_ms = sweeper._find_dates(view, scope, may_write=False)
-    assert due_ms is not None and now_ms < due_ms <= now_ms + UNRECORDED_MS
+    assert due_ms is not None and now_ms < due_ms <= now_ms + UNRECORDED_MS + CLOCK_JUMP_MS_MAX
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(vault._scoped, "is_locked", True)
         vault._scoped._ciphers.pop(scope)

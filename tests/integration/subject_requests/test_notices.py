@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace as replace_fields
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from click.testing import CliRunner
@@ -286,7 +287,7 @@ def test_every_recipient_is_notified_and_cheating_is_detected(tmp_path: Path) ->
         end_ms = pair.provider.node.ledger_clock.now_ms() + 2_000
         ending = GrantDefer(bytes.fromhex(grants["deferred"]), end_ms, "the case is closed")
         await _submit(pair.provider, "grant.defer", ending, None)
-        while (await publish_index(pair)).index.until_ms < end_ms:
+        while (await publish_index(pair)).index.until_ms < end_ms + margin_ms:
             pass
         disclosed = await fetch_proof(pair, request_id)
         assert len(check_proof(disclosed, pair.consumer.node.genesis).facts["recipients"]) == 4
@@ -294,7 +295,9 @@ def test_every_recipient_is_notified_and_cheating_is_detected(tmp_path: Path) ->
         invalid.extend(await forge_proofs(pair, request_id, grants))
         invalid.append((await forge_early_index(pair), "from before the correction"))
 
-    run(tmp_path, scenario, settings=EVERY_SECOND)
+    margin_ms = 500
+    with mock.patch("contracts.periods.CLOCK_JUMP_MS_MAX", margin_ms):
+        run(tmp_path, scenario, settings=EVERY_SECOND)
     check_both_verifiers(tmp_path, valid, invalid)
 
 

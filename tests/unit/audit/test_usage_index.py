@@ -494,13 +494,14 @@ def test_externally_transported_dataset_hides_no_access(registry: Registry) -> N
 def test_deferred_accesses_are_indexed_when_deferral_ends(registry: Registry) -> None:
     ends_ms = UNTIL_MS + 5_000
     grant_id = registry.grant(disclosure="deferred", deferred_until_ms=ends_ms)
+    disclosed_ms = ends_ms + PERIOD_MS // 4  # short periods shorten the margin
     registry.answer(grant_id, range(5), people=5)
     assert list(registry.due({}, UNTIL_MS)) == []
-    assert list(registry.due({}, ends_ms - 1_000)) == []
-    assert len(list(registry.due({}, ends_ms))) == 1
+    assert list(registry.due({}, disclosed_ms - 1_000)) == []
+    assert len(list(registry.due({}, disclosed_ms))) == 1
     later = GrantDefer(grant_id, ends_ms + 9_000, "a witness is still to be heard")
     registry.write("health", ("grant.defer", later))
-    assert list(registry.due({}, ends_ms)) == []
+    assert list(registry.due({}, disclosed_ms)) == []
 
 
 def test_receipts_after_cutoff_belong_to_next_index(registry: Registry) -> None:

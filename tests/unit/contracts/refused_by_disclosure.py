@@ -126,7 +126,7 @@ def extension_after_deferral_ended(scenario: Scenario) -> Submission:
 @refused("nothing-to-change")
 def extension_to_current_end(scenario: Scenario) -> Submission:
     grant_id = add_deferred_grant(scenario)
-    body = GrantDefer(grant_id, scenario.grant(grant_id).disclosed_from_ms, "as before")
+    body = GrantDefer(grant_id, scenario.grant(grant_id).deferred_until_ms, "as before")
     return scenario.sign(PROVIDER, "grant.defer", body)
 
 

@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 94, 207
-TREE_ROOT = "5a6633fc6247c2dfbf7c9bfde1408bfec420c378aad1fd972d9a8005313f3ceb"
-STATE_ROOT = "2b3d9cba7028ceefabd0eb2e3325d6d18dbe23a2e9c972823a993165cf008f45"
-BLOCK_HASH = "a4f89055955fb216bf62cd1aa170a2ec4c7dbd3f2fc91b7efafcb9d982c323e6"
+TREE_ROOT = "ef2cc0c3cef5be0d9b1616e87e3ce6e27cdac8cf19cfb4b853cfbc4d63a9ddcd"
+STATE_ROOT = "78c6943c9eae6a6bbc4ef5fdf00479cd37f207ec82599d75cd80d39e0516ac4f"
+BLOCK_HASH = "8a92e225522e2c0eadb59ef3c04593cf0b2b27e10efd6a8e874c2b0d3f0a6a63"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:

@@ -12,7 +12,7 @@ from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Scenario
 
 def test_deferral_expires_automatically_but_not_for_earlier_index(scenario: Scenario) -> None:
     grant_id = add_deferred_grant(scenario)
-    ends_ms = scenario.grant(grant_id).disclosed_from_ms
+    ends_ms = scenario.grant(grant_id).request.deferred_until_ms + 36 * 3_600_000
     assert not is_disclosed(scenario.grant(grant_id), ends_ms - 1)
     assert is_disclosed(scenario.grant(grant_id), ends_ms)
     assert is_disclosed(scenario.grant(), 0)
@@ -31,6 +31,13 @@ def test_approver_moves_end_of_deferral_with_reason(scenario: Scenario, days: in
     assert (known.disclosed_from_ms < before.disclosed_from_ms) == (days == 1)
     assert known.request == before.request
     assert known.events.count == before.events.count + 1
+
+
+def test_deferral_can_be_extended_during_the_margin(scenario: Scenario) -> None:
+    grant_id = add_deferred_grant(scenario, days=1)
+    scenario.execute(time_ms=scenario.time_ms + 2 * DAY_MS)
+    scenario.accept(deferral(scenario, grant_id, days=5))
+    assert not is_disclosed(scenario.grant(grant_id), scenario.time_ms + 6 * DAY_MS)
 
 
 def test_one_approver_cannot_defer_beyond_maximum(scenario: Scenario) -> None:

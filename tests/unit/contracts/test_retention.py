@@ -6,7 +6,7 @@ import pytest
 
 from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.membership import RetireDepartment, SuspendDepartment
-from contracts.periods import period_end_ms, period_of
+from contracts.periods import CLOCK_JUMP_MS_MAX, period_end_ms, period_of
 from contracts.retention import get_due_ms, get_expiry, is_expired, list_unconfirmed_custodians
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Scenario, description, offer
@@ -28,9 +28,9 @@ def test_periods_are_calendar_quarters(scenario: Scenario, year: int, month: int
     assert period_end_ms(scenario.state, period - 1) == start_ms
 
 
-def test_period_expires_exactly_when_due(scenario: Scenario) -> None:
+def test_period_expires_36_hours_after_its_retention(scenario: Scenario) -> None:
     period = current_period(scenario)
-    due_ms = period_end_ms(scenario.state, period) + RETENTION_DEFAULT_MS
+    due_ms = period_end_ms(scenario.state, period) + RETENTION_DEFAULT_MS + 36 * 3_600_000
     scenario.execute(time_ms=due_ms - 2)
     early = expiry_record(scenario, period)
     assert scenario.codes(early, time_ms=due_ms - 1) == ["retention-not-due"]
@@ -52,11 +52,11 @@ def test_earlier_expiries_remain_readable(scenario: Scenario) -> None:
         assert after is not None and after.period == period
 
 
-def test_retention_counts_from_end_of_deferral(scenario: Scenario) -> None:
+def test_retention_counts_from_disclosure(scenario: Scenario) -> None:
     until_ms = scenario.time_ms + 300 * DAY_MS
     grant = scenario.grant(scenario.add_grant(disclosure="deferred", deferred_until_ms=until_ms))
     due_ms = get_due_ms(scenario.state, grant, current_period(scenario))
-    assert due_ms == until_ms + RETENTION_DEFAULT_MS
+    assert due_ms == until_ms + CLOCK_JUMP_MS_MAX + RETENTION_DEFAULT_MS + CLOCK_JUMP_MS_MAX
 
 
 def test_shorter_retention_spares_existing_periods(scenario: Scenario) -> None:
@@ -66,7 +66,7 @@ def test_shorter_retention_spares_existing_periods(scenario: Scenario) -> None:
         body = offer(retention_ms=days * DAY_MS)
         scenario.accept(scenario.sign(PROVIDER, "dataset.change", body, document=description()))
     assert get_due_ms(scenario.state, scenario.grant(), period) == due_ms
-    later_ms = period_end_ms(scenario.state, period + 20) + 11 * DAY_MS
+    later_ms = period_end_ms(scenario.state, period + 20) + 11 * DAY_MS + CLOCK_JUMP_MS_MAX
     assert get_due_ms(scenario.state, scenario.grant(), period + 20) == later_ms
 
 
@@ -74,7 +74,7 @@ def test_provider_cannot_expire_an_access_early_by_using_an_old_key(scenario: Sc
     period = current_period(scenario)
     scenario.accept(key_record(scenario, 2, period), scenario.receipts(subjects_epoch=1))
     due_ms = get_due_ms(scenario.state, scenario.grant(), period - 8)
-    assert due_ms == scenario.time_ms + 1 + RETENTION_DEFAULT_MS
+    assert due_ms == scenario.time_ms + 1 + RETENTION_DEFAULT_MS + CLOCK_JUMP_MS_MAX
 
 
 def test_only_the_last_key_of_an_earlier_period_remains_usable(scenario: Scenario) -> None:

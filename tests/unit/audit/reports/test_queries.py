@@ -31,6 +31,7 @@ from contracts.calendars import DAY_MS
 from contracts.exchanges import Denial, DenialLine, Denials
 from contracts.grants import GrantAmend, GrantApprove, GrantDecision, PartialApproval
 from contracts.limits import Limits
+from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.policies import GrantPermit, PolicyPublish, PolicyReference
 from contracts.registry import CONTRACTS
 from contracts.writes import WriteOutcome, WriteRequest
@@ -192,7 +193,7 @@ def test_deferred_grants_are_listed() -> None:
     branch.block(request, time_ms=now_ms)
     [grant] = query_results(build_tables(branch, branch.genesis), "deferred")
     assert (grant["grant_id"], grant["is_deferred"]) == (request.record_id.hex(), True)
-    assert grant["disclosed_from_ms"] == now_ms + 1_000
+    assert grant["disclosed_from_ms"] == now_ms + 1_000 + CLOCK_JUMP_MS_MAX
 
 
 def test_invalid_query_reports_readable_error(tables: Tables) -> None:

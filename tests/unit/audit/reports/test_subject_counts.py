@@ -113,7 +113,7 @@ def test_limit_counts_per_period_and_expired_receipts_need_no_opening() -> None:
 
     del provider.shown[1]
     assert reported(provider.counted()) == [("subjects-unopened", number(1))]
-    later_ms = START_MS + RETENTION_DEFAULT_MS + 86_400_000
+    later_ms = START_MS + RETENTION_DEFAULT_MS + 3 * 86_400_000
     expiry = RetentionExpire(book.grant, 0, period_end_ms(book.branch.replay.view(), 0))
     sign = book.branch.consortium.record
     record = sign("health", "retention.expire", expiry, created_ms=later_ms)

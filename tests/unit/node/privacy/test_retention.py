@@ -14,6 +14,7 @@ from support.forensics import list_scopes
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.consortium import get_member
 from contracts.membership import ChangeSetting, RetireDepartment
+from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.retention import get_due_ms, list_unconfirmed_custodians
 from contracts.state import WITHDRAWALS_LIST
 from ledger.codec import encode
@@ -141,7 +142,7 @@ def test_consent_that_a_portal_withdrew_is_destroyed_exactly_when_due(provider: 
     standing, withdrawn = provider.give("ada"), provider.give("ben")
     provider.sweep()
     provider.withdraw(withdrawn)
-    assert provider.sweep(after_ms=DAY_MS - 1) == {standing, withdrawn}
+    assert provider.sweep(after_ms=DAY_MS + CLOCK_JUMP_MS_MAX - 1) == {standing, withdrawn}
     assert provider.sweep() == {standing}
     assert provider.sweep(after_ms=9_000 * DAY_MS) == set()
     assert not list(provider.vault.schedule.iter_queue(until_ms=2**63))
@@ -151,7 +152,7 @@ def test_withdrawn_consent_is_kept_just_as_long_as_the_one_it_replaced(provider:
     provider.keep_requests_for_a_day()
     earlier, later = provider.give("ada"), provider.give("ada")
     provider.withdraw(later)
-    assert provider.sweep(after_ms=2 * DAY_MS) == {earlier, later}
+    assert provider.sweep(after_ms=3 * DAY_MS) == {earlier, later}
     assert provider.enforcer.find_overdue_since_ms() is None
     provider.withdraw(earlier)
     assert provider.sweep() == {earlier}
@@ -161,7 +162,7 @@ def test_lowered_retention_applies_to_what_is_already_queued(provider: Provider)
     provider.withdraw(provider.give("ada"))
     provider.ledger.accept(request_record(provider.ledger), decision_record(provider.ledger))
     provider.store(Scope(REQUEST_ID, 0))
-    assert len(provider.sweep(after_ms=2 * DAY_MS)) == 2
+    assert len(provider.sweep(after_ms=3 * DAY_MS)) == 2
     provider.keep_requests_for_a_day()
     assert provider.sweep() == set()
 
@@ -225,7 +226,7 @@ def test_consent_is_overdue_while_sweeps_hang_or_fail(provider: Provider) -> Non
     scope = provider.give("ada")
     provider.sweep()
     provider.withdraw(scope)
-    due_ms = provider.ledger.time_ms + DAY_MS
+    due_ms = provider.ledger.time_ms + DAY_MS + CLOCK_JUMP_MS_MAX
     provider.ledger.execute(time_ms=due_ms + DAY_MS)
     assert provider.enforcer.find_overdue_since_ms() == due_ms
     keyring = provider.vault._scoped._keyring
@@ -261,7 +262,7 @@ def test_rows_of_a_document_that_was_never_written_are_destroyed(provider: Provi
     scoped.prepare(scope, "consent", {}, terms=[b"ada"])
     scoped.write({})  # saves only the key and the search term, like an interrupted write
     provider.sweep()
-    provider.sweep(after_ms=UNRECORDED_MS - 1)
+    provider.sweep(after_ms=UNRECORDED_MS + CLOCK_JUMP_MS_MAX - 1)
     assert not provider.vault.is_destroyed(scope)  # the write may still be repeated
     provider.sweep()
     assert not list(scoped._keyring.scan())
