@@ -77,6 +77,7 @@ from node.privacy.access_log import (
 from node.privacy.department_rpc import call_department
 from node.privacy.id_token import VerifiedSubject, verify_id_token
 from node.privacy.portal_grants import latest_portal_grant
+from node.privacy.request_documents import Access
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.leveldb import StateView
 from node.system.threads import CancellationToken
@@ -222,6 +223,56 @@ async def fetch_dataset_log(
 ) -> VerifiableAccessLog | None:
     """Return the verified accesses to one dataset in a period, or None if they are unavailable."""
     return (await _query_provider(department, person, provider, period, dataset)).response
+
+
+async def verify_own_access(
+    department: DepartmentContext, token: Token, id_token: str, access: Access
+) -> Access:
+    """Find an access in the signed-in person's access log, and return it with its exact time.
+
+    The ids of all receipts are public, so knowing them proves nothing. This counts as a lookup.
+
+    Raises:
+        Problem: Her log has no such access, or its provider does not supply the log.
+    """
+    person = SignedInPerson(token, id_token, await authenticate_person(department, id_token))
+    not_listed = Problem("invalid-request", "access: it is not in this person's access log")
+    view = department.node.view()
+    grant = get_grant(view, access.grant_id)
+    if grant is None:
+        raise not_listed
+    provider = grant.request.provider
+    periods = await run_sync(_load_periods, department)
+    period = periods.get_required(period_of(view, access.time_ms)).get(provider)
+    if period is None or not period.indexed_until_ms:
+        raise not_listed
+    check_rate_limit(department, person.subject, period.number)
+    log = await fetch_dataset_log(department, person, provider, period, grant.request.dataset)
+    if log is None:
+        detail = f"{provider} has not confirmed the access; retry, or send the request without it"
+        raise Problem("busy", detail, retry_after_ms=60_000)
+    time_ms = await run_sync(_find_access_time_ms, department, log, access)
+    if time_ms is None:
+        raise not_listed
+    return Access(access.grant_id, access.record_id, access.exchange_id, time_ms)
+
+
+def _find_access_time_ms(
+    department: DepartmentContext, log: VerifiableAccessLog, access: Access
+) -> int | None:
+    """Return the Unix time of an access, or None if it is not in the log. Blocks."""
+    in_record = [
+        indexed
+        for grant_id, accesses in log.list_accesses()
+        for indexed in accesses
+        if grant_id == access.grant_id and indexed.access.startswith(access.record_id)
+    ]
+    with open_snapshot(department) as view:
+        for _, indexed, receipt in _iter_accesses(view, access.grant_id, in_record, None):
+            exchange_id = None if receipt is None else receipt.exchange_id
+            if access.exchange_id in (None, exchange_id):
+                return indexed.time_ms
+    return None
 
 
 async def authenticate_person(department: DepartmentContext, id_token: str) -> VerifiedSubject:

@@ -6,6 +6,7 @@ from audit.proofs.build import Unprovable
 from audit.proofs.notices import list_notified_periods, reaches_cutoff
 from contracts.subject_requests import SubjectRequestState, get_subject_request
 from node.credentials.tokens import Token
+from node.errors import LocalizedText
 from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
 from node.handlers.my_data import (
@@ -19,6 +20,7 @@ from node.handlers.problems import Problem
 from node.handlers.proofs import wait_until_certified
 from node.handlers.schemas.subject_requests import ConfirmedNotice, NoticePage
 from node.handlers.scope import check_unscoped, may_see_grant_id
+from node.privacy.id_token import VerifiedSubject
 from node.privacy.notices import NoticeStatus, ReceivedNotice
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 
@@ -109,8 +111,8 @@ async def get_my_notices(
     department: DepartmentContext, request_id: str, id_token: str
 ) -> NoticeStatus:
     """List who was notified of the signed-in person's correction, and who has confirmed."""
-    await authenticate_person(department, id_token)
-    request = _get_correction(department, request_id)
+    subject = await authenticate_person(department, id_token)
+    request = await _get_own_correction(department, subject, request_id)
     report = await department.notices.fetch_report(request, id_token)
     return await department.notices.build_status(request, report)
 
@@ -119,11 +121,11 @@ async def prove_my_notices(
     department: DepartmentContext, token: Token, request_id: str, id_token: str
 ) -> bytes:
     """Get the proof that no recipient was left out, for `concordat audit check` or `/verify`."""
-    request = _get_correction(department, request_id)
+    person = SignedInPerson(token, id_token, await authenticate_person(department, id_token))
+    request = await _get_own_correction(department, person.subject, request_id)
     holder = request.body.addressee
     if request.notices is None:
         raise Problem("not-found", f"{holder} has not recorded the notices yet")
-    person = SignedInPerson(token, id_token, await authenticate_person(department, id_token))
     check_rate_limit(department, person.subject)
     unavailable = Problem("busy", f"{holder} has not supplied the notices", retry_after_ms=60_000)
     report = await department.notices.fetch_report(request, id_token)
@@ -149,6 +151,20 @@ async def prove_my_notices(
     except (NotCertified, Unprovable) as error:
         raise Problem("busy", str(error), retry_after_ms=10_000) from None
     return proof
+
+
+async def _get_own_correction(
+    department: DepartmentContext, person: VerifiedSubject, request_id: str
+) -> SubjectRequestState:
+    """Return a fulfilled request that a person sent through this portal. Raises Problem."""
+    service = department.subject_requests
+    state = service.get_state(bytes.fromhex(request_id))
+    content = None
+    if state is not None and state.event.department == department.name:
+        content = (await service.get(state)).content
+    if content is None or not person.is_sender_of(content):
+        raise Problem("not-found", LocalizedText("you sent no such request through this portal"))
+    return _get_correction(department, request_id)
 
 
 def _get_correction(department: DepartmentContext, request_id: str) -> SubjectRequestState:

@@ -39,7 +39,11 @@ def _as_problems() -> Iterator[None]:
 async def submit_for_person(
     department: DepartmentContext, id_token: str, draft: RequestDraft, access: Access | None = None
 ) -> SubjectRequest:
-    """Submit the request of the person whom an ID token identifies. Idempotent. Raises Problem."""
+    """Submit the request of the person whom an ID token identifies. Idempotent. Raises Problem.
+
+    Args:
+        access: An entry of her verified access log, or the result of `verify_own_access`.
+    """
     person = await authenticate_person(department, id_token)
     with _as_problems():
         return await department.subject_requests.submit(

@@ -27,7 +27,7 @@ from contracts.grants import GrantEvent
 from contracts.issuers import get_issuers
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.state import View
-from contracts.subject_requests import IDENTIFIERS_MAX
+from contracts.subject_requests import IDENTIFIERS_MAX, RequestContent
 from ledger.types import NodeId
 from node.exchange.errors import SignInRefused
 from node.privacy.issuer_keys import ALGORITHMS, IssuerKeys, PublicKey
@@ -68,6 +68,11 @@ class VerifiedSubject:
     def principal(self) -> str:
         """The current issuer-qualified identifier of the signed-in person."""
         return self.names[0]
+
+    def is_sender_of(self, content: RequestContent) -> bool:
+        """Return True if this person sent a request, and still is or represents its subject."""
+        is_same_subject = not set(content.identifiers).isdisjoint(self.identifiers)
+        return content.sender in self.names and is_same_subject
 
 
 async def validate_id_token(

@@ -352,11 +352,7 @@ class NoticeSender:
         report = None
         if request is not None and request.event.department == query.portal:
             report = await self.build_report(request)
-        if (
-            report is None
-            or report.content.sender not in person.names
-            or {*report.content.identifiers}.isdisjoint(person.identifiers)
-        ):
+        if report is None or not person.is_sender_of(report.content):
             raise RpcError("unknown-subject-request", "this node has no such notices")
         yield encode(report)
 

@@ -274,7 +274,7 @@ class SubjectRequestService:
                 self.get_state(self.store.get_own_id(content))
                 for name in person.names
                 for content in self.store.find(name)
-                if not {*content.identifiers}.isdisjoint(person.identifiers)
+                if person.is_sender_of(content)
             )
             return nsmallest(
                 REQUESTS_MAX,

@@ -6,7 +6,7 @@ from fastapi import APIRouter, Path, Query
 
 from contracts.subject_requests import RequestDraft, SubjectRequestState
 from node.handlers.context import DepartmentContext
-from node.handlers.my_data import authenticate_person
+from node.handlers.my_data import authenticate_person, verify_own_access
 from node.handlers.schemas.sharing import Hex32
 from node.handlers.schemas.subject_requests import (
     AccessReference,
@@ -47,17 +47,19 @@ router = APIRouter(tags=["people"], route_class=StrictRoute)
 
 @router.post("/my-data/requests")
 async def submit_subject_request(
-    department: DepartmentDep, _: Portal, payload: PortalRequestBody
+    department: DepartmentDep, token: Portal, payload: PortalRequestBody
 ) -> SubjectRequestView:
     """Submit the signed-in person's request. Its deadline runs even if the addressee is offline.
 
-    While an equal request is open, that one is returned, so a retry is safe.
+    While an equal request is open, that one is returned, so a retry is safe. An `access` must be in
+    her own access log, which the node fetches from the provider to check that.
     """
     access = None
     if (given := payload.access) is not None:
         exchange_id = None if given.exchange_id is None else bytes.fromhex(given.exchange_id)
         grant_id, record_id = bytes.fromhex(given.grant_id), bytes.fromhex(given.record_id)
-        access = Access(grant_id, record_id, exchange_id, given.time_ms)
+        cited = Access(grant_id, record_id, exchange_id, given.time_ms)
+        access = await verify_own_access(department, token, payload.id_token, cited)
     draft = _build_draft(payload, payload.addressee)
     return _to_view(
         department, await submit_for_person(department, payload.id_token, draft, access)

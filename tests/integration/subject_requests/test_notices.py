@@ -42,6 +42,7 @@ from node.admin.dev import YEAR_MS, _submit
 from node.credentials.identity import load_genesis
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest
+from node.handlers.notices import get_my_notices, prove_my_notices
 from node.handlers.problems import Problem
 from node.handlers.schemas.subject_requests import IdTokenBody
 from node.http.routes import events, notices
@@ -132,8 +133,12 @@ async def check_delivery(pair: Pair, request_id: str, grants: dict[str, str]) ->
     }
     shown = (await fetch_status(pair, request_id)).recipients or []
     assert {x.grant_id for x in shown if x.is_delivered} == received.keys() - {grants["deferred"]}
-    assert (await fetch_status(pair, request_id, BEN)).recipients is None
     guardian = id_tokens.token(BEN, represents={"number": ADA, "until": 2**39})
+    for other in (id_tokens.token(BEN), guardian):
+        with pytest.raises(Problem, match="sent no such request"):
+            await get_my_notices(desk, request_id, other)
+        with pytest.raises(Problem, match="sent no such request"):
+            await prove_my_notices(desk, TOKEN, request_id, other)
     state = desk.subject_requests.get_state(bytes.fromhex(request_id))
     assert state is not None and await desk.notices.fetch_report(state, guardian) is None
     return received[grants["lookup"]].notice_id

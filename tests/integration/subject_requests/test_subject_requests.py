@@ -11,11 +11,12 @@ from click.testing import CliRunner
 from concordat_client import AsyncClient
 from msgspec.structs import replace
 from support import id_tokens
-from support.node_pair import Pair, exchange_for_case, run
+from support.node_pair import Pair, catch_up, exchange_for_case, run
 from support.pair_servers import serve_node
 from support.residents import ADA
-from support.subject_portal import enable_portal
+from support.subject_portal import enable_portal, fetch_access_log
 from support.subject_requests import REQUESTS, Caller, list_replies, submit
+from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
 from cli.subject_request import subject_request
@@ -132,6 +133,40 @@ def test_guardian_letter_and_doubt_use_the_same_workflow(tmp_path: Path) -> None
         await check_cli_and_client(pair, exchange_id, tmp_path / "proof.json")
 
     run(tmp_path, scenario)
+
+
+def test_request_cites_only_accesses_in_own_log(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        for person in (ADA, BEN):
+            await exchange_for_case(pair, person, case="7")
+        await publish_index(pair)
+        await catch_up(pair)
+        portal = Caller(pair.consumer, "portal")
+
+        async def get_reference(person: str) -> dict[str, Any]:
+            entry = (await fetch_access_log(pair, id_tokens.token(person))).entries[0]
+            [receipt] = entry.receipts
+            return {"grant_id": entry.grant_id, "time_ms": entry.time_ms, **receipt.model_dump()}
+
+        async def ask_about(access: dict[str, Any]) -> Any:
+            terms = {"kind": "explanation", "addressee": "service-desk", "dataset": None}
+            return await submit(portal, "", fields=[], access=access, **terms)
+
+        own, other = await get_reference(ADA), await get_reference(BEN)
+        for foreign in (
+            other,
+            other | {"exchange_id": None},
+            own | {"exchange_id": other["exchange_id"]},
+            own | {"record_id": other["record_id"]},
+            own | {"grant_id": "0" * 64},
+            own | {"time_ms": 1},
+        ):
+            assert "not in this person's access log" in str(await ask_about(foreign))
+        assert list_leaves(pair.consumer, "subject-request.") == []
+        assert (await ask_about(own))["content"]["access"] == own
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
 async def check_cli_and_client(pair: Pair, exchange_id: str, proof: Path) -> None:
