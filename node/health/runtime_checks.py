@@ -225,6 +225,9 @@ class Health:
 
     def _check_elections(self, *, has_slow_disk: bool) -> HealthCheck:
         node = self._node
+        missing = self._missing_voters()
+        if missing is not None:
+            return HealthCheck("elections", "warning", *missing)
         is_electing = self.not_ready_reason() is _ELECTING
         return check_elections(
             node.config.rpc,
@@ -409,8 +412,8 @@ class Health:
             )
             return NotReadyReason(text, remedy)
         if node.replica.raft.leader is not None:
-            return self._missing_signers()
-        reason = self._missing_peers()
+            return self._missing_voters()
+        reason = self._missing_voters() or self._missing_inbound_connections()
         if reason is not None:
             return reason
         if node.status is ReplicaStatus.CHECKING:
@@ -422,29 +425,10 @@ class Health:
             )
         return _ELECTING
 
-    def _missing_peers(self) -> NotReadyReason | None:
-        """Report missing outbound or inbound connections that prevent an election, if any."""
+    def _missing_inbound_connections(self) -> NotReadyReason | None:
         node = self._node
         assert node.network is not None, "the node has been started"
-        connected = len(node.network.connected)
-        needed = len(node.tip().voters.voters) // 2
-        if connected < needed:
-            remedy = LocalizedText(
-                "Check that they are running. The `peers` check of `concordat-node doctor` has "
-                "details."
-            )
-            if connected == 0 and node.events.height > 0:
-                remedy = LocalizedText(
-                    "%(first)s %(then)s", first=remedy, then=_ALL_REPLACED_REMEDY
-                )
-            text = LocalizedText(
-                "electing a leader requires connections to %(needed)s of the other nodes, but "
-                "this node reaches %(count)s",
-                needed=needed,
-                count=connected,
-            )
-            return NotReadyReason(text, remedy)
-        if needed and not node.network.inbound_peers:
+        if len(node.tip().voters.voters) > 1 and not node.network.inbound_peers:
             return NotReadyReason(
                 LocalizedText(
                     "this node reaches others, but none reaches it: the ledger lists %(node)s, "
@@ -459,31 +443,33 @@ class Health:
             )
         return None
 
-    def _missing_signers(self) -> NotReadyReason | None:
-        """Report unreachable voters whose signatures are needed although there is a leader.
-
-        A leader needs only a majority, but the genesis may require more signatures than that.
-        """
+    def _missing_voters(self) -> NotReadyReason | None:
+        """Name the unreachable voters, if no block can be certified without some of them."""
         node = self._node
-        reached = {node.identity.node_id}
-        if node.network is not None:
-            reached |= node.network.connected
+        connected = frozenset() if node.network is None else node.network.connected
+        reached = connected | {node.identity.node_id}
         for voters in node.tip().voters.sets():
             byzantine_voters = node.genesis.genesis.byzantine_voters
             needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
             unreachable = [voter for voter in voters if voter not in reached]
-            majority = signatures_needed(len(voters), byzantine_voters=0)
-            if needed != majority and len(voters) - len(unreachable) < needed:
-                text = LocalizedText(
-                    "%(needed)s of %(all)s voters must sign; unreachable: %(names)s",
-                    needed=needed,
-                    all=len(voters),
-                    names=join_localized([self.describe_node(voter) for voter in unreachable]),
-                )
+            if len(voters) - len(unreachable) >= needed:
+                continue
+            # A leader has a majority, even if this node does not reach one.
+            leader = node.replica.raft.leader
+            if leader in reached and needed == signatures_needed(len(voters), byzantine_voters=0):
+                continue
+            text = LocalizedText(
+                "%(needed)s of %(all)s voters must sign; unreachable: %(names)s",
+                needed=needed,
+                all=len(voters),
+                names=join_localized([self.describe_node(voter) for voter in unreachable]),
+            )
+            remedy = _LOST_QUORUM_REMEDY
+            if not connected and node.events.height > 0:
                 remedy = LocalizedText(
-                    "Ask their operators to check that they are running, and to check their logs."
+                    "%(first)s %(then)s", first=remedy, then=_ALL_REPLACED_REMEDY
                 )
-                return NotReadyReason(text, remedy)
+            return NotReadyReason(text, remedy)
         return None
 
     def describe_node(self, node_id: NodeId) -> str:
@@ -501,6 +487,12 @@ def _installed_version() -> str:
     except (PackageNotFoundError, ValueError):  # an installation is in progress
         return VERSION
 
+
+_LOST_QUORUM_REMEDY = LocalizedText(
+    "Ask their operators to start them, or to run `concordat-node doctor`. If they are lost "
+    "permanently, the remaining departments start a successor ledger with `concordat-node "
+    "recover-ledger`."
+)
 
 _ALL_REPLACED_REMEDY = LocalizedText(
     "If the consortium has replaced all nodes that this one knows, add a current one to [peers] "

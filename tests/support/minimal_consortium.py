@@ -27,8 +27,12 @@ DOCUMENT = encode(Description("Homes", "", (Field("id", "text", "number"),), Non
 DRAFT = UnsignedRecord("dataset.publish", OFFER, STEWARD.name, document=DOCUMENT)
 
 
-def create_configs(folder: Path, *departments: str) -> list[Path]:
-    """Create a consortium with one node per department, and return the configuration paths."""
+def create_configs(folder: Path, *departments: str, voter_count: int | None = None) -> list[Path]:
+    """Create a consortium with one node per department, and return the configuration paths.
+
+    Args:
+        voter_count: How many departments, from the first, are voters. By default all are.
+    """
     enrolled = []
     for department in departments:
         rpc, http = (f"127.0.0.1:{port}" for port in free_ports(2))
@@ -41,7 +45,7 @@ def create_configs(folder: Path, *departments: str) -> list[Path]:
             http_listen=http,
         )
         enrolled.append(made.enrolment.department)
-    voters = tuple(sorted(entry.nodes[0].node_id for entry in enrolled))
+    voters = tuple(sorted(entry.nodes[0].node_id for entry in enrolled[:voter_count]))
     genesis = Genesis(1, "A small consortium", 1, tuple(enrolled), voters, ())
     data = encode(genesis)
     statement = genesis_statement(sha256(data).digest())

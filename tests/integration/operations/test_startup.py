@@ -223,7 +223,7 @@ def test_node_started_alone_reports_why_it_is_not_ready_then_joins(tmp_path: Pat
             return answer is not None and answer.status_code == 503 and words in answer.text
 
         wait_for(
-            lambda: waits("to 1 of the other nodes, but this node reaches 0"),
+            lambda: waits("voters must sign; unreachable: ") and waits("health at"),
             "the node to say what it waits for",
         )
         cluster["health"].start()
