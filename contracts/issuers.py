@@ -74,6 +74,16 @@ def get_portal_departments(view: View) -> frozenset[str]:
     return frozenset(portal.department for issuer in get_issuers(view) for portal in issuer.portals)
 
 
+def get_portal_client_ids(view: View, department: str) -> dict[str, str]:
+    """Return the client ids of a department's portal, by the URL of each trusted issuer."""
+    return {
+        issuer.url: portal.client_id
+        for issuer in get_issuers(view)
+        for portal in issuer.portals
+        if portal.department == department
+    }
+
+
 def add_issuer(context: Context, issuer: Issuer) -> Refusal | None:
     """Add an issuer, replacing any existing one with the same URL."""
     problem = _find_issuer_error(issuer)

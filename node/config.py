@@ -8,7 +8,7 @@ import ipaddress
 import os
 import re
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import MISSING, dataclass, field, fields, replace
 from operator import attrgetter
 from pathlib import Path
@@ -46,7 +46,7 @@ class NodeSection:
     department: str = _setting("", "short name of the department, as in the genesis file; required")
     genesis: str = _setting("genesis.json", "path of the genesis file")
     voters: str = _setting(
-        "voters.json", "path of a member's recent voter chain, the trust anchor for state sync"
+        "voters.json", "path of the trust anchor, a voter chain that the node keeps current"
     )
     keys: str = _setting("keys", "directory of the private keys; never included in a backup")
     data: str = _setting("data", "directory of the ledger store")
@@ -200,7 +200,10 @@ class ConsoleSection:
         "groups", "claim that lists a user's groups, such as realm_access.roles"
     )
     my_data_secret_file: str = _setting(
-        "", "private file or `env:NAME` with the client secret of /my-data at the ledger's issuer"
+        "", "private file or `env:NAME` with the client secret of /my-data"
+    )
+    my_data_issuer: str = _setting(
+        "", "URL of the issuer that this secret is for; empty: the portal's only issuer"
     )
     return_origins: str = _setting(
         "", "comma-separated origins to which /my-data returns people, such as https://apps.example"
@@ -215,6 +218,12 @@ class ConsoleSection:
     def root_path(self) -> str:
         """The sub-path of `public_url`, such as "/housing", or "" if it has none."""
         return urlsplit(self.base_url).path
+
+    def is_my_data_secret_for(self, issuer: str, issuers: Collection[str]) -> bool:
+        """Return True if `issuer`, one of the portal's `issuers`, may be sent its client secret."""
+        if self.my_data_issuer:
+            return issuer == self.my_data_issuer
+        return len(issuers) == 1
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from cachetools import LRUCache
 
-from contracts.issuers import get_issuers
+from contracts.issuers import get_portal_client_ids
 from ledger.quotas import FairEvictionIndex
 from node.console import csrf
 from node.console.oidc import ClientRegistration, OpenIdClient
@@ -262,23 +262,31 @@ def portal_token(now_ms: int) -> Token:
 
 
 def list_registrations(department: DepartmentContext) -> list[ClientRegistration]:
-    """Return this portal's registration at each issuer that the ledger lists for it."""
+    """Return this portal's registration at each issuer that the ledger lists for it.
+
+    It is a public client at every issuer but the one that its client secret is for.
+    """
     config = department.node.config
-    return [
-        ClientRegistration(
-            issuer=issuer.url,
-            client_id=portal.client_id,
-            read_secret=partial(config.read_secret, "console.my_data_secret_file"),
-            scope="openid profile",
-            base_url=config.console.base_url,
-            home=HOME,
-            reauthenticate=True,  # the browser may be shared
-            secret_source=config.console.my_data_secret_file,
+    if not config.console.public_url:
+        return []
+    client_ids = get_portal_client_ids(department.node.view(), department.name)
+    read_secret = partial(config.read_secret, "console.my_data_secret_file")
+    registrations = []
+    for issuer, client_id in client_ids.items():
+        has_secret = config.console.is_my_data_secret_for(issuer, client_ids)
+        registrations.append(
+            ClientRegistration(
+                issuer=issuer,
+                client_id=client_id,
+                read_secret=read_secret if has_secret else lambda: "",
+                scope="openid profile",
+                base_url=config.console.base_url,
+                home=HOME,
+                reauthenticate=True,  # the browser may be shared
+                secret_source=config.console.my_data_secret_file if has_secret else "",
+            )
         )
-        for issuer in get_issuers(department.node.view())
-        for portal in issuer.portals
-        if portal.department == department.name and config.console.public_url
-    ]
+    return registrations
 
 
 def get_client(ctx: PageContext, issuer: str) -> OpenIdClient:

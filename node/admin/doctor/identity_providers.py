@@ -6,7 +6,7 @@ import secrets
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from contracts.issuers import get_issuers
+from contracts.issuers import get_portal_client_ids
 from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
@@ -17,38 +17,60 @@ from node.privacy.issuer_client import IssuerRefusal, IssuerUnavailable, discove
 from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.errors import NodeError
 
+_PUBLIC_CLIENT_REMEDY = (
+    "No secret was sent. Register the portal there as a public client with this ID, or set "
+    "console.my_data_issuer and console.my_data_secret_file for this issuer."
+)
+
 
 class _Client(NamedTuple):
+    """An OAuth client of this node. `secret_setting` is None where it has no secret."""
+
     issuer: str
     client_id: str
-    secret_setting: str
+    secret_setting: str | None
     home: str
 
 
 def check_identity_providers(config: Config) -> list[HealthCheck]:
-    """Fetch the signing keys of every provider that the node relies on, and test its logins."""
+    """Fetch the signing keys of every provider that the node relies on, and test its logins.
 
-    def read(view: View | None) -> tuple[list[str], list[_Client]]:
-        return list_issuer_urls(config, view), _list_clients(config, view)
+    A client secret is sent only to the issuer that the configuration names for it.
+    """
+
+    def read(view: View) -> tuple[list[str], dict[str, str]]:
+        return list_issuer_urls(config, view), get_portal_client_ids(view, config.node.department)
 
     stored = None
     with contextlib.suppress(NodeError):
         stored = read_stored_state(config, read)
-    return asyncio.run(_check(config, *(stored or read(None))))
-
-
-def _list_clients(config: Config, view: View | None) -> list[_Client]:
+    urls, portal_client_ids = stored or (list_issuer_urls(config, None), {})
     console = config.console
-    clients = [
-        _Client(issuer.url, portal.client_id, "console.my_data_secret_file", "/my-data")
-        for issuer in (() if view is None else get_issuers(view))
-        for portal in issuer.portals
-        if portal.department == config.node.department
-    ]
+    if not (console.enabled and console.public_url):
+        return asyncio.run(_check(config, urls, []))
+    clients, checks = [], []
+    if portal_client_ids and console.my_data_secret_file and not console.my_data_issuer:
+        checks.append(_report_missing_issuer(list(portal_client_ids)))
+    else:
+        for issuer, client_id in portal_client_ids.items():
+            setting = "console.my_data_secret_file" if issuer == console.my_data_issuer else None
+            clients.append(_Client(issuer, client_id, setting, "/my-data"))
     if console.issuer:
         setting = "console.client_secret_file"
         clients.append(_Client(console.issuer, console.client_id, setting, "/console"))
-    return clients if console.enabled and console.public_url else []
+    return [*asyncio.run(_check(config, urls, clients)), *checks]
+
+
+def _report_missing_issuer(issuers: list[str]) -> HealthCheck:
+    remedy = (
+        "Set console.my_data_issuer to the issuer that the secret is for, and restart the node. "
+        f"The ledger lists: {', '.join(issuers)}"
+    )
+    if len(issuers) > 1:
+        text = "the client secret of /my-data is not used, because the portal has several issuers"
+        return HealthCheck("sign-in", "failed", text, remedy)
+    text = "the client secret of /my-data was not tested, because its issuer is not configured"
+    return HealthCheck("sign-in", "warning", text, remedy)
 
 
 async def _check(config: Config, urls: list[str], clients: list[_Client]) -> list[HealthCheck]:
@@ -75,7 +97,7 @@ async def _check_login(config: Config, outgoing: Outgoing, client: _Client) -> H
         "code_verifier": secrets.token_urlsafe(48),
     }
     try:
-        secret = config.read_secret(client.secret_setting)
+        secret = config.read_secret(client.secret_setting) if client.secret_setting else ""
         metadata = await discover(outgoing, client.issuer)
         await request_token(outgoing, metadata, client.client_id, secret, form=urlencode(form))
     except ConfigInvalid as error:
@@ -86,6 +108,8 @@ async def _check_login(config: Config, outgoing: Outgoing, client: _Client) -> H
             reason = f"its token endpoint returned status {error.status}"
             if error.status == 401 or error.code in ("invalid_client", "unauthorized_client"):
                 remedy = f"Compare the client ID and {client.secret_setting} with the provider's."
+                if client.secret_setting is None:
+                    remedy = _PUBLIC_CLIENT_REMEDY
                 text = f"{client.issuer} rejects {subject}"
                 return HealthCheck("sign-in", "failed", text, remedy)
         if not (isinstance(error, IssuerRefusal) and error.code == "invalid_grant"):

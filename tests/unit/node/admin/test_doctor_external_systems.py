@@ -13,15 +13,20 @@ from support.in_process_cluster import bootstrap_single_node
 from support.json_api import Call, JsonApi, Reply, json_api
 from support.private_ca import issue_certificates
 
+from contracts.issuers import Issuer, Portal
+from contracts.state import ISSUERS
 from ledger.checkpoints import origin
+from ledger.codec import encode
 from ledger.notes import COSIGNATURE_TYPE, verifier_key
-from node.admin.doctor import run_checks
+from node.admin.doctor import identity_providers, run_checks
 from node.admin.doctor.external_systems import ExternalCheck
+from node.config import load_config
 from node.credentials.identity import load_genesis
 from node.health.checks import HealthCheck
 
 SECRET = "a-secret-of-the-node"
 WITNESS_KEY = verifier_key("witness.example", COSIGNATURE_TYPE, bytes(32))
+ENDPOINTS = ("authorization_endpoint", "token_endpoint", "jwks_uri")
 TRUST = '[outgoing]\nca_file = "city.pem"\nproxy = "none"\n'
 
 
@@ -88,16 +93,62 @@ def test_access_token_of_a_service_is_obtained(folder: Path, server: JsonApi) ->
 def test_client_login_is_tested(
     folder: Path, server: JsonApi, status: int, code: str, state: str
 ) -> None:
-    endpoints = ("authorization_endpoint", "token_endpoint", "jwks_uri")
     replies = {
         "/jwks_uri": {"keys": [ECKey.generate_key().as_dict(private=False)]},
         "/token_endpoint": Reply({"error": code, "error_description": SECRET}, status),
     }
-    metadata = {"issuer": server.url} | {name: f"{server.url}/{name}" for name in endpoints}
+    metadata = {"issuer": server.url} | {name: f"{server.url}/{name}" for name in ENDPOINTS}
     server.respond = lambda call: replies.get(call.path, metadata)
     console = f'[console]\nissuer = "{server.url}"\nclient_id = "a"\npublic_url = "{server.url}"\n'
     settings = f'{TRUST}{console}client_secret_file = "secret"'
     assert diagnose(folder, "sign-in", settings).state == state
+
+
+@pytest.mark.parametrize(
+    ("realms", "configured", "recipients", "states"),
+    [
+        (["city", "state"], "state", ["state"], ["ok", "ok"]),
+        (["city", "state"], None, [], ["failed"]),
+        (["city"], "state", [], ["ok"]),
+        (["city"], None, [], ["warning"]),
+    ],
+)
+def test_client_secret_is_sent_only_to_its_issuer(
+    folder: Path,
+    server: JsonApi,
+    monkeypatch: pytest.MonkeyPatch,
+    realms: list[str],
+    configured: str | None,
+    recipients: list[str],
+    states: list[str],
+) -> None:
+    received = []
+
+    def respond(call: Call) -> Reply:
+        _, realm, path = call.path.split("/", 2)
+        if path == "jwks_uri":
+            return Reply({"keys": [ECKey.generate_key().as_dict(private=False)]})
+        if path == "token_endpoint":
+            if SECRET in repr(call):
+                received.append(realm)
+            return Reply({"error": "invalid_grant"}, 400)
+        url = f"{server.url}/{realm}"
+        methods = {"token_endpoint_auth_methods_supported": ["client_secret_post"]}
+        return Reply({"issuer": url, **methods} | {name: f"{url}/{name}" for name in ENDPOINTS})
+
+    server.respond = respond
+    portals = (Portal("housing", "my-data"),)
+    issuers = [Issuer(f"{server.url}/{realm}", "person", "", "", portals) for realm in realms]
+    state = {ISSUERS: encode(tuple(issuers))}
+    monkeypatch.setattr(identity_providers, "read_stored_state", lambda _, read: read(state))
+    with (folder / "node.toml").open("a") as file:
+        file.write(f'{TRUST}[console]\npublic_url = "{server.url}"\n')
+        file.write('my_data_secret_file = "secret"\n')
+        if configured:
+            file.write(f'my_data_issuer = "{server.url}/{configured}"\n')
+    checks = identity_providers.check_identity_providers(load_config(folder / "node.toml"))
+    assert received == recipients
+    assert [check.state for check in checks if check.name == "sign-in"] == states
 
 
 @pytest.mark.parametrize(
