@@ -4,8 +4,8 @@
 |----------------|------------------------------------------------------------------------------|
 | `backup.json`  | manifest: version, department, node, time, name of the configuration file    |
 | `secret.key`   | the node's secret, which decrypts the vault                                  |
-| `files/PATH`   | configuration, genesis, enrolment, tokens, source credentials, and the       |
-|                | pseudonym and member files in the spool                                      |
+| `files/PATH`   | configuration, genesis, trust anchor, enrolment, tokens, source credentials, |
+|                | and the pseudonym and member files in the spool                              |
 | `outside/PATH` | those of the above that are outside the configuration's directory            |
 | `vault/NAME`   | a point-in-time snapshot of the vault's LevelDB                              |
 | `vault/keyring/…` | the keys of the vault's scopes, and their index                           |
@@ -271,6 +271,7 @@ def _read_config_files(config_path: Path) -> dict[str, bytes]:
     required = [name for name in required if not name.startswith(ENVIRONMENT_PREFIX)]
     optional = [
         config.node.tokens,
+        config.node.voters,
         enrolment_path(config.base, config.node.department).name,
         f"{config.node.spool}/{PEOPLE_FILE}",
         f"{config.node.spool}/{MEMBERS_FILE}",
@@ -607,11 +608,11 @@ def restore(
     for path in files:
         if _is_in_keys_directory(path, config):
             raise BackupDamaged(f"it contains {path}, but backups never contain keys")
-    files = {  # the platform may have provided some, such as Kubernetes with its Secrets
-        path: text
-        for path, text in files.items()
-        if path.is_relative_to(directory) or not path.is_file()
-    }
+    anchor_path = config.path(config.node.voters)
+    for path in list(files):
+        # Kubernetes provides its Secrets, and an operator may have saved a newer trust anchor.
+        if path.is_file() and (path == anchor_path or not path.is_relative_to(directory)):
+            del files[path]
     new_paths = [*files, keys, spool / "vault", config.path(config.node.data)]
     _check_destinations(new_paths, directory, outside=outside)
     with _creating_paths(new_paths, directory):

@@ -24,6 +24,7 @@ from node.errors import Unavailable
 from node.peers import PeerUnavailable, RpcError
 from node.replica.messages import PEER_MESSAGE, BlocksRequest, CertifiedBlocks
 from node.runtime.node import Node
+from node.sync.trust_anchor import AnchorUpdater
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 
@@ -66,6 +67,7 @@ class BlockFetcher:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._saved_members: dict[str, str] = {}
+        self._anchor_updater = AnchorUpdater(node)
         self._save_task: asyncio.Task[None] | None = None
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
@@ -89,7 +91,7 @@ class BlockFetcher:
         return [address for node_id, address in addresses.items() if node_id not in member_ids]
 
     async def _save_members(self) -> None:
-        """Update the members file if this node is a member and the membership has changed."""
+        """Update the members file and the trust anchor, if this node is a member."""
         node = self._node
         if node.identity.node_id not in node.replica.members:
             return
@@ -109,6 +111,7 @@ class BlockFetcher:
                 content = msgspec.json.encode(members)
                 await asyncio.to_thread(write_atomically, path, content, mode=0o600)
                 self._saved_members = members
+        await self._anchor_updater.update()
 
     async def run(self) -> None:
         """Periodically poll the fallback addresses for blocks, and update the members file.

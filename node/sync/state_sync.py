@@ -21,20 +21,16 @@ from typing import Any, TypeVar
 
 import structlog
 
-from audit.proofs.trust import TrustRoot
 from consensus.messages import PROTOCOL_VERSION
 from contracts import consortium
 from ledger import store_keys
-from ledger.anchors import Anchor
 from ledger.blocks import parse_block_header
 from ledger.codec import encode
 from ledger.errors import LedgerError, Malformed
-from ledger.genesis import GenesisFile
 from ledger.signatures import verify
 from ledger.store_keys import prefix_end
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity
-from node.errors import ConfigInvalid
 from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.dialer import Resolver
 from node.peers.frames import Hello
@@ -56,6 +52,7 @@ from node.replica.write_buffer import WriteBuffer
 from node.runtime.node import Node
 from node.storage.leveldb import LedgerStore, Snapshot, open_node_store
 from node.sync.block_sync import load_known_addresses
+from node.sync.trust_anchor import load_anchor
 from node.system.periodic import run_periodically
 from node.system.rate_limit import RateLimiter
 from node.system.threads import in_thread
@@ -237,25 +234,6 @@ class SnapshotServer:
 # sync.
 
 
-def load_anchor(config: Config, genesis: GenesisFile) -> Anchor | None:
-    """Return the trust anchor that came with this node's admission, or None if it has none.
-
-    Raises:
-        ConfigInvalid: The voter chain file is unreadable or invalid.
-    """
-    path = config.path(config.node.voters)
-    try:
-        return TrustRoot(genesis, path.read_bytes()).anchor
-    except FileNotFoundError:
-        log.warning("no trust anchor for state sync; trusting the genesis voters", path=str(path))
-        return None
-    except (OSError, LedgerError) as error:
-        raise ConfigInvalid(
-            f"{path} is not a voter chain of this ledger: {error}",
-            remedy="Download /verify/voters.json again from a member's node.",
-        ) from None
-
-
 async def wait_for_snapshot_source(node: Node, *, tried: bool) -> str:
     """Wait until this node has under a tenth of the ledger and a member offers a snapshot.
 
@@ -294,6 +272,9 @@ async def find_offer(node: Node) -> str | None:
     """
     assert node.network is not None, "the node has been started"
     anchor = await in_thread(load_anchor, node.config, node.genesis)
+    if anchor is None:
+        path = node.config.path(node.config.node.voters)
+        log.warning("no trust anchor for state sync; trusting the genesis voters", path=str(path))
     connected = sorted(node.network.connected)
     for peer in random.sample(connected, len(connected)):
         member = consortium.get_node(node.view(), peer)

@@ -3,8 +3,10 @@
 import ast
 import asyncio
 import json
+import os
 import re
 import shutil
+import subprocess
 import tempfile
 import time
 import zipfile
@@ -284,8 +286,12 @@ def test_guide_compares_all_nodes(auditor: Auditor) -> None:
 @on_city
 def test_guide_proves_one_exchange(city: City, auditor: Auditor) -> None:
     prove, check = page_section("Get evidence for one exchange", guide="auditing.md")
-    [check_with_anchor] = page_section("Trust anchors", guide="auditing.md")
+    download_anchor, check_with_anchor = page_section("Trust anchors", guide="auditing.md")
     auditor.run(prove)
+    environment = os.environ | auditor.variables
+    subprocess.run(
+        ["bash", "-c", download_anchor], cwd=auditor.directory, env=environment, check=True
+    )
     for command in (check, check_with_anchor):
         text = " ".join(auditor.run(command).split())
         assert re.search(rf"civil-affairs released data from .*{RESIDENTS}\) to health", text)

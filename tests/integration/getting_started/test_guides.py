@@ -286,9 +286,9 @@ def test_existing_api_is_published_and_called(dev: DevConsortium, terminal: Term
     assert response.endswith(body.strip()) and "concordat-receipt: " in response.lower()
     assert (terminal.directory / "certificate.pdf").read_bytes().startswith(b"%PDF-")
 
-    *write, prove, check = page_section("Write, and prove the filing", guide="services.md")
+    *write, prove, anchor, check = page_section("Write, and prove the filing", guide="services.md")
     assert terminal.run(write) == terminal.run(write) == '{"reference":"M-0001"}'
-    assert "report_move" in terminal.run([prove, check])
+    assert "report_move" in terminal.run([prove, anchor, check])
 
     errors = terminal.run(page_section("Tell the errors apart", guide="services.md")).lower()
     assert re.findall(r"http/1.1 (\d+)", errors) == ["404", "404", "400"]
