@@ -55,6 +55,9 @@ class NodeSection:
     host_backup_key: str = _setting(
         "", "for a hosted department: the host's backup key; `concordat-node host` sets it"
     )
+    trust_clock: bool = _setting(
+        False, "follow every clock jump without `confirm-time`; only for trials with sample data"
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,7 +65,11 @@ class VaultLocked(Unavailable):
 
 
 class SigningUnavailable(Unavailable, SignerError):
-    """A key in a PKCS#11 token cannot sign at the moment."""
+    """The node cannot sign at the moment, usually because its PKCS#11 token has failed."""
+
+
+class ClockUnconfirmed(SigningUnavailable):
+    """The node signs nothing, because its clock is too far ahead of its trusted time."""
 
 
 class StatsNotReady(NodeError):
@@ -173,7 +177,7 @@ def describe_unavailable(error: Exception) -> tuple[str, str]:
 
     The path and cause of a failure appear only in the local alarms.
     """
-    if isinstance(error, VaultLocked):
+    if isinstance(error, VaultLocked | ClockUnconfirmed):
         return "busy", str(error)
     if isinstance(error, SigningUnavailable):
         return "signing-unavailable", (

@@ -43,6 +43,14 @@ groups:
           summary: "{{ $labels.instance }} cannot sign with its hardware security module"
           description: "It refuses writes and exchanges. Run `concordat-node doctor` there: the `hsm` check gives the remedy."
 
+      - alert: ConcordatClockUnconfirmed
+        expr: concordat_clock_unconfirmed == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is on hold: its clock is more than 36 hours ahead of its trusted time"
+          description: "If the clock is wrong, correct it. If it is right, run `concordat-node confirm-time` there."
+
       - alert: ConcordatClockSkew
         expr: concordat_clock_skew_seconds != 0
         for: 2m

@@ -160,6 +160,7 @@ class Cluster:
     Args:
         titles: The departments' full names by short name.
         launcher: A prefix for the commands that bootstrap the consortium and run its nodes.
+        trust_clock: Set `node.trust_clock`, so that the nodes survive a laptop's long sleep.
     """
 
     def __init__(
@@ -168,9 +169,11 @@ class Cluster:
         titles: Mapping[str, str] = TITLES,
         *,
         launcher: tuple[str, ...] = (),
+        trust_clock: bool = False,
     ) -> None:
         self.folder = folder
         self._launcher = launcher
+        self._trust_clock = trust_clock
         self.titles = titles
         ports = free_ports(2 * len(titles) + 2)
         self.spare_ports = ports[-2:]
@@ -238,6 +241,11 @@ class Cluster:
             *("--rpc-listen", f"{department.host}:{department.rpc_port}"),
             *("--http-listen", f"{department.host}:{department.http_port}"),
         )
+        if self._trust_clock:
+            path = department.folder / "node.toml"
+            text = path.read_text(encoding="utf-8")
+            text = text.replace("[node]\n", "[node]\ntrust_clock = true\n")
+            path.write_text(text, encoding="utf-8")
 
     def _sign(self, department: Department, fingerprint: str) -> None:
         self._run(

@@ -52,7 +52,7 @@ class Story:
 def run_demo(*, keep: bool) -> int:
     """Run all scenes, and return the exit code. With `keep`, leave the cluster running."""
     folder = Path(tempfile.mkdtemp(prefix="concordat-demo-"))
-    cluster = Cluster(folder)
+    cluster = Cluster(folder, trust_clock=True)
     interrupts = (signal.SIGINT, signal.SIGTERM)
     previous = [signal.signal(number, signal.default_int_handler) for number in interrupts]
     is_kept = False

@@ -27,7 +27,6 @@ import json
 import os
 import shutil
 import tarfile
-import time
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -88,6 +87,7 @@ from node.errors import (
 from node.exchange.vault import Vault, check_vault_exists
 from node.health.checks import BACKUP_FILE
 from node.replica.errors import StoreCorrupt
+from node.runtime.clock_guard import read_guarded_time_ms
 from node.storage.erasable_table import copy_buckets, is_bucket
 from node.storage.leveldb import LedgerStore
 from node.storage.scoped_store import KEYRING_DIRECTORY
@@ -102,6 +102,7 @@ from node.system.files import (
     unavailable,
     write_atomically,
 )
+from node.system.trusted_time import TrustedTimeFile, system_time_ms
 
 VERSION = 2
 """Version of the backup format. Other versions are rejected."""
@@ -187,7 +188,7 @@ def create_backup(config_path: Path, target: Path) -> Backup:
         backup = Backup(
             department=config.node.department,
             node_id=identity.node_id.hex(),
-            created_ms=time.time_ns() // 1_000_000,
+            created_ms=read_guarded_time_ms(config),
             config=config.file.resolve().name,
             files=files,
             secret=read_key_file(keys / "secret.key"),
@@ -632,6 +633,7 @@ def restore(
         enrolment, text = None, files[config.file]
         if rpc_address is not None or not is_hosted(config):
             enrolment, text = _enrol_restored_node(config, identity, backup, genesis, rpc_address)
+            TrustedTimeFile(keys).write(system_time_ms())
         write_atomically(config.file, text, mode=0o600)
     return RestoreResult(backup, config, enrolment, proposal)
 

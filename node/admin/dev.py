@@ -355,6 +355,7 @@ def _create_consortium(
             title=name.replace("-", " ").title(),
             rpc_address=f"{name}:7400" if separate_hosts else f"127.0.0.1:{port + 1 + number}",
             http_listen=http_listen if separate_hosts else addresses.get(name, http_listen),
+            trust_clock=True,
         ).enrolment.department
         for number, name in enumerate(names)
     ]

@@ -8,7 +8,6 @@ references. Uncertified blocks are thereby dropped, and no state is taken on tru
 kept as evidence.
 """
 
-import time
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -49,6 +48,7 @@ from node.replica.nonce_filter import NonceFilter
 from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
+from node.runtime.clock_guard import read_guarded_time_ms
 from node.storage.leveldb import LedgerStore, StateView
 from node.system.files import write_atomically
 
@@ -89,7 +89,7 @@ def draft_genesis(config: Config, *, suspended: Sequence[str]) -> GenesisFile:
                 certificate,
                 voters=choose_voters(chain.view, chain.tip.voters.voters, suspended),
                 suspended=suspended,
-                created_ms=time.time_ns() // 1_000_000,
+                created_ms=read_guarded_time_ms(config),
             )
         finally:
             replayer.store.close()

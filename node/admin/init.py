@@ -38,6 +38,7 @@ from node.credentials.identity import (
 from node.credentials.pkcs11 import Pkcs11Uri
 from node.errors import ConfigInvalid
 from node.system.files import make_directory, write_atomically
+from node.system.trusted_time import TrustedTimeFile, system_time_ms
 
 CONFIG_TEMPLATE = """\
 # Configuration of a Concordat node. All settings are described in node.example.toml, in the
@@ -75,6 +76,7 @@ def init_node(
     recovery: RecoveryKey | None = None,
     translations: Translations = (),
     token: Pkcs11Uri | None = None,
+    trust_clock: bool = False,
 ) -> EnrolmentFile:
     """Create a node's keys, configuration and enrolment file in `directory`.
 
@@ -86,6 +88,7 @@ def init_node(
         recovery: The department's recovery key, which also decrypts the node's backups. Only its
             public keys and the backup key that derives from it are stored.
         token: The token in which to generate the checkpoint and record keys, if any.
+        trust_clock: The setting `node.trust_clock`.
 
     Raises:
         IdentityInvalid: Keys already exist.
@@ -117,10 +120,11 @@ def init_node(
             write_atomically(directory / "genesis.json", join.to_json())
         if recovery is not None:
             BackupKey.derive(recovery).save(directory / "keys")
+        TrustedTimeFile(directory / "keys").write(system_time_ms())
         settings = {
             "rpc_listen": rpc_listen,
             "http_listen": http_listen,
-            "node_settings": "",
+            "node_settings": "trust_clock = true\n" if trust_clock else "",
         }
         write_atomically(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
     except BaseException:

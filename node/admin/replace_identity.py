@@ -56,6 +56,7 @@ from node.replica.errors import StoreCorrupt
 from node.storage.leveldb import LedgerStore, StateView, check_store, check_store_exists
 from node.storage.watermark import WatermarkFile
 from node.system.files import write_atomically
+from node.system.trusted_time import TrustedTimeFile, system_time_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +216,7 @@ def _generate_identity(keys: Path, vault: Path, token: Pkcs11Uri | None) -> Iden
     with suppress(FileNotFoundError):
         backup_key = (keys / BACKUP_KEY_FILE).read_bytes()
         write_atomically(new_keys / BACKUP_KEY_FILE, backup_key, mode=0o600)
+    TrustedTimeFile(new_keys).write(system_time_ms())
     return load_identity(new_keys)
 
 

@@ -9,6 +9,7 @@ records with the same nonce, and the contracts accept only one of them.
 """
 
 import secrets
+from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import NamedTuple
@@ -80,7 +81,11 @@ def _cache_cost(entry: _CachedRecord) -> int:
 
 
 class RecordSigner:
-    """Builds records in a department's name, and signs them with its record key on this node."""
+    """Builds records in a department's name, and signs them with its record key on this node.
+
+    Args:
+        check_clock: Raises `SigningUnavailable` if the clock must not be used for a record.
+    """
 
     def __init__(
         self,
@@ -91,11 +96,13 @@ class RecordSigner:
         clock: Clock,
         store: StoreReader,
         valid_ms: int = VALID_MS,
+        check_clock: Callable[[], None] = lambda: None,
     ) -> None:
         self._ledger_id = ledger_id
         self.department = department
         self.identity = identity
         self._clock = clock
+        self._check_clock = check_clock
         self._store = store
         self._validity_ms_max = valid_ms
         self._ledger_window_ms = valid_ms
@@ -201,6 +208,7 @@ class RecordSigner:
 
     def _sign_header(self, header: RecordHeader, *, attachment: bytes | None) -> Record:
         """Sign a header with this node's key, with a validity period that starts now."""
+        self._check_clock()
         now_ms = self._clock.now_ms()
         validity_ms = self._get_validity_ms(now_ms)
         header = msgspec.structs.replace(

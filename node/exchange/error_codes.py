@@ -81,7 +81,7 @@ FAILURES: dict[str, Explanation] = {
         "Retry. If the error persists, check the provider's status.",
     ),
     "out-of-service": Explanation(
-        "The provider's node is stopping, or no longer participates because its key is disabled.",
+        "The provider's node is stopping, is on hold because of its clock, or has a disabled key.",
         "Use another node of that department, or contact its operator.",
     ),
     "disk-unavailable": Explanation(

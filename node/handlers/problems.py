@@ -219,6 +219,13 @@ PROBLEMS: dict[str, ProblemType] = {
         "install a newer version, enrol a new node with `concordat-node replace-identity`, or, "
         "if this node is retired, run `concordat-node init` and `--join` in a new directory.",
     ),
+    "clock-unconfirmed": ProblemType(
+        503,
+        "This node is on hold because it cannot tell whether its clock is right. The request had "
+        "no effect.",
+        "Try again later. The node's operator must correct the clock or, if it is right, run "
+        "`concordat-node confirm-time`.",
+    ),
     "blocks-missing": ProblemType(
         503,
         "This node is new, and is still backfilling the older blocks that this request needs.",

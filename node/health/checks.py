@@ -26,7 +26,7 @@ from cryptography import x509
 
 from contracts.calendars import DAY_MS
 from ledger.errors import LedgerError
-from ledger.timestamps import format_date
+from ledger.timestamps import format_date, format_time
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity, read_disabled_marker
 from node.credentials.tls_certificate import create_tls_context, tls_files
@@ -37,9 +37,11 @@ from node.peers import DialFailure
 from node.privacy.issuer_keys import IssuerStatus
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
+from node.runtime.clock_guard import HOLD_REMEDY, describe_hold
 from node.runtime.peer_monitor import format_skew
 from node.storage.leveldb import check_store_exists
 from node.system.files import FREE_BYTES_MIN, unavailable, write_atomically
+from node.system.trusted_time import ClockReading
 
 State = Literal["ok", "warning", "failed"]
 
@@ -337,6 +339,25 @@ def check_issuers(issuers: Sequence[IssuerStatus]) -> list[HealthCheck]:
             text = LocalizedText("the signing keys of %(url)s are available", url=url)
             checks.append(HealthCheck("issuers", "ok", text))
     return checks
+
+
+def check_trusted_time(reading: ClockReading) -> HealthCheck | None:
+    """Report a system clock that is far from the trusted time, or return None."""
+    if reading.is_on_hold:
+        return HealthCheck("clocks", "failed", describe_hold(reading), HOLD_REMEDY)
+    if not reading.is_far_behind:
+        return None
+    text = LocalizedText(
+        "this machine's clock shows %(clock)s, long before the last time that this node trusts, "
+        "%(trusted)s",
+        clock=format_time(reading.system_ms),
+        trusted=format_time(reading.trusted_ms),
+    )
+    remedy = LocalizedText(
+        "If the clock is wrong, correct it. If it is right, run `concordat-node confirm-time`, "
+        "so that the node notices forward jumps again."
+    )
+    return HealthCheck("clocks", "failed", text, remedy)
 
 
 def check_clocks(peers: Sequence[PeerState], *, own_skew_ms: int, tolerance_ms: int) -> HealthCheck:

@@ -27,6 +27,7 @@ from node.health.checks import (
     check_clocks,
     check_issuers,
     check_peers,
+    check_trusted_time,
     is_healthy,
     read_local_stats,
     run_local_checks,
@@ -41,6 +42,7 @@ from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.replica.rollback_guard import ReplicaStatus
+from node.runtime.clock_guard import HOLD_REMEDY
 from node.runtime.node import Node
 from node.storage.sync_monitor import Store
 from node.system.periodic import run_periodically
@@ -67,7 +69,7 @@ SYNC_MS_MAX = 86_400_000
 
 _REPORTED_BY_OTHER_CHECKS = frozenset(
     {"peer-unreachable", "clock-skew", "clock-wrong", "ledger-ahead", "source-incompatible"}
-    | {"email-failed", "signing-unavailable"}
+    | {"clock-unconfirmed", "email-failed", "signing-unavailable"}
     | {status.value for status in ReplicaStatus}
 )
 """Alarm codes that a dedicated check reports."""
@@ -164,7 +166,7 @@ class Health:
             checks = self.live_checks()
         disk = node.syncs.get_slow_disk("ledger")
         sync_ms = 0 if disk is None else min(round(disk.duration_s * 1000), SYNC_MS_MAX)
-        response = HealthResponse(node.clock.now_ms(), checks, sync_ms)
+        response = HealthResponse(node.clock.read().system_ms, checks, sync_ms)
         yield msgspec.json.encode(response, enc_hook=str)
 
     async def watch_peer_disks(self) -> None:
@@ -201,7 +203,7 @@ class Health:
             *self._check_latency(),
             self._check_ledger(),
             check_peers(peers),
-            self._check_clocks(peers),
+            check_trusted_time(self._node.clock.read()) or self._check_clocks(peers),
             self._check_version(),
             *check_issuers([self._issuer_keys.get_status(url) for url in issuers]),
             *self._check_hsm(),
@@ -289,6 +291,10 @@ class Health:
             own_skew_ms=node.peer_monitor.own_skew_ms,
             tolerance_ms=node.config.rpc.clock_tolerance_ms,
         )
+        connected = [] if node.network is None else sorted(node.network.connected)
+        on_hold = [peer for peer in connected if node.peer_monitor.is_on_hold(peer)]
+        if on_hold and check.state == "ok":
+            return HealthCheck("clocks", "warning", *self._describe_peers_on_hold(on_hold))
         ahead = node.alarms.get_details("ledger-ahead")
         if ahead and check.state == "ok":
             return HealthCheck("clocks", "warning", ahead[-1], ALARMS["ledger-ahead"].remedy)
@@ -397,8 +403,8 @@ class Health:
     def not_ready_reason(self) -> NotReadyReason | None:
         """Return why the node cannot get records certified, or None if it is ready."""
         node = self._node
-        if node.out_of_service is not None:
-            return NotReadyReason(node.out_of_service, _out_of_service_remedy(node.status))
+        if outage := node.out_of_service:
+            return NotReadyReason(outage, _out_of_service_remedy(node.status))
         if node.identity.node_id not in node.replica.members:
             remedy = LocalizedText(
                 "Ask another member to propose its enrolment with `concordat consortium propose`."
@@ -411,6 +417,8 @@ class Health:
                 "this node has not been admitted to the consortium, or has not learned of it yet"
             )
             return NotReadyReason(text, remedy)
+        if on_hold := self._voters_on_hold():
+            return on_hold
         if node.replica.raft.leader is not None:
             return self._missing_voters()
         reason = self._missing_voters() or self._missing_inbound_connections()
@@ -424,6 +432,32 @@ class Health:
                 _WAIT_REMEDY,
             )
         return _ELECTING
+
+    def _voters_on_hold(self) -> NotReadyReason | None:
+        """Report the voters that are on hold, if the others are too few for a certificate."""
+        node = self._node
+        reached = {node.identity.node_id}
+        if node.network is not None:
+            reached |= node.network.connected
+        byzantine_voters = node.genesis.genesis.byzantine_voters
+        for voters in node.tip().voters.sets():
+            running = [voter for voter in voters if voter in reached]
+            on_hold = [voter for voter in running if node.peer_monitor.is_on_hold(voter)]
+            needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
+            if on_hold and len(running) - len(on_hold) < needed:
+                return self._describe_peers_on_hold(on_hold)
+        return None
+
+    def _describe_peers_on_hold(self, peers: Sequence[NodeId]) -> NotReadyReason:
+        text = LocalizedText(
+            "other nodes are on hold because of their clocks: %(names)s",
+            names=join_localized([self.describe_node(peer) for peer in peers]),
+        )
+        remedy = LocalizedText(
+            "Ask their operators to correct the clock or, if it is right, to run `concordat-node "
+            "confirm-time`."
+        )
+        return NotReadyReason(text, remedy)
 
     def _missing_inbound_connections(self) -> NotReadyReason | None:
         node = self._node
@@ -513,6 +547,8 @@ _ELECTING = NotReadyReason(
 
 def _out_of_service_remedy(status: ReplicaStatus) -> str:
     """Return the remedy for a node that is out of service with this status."""
+    if not status.is_final:
+        return HOLD_REMEDY
     if status is ReplicaStatus.OUTDATED:
         return LocalizedText("Install a newer version of Concordat, and restart the node.")
     if status is ReplicaStatus.SUPERSEDED:

@@ -8,6 +8,9 @@ from node.runtime.node import Node
 ALWAYS_SERVED = ("/healthz", "/readyz", "/v1/status", "/v1/metrics", "/v1/openapi.json")
 """Routes that a node still serves when it is out of service."""
 
+STATIC_PREFIX = "/console/static/"
+"""The console's style sheets and fonts, which its error pages need."""
+
 NEEDS_BACKFILL = re.compile(
     r"/v1/(records|blocks|ledger|exchanges|reports|openings|subject-accesses)(/.*)?|/tile/.*"
     r"|/v1/grants/[^/]+/(receipts|history|proof)|/v1/policies/[^/]+/[^/]+"
@@ -23,9 +26,16 @@ SERVED_DURING_BACKFILL = re.compile(
 
 
 def check_in_service(node: Node, path: str) -> None:
-    """Raise the Problem `out-of-service` if the node no longer serves this path."""
-    if node.out_of_service is not None and path not in ALWAYS_SERVED:
-        raise Problem("out-of-service", node.out_of_service)
+    """Raise the Problem `out-of-service` or `clock-unconfirmed` unless the node serves this path.
+
+    A node on hold refuses reads too, because it cannot tell which tokens and grants have expired.
+    """
+    reason = node.out_of_service
+    if reason is None or path in ALWAYS_SERVED or path.startswith(STATIC_PREFIX):
+        return
+    if node.status.is_final:
+        raise Problem("out-of-service", reason)
+    raise Problem("clock-unconfirmed", reason, retry_after_ms=10_000)
 
 
 def check_backfilled(node: Node, path: str) -> None:

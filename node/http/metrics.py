@@ -109,6 +109,11 @@ class _NodeCollector(Collector):
             "messages_dropped", "Messages to other nodes that were dropped", node.messages_dropped
         )
         yield _gauge(
+            "clock_unconfirmed",
+            "1 while this node is on hold because its clock is far ahead of its trusted time",
+            node.clock.is_on_hold,
+        )
+        yield _gauge(
             "clock_skew_seconds",
             "How far this node's clock is ahead of most others; 0 within the tolerance",
             node.peer_monitor.own_skew_ms / 1000,

@@ -80,6 +80,11 @@ ALARMS: dict[str, Explanation] = {
         "`rpc.clock_tolerance_ms`. Its records may be refused as `not-yet-valid`.",
         "Correct this machine's clock.",
     ),
+    "clock-unconfirmed": Explanation(
+        "This node's clock is more than 36 hours ahead of the last time that it trusts. The node "
+        "is on hold: it fetches certified blocks, but does not vote, sign or serve requests.",
+        "If the clock is wrong, correct it. If it is right, run `concordat-node confirm-time`.",
+    ),
     "ledger-ahead": Explanation(
         "The latest block has a timestamp in the future, because most clocks were wrong. The "
         "ledger keeps running, but ledger time does not advance until the clocks have caught up.",

@@ -13,6 +13,7 @@ by calling its methods, then collects its effects with `effects()` and carries t
 | `read_barrier(request_id)`        | a client requests a linearizable read               |
 | `on_verified(effect, results)`    | the jobs of a `Verify` effect are done              |
 | `on_persisted(number)`            | the batch of a `Persist` effect is durable          |
+| `set_paused(is_paused)`           | the node must stop or resume voting and signing     |
 | `begin_inputs()` … `end_inputs()` | around several inputs, to process them all together |
 
 | effect           | the runtime must                                                          |

@@ -188,6 +188,7 @@ class Replica:
         self._known_leader: NodeId | None = None
         self._ticks = 0
         self._is_busy = True
+        self._is_paused = False
         self._eager_until: dict[NodeId, int] = {}  # by node, including this one: the last tick
         self._last_index_at_tick = 0
         self._peer_versions: dict[NodeId, int] = {}
@@ -257,13 +258,13 @@ class Replica:
         """Advance one tick and run all timers."""
         for voter in self._rollback_check.tick(self.chain.tip.voters):
             self._send(voter, PromiseRequest())
-        if self._rollback_check.status is ReplicaStatus.ACTIVE:
+        if self._is_active:
             self.raft.tick()
         self._proposer.tick()
         self._mempool.tick()
         self._block_server.tick(self._effects.durable)
         self._buffer.request_flush()
-        self._block_sync.tick(leaderless=self.raft.leader is None)
+        self._block_sync.tick(leaderless=self._is_paused or self.raft.leader is None)
         self._peer_promises.tick()
         self.nonces.load()
         self._backfill.tick()
@@ -394,7 +395,7 @@ class Replica:
 
     def read_barrier(self, request_id: int) -> None:
         """Start a linearizable read of everything committed so far. `BarrierReady` follows."""
-        if self._rollback_check.is_participating:
+        if self._rollback_check.is_participating and not self._is_paused:
             self.raft.read_index(request_id)
         else:
             self._effects.emit(ports.BarrierReady(request_id, None))
@@ -419,6 +420,20 @@ class Replica:
     def step_down(self) -> None:
         """Give up leadership immediately, because the disk has stalled or the node is stopping."""
         self._proposer.step_down()
+        self._iterate()
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Stop or resume proposing, voting and signing. Block sync continues meanwhile.
+
+        Raft receives neither ticks nor messages during a pause, as if the process were suspended.
+        """
+        if is_paused == self._is_paused:
+            return
+        self._is_paused = is_paused
+        if is_paused:
+            self._proposer.step_down()
+        else:
+            self._block_sync.on_leader_changed()  # stops polling for blocks
         self._iterate()
 
     def transfer_leadership(self) -> None:
@@ -495,7 +510,7 @@ class Replica:
         input, so that the replica's timers are correct whenever something happens.
         """
         is_idle = (
-            self._rollback_check.status is ReplicaStatus.ACTIVE
+            self._is_active
             and self.raft.role is Role.FOLLOWER
             and self.raft.leader is not None
             and not self._is_busy
@@ -592,7 +607,9 @@ class Replica:
                 self._rollback_check.drop_void_promises(self.raft)
             if self._block_sync.target_height:
                 self._request_blocks()
-            if self._execute() | self._proposer.propose() or ready.committed:
+            has_executed = self._execute()
+            has_proposed = not self._is_paused and self._proposer.propose()
+            if has_executed or has_proposed or ready.committed:
                 continue
             if not self._flush_batch() or (accepts_entries and self._executor.is_idle):
                 break
@@ -636,14 +653,16 @@ class Replica:
         return progressed
 
     @property
+    def _is_active(self) -> bool:
+        return self._rollback_check.status is ReplicaStatus.ACTIVE and not self._is_paused
+
+    @property
     def _may_sign(self) -> bool:
         """True if this node is active and has all blocks.
 
         Until the backfill is complete, it does not know every used nonce.
         """
-        return (
-            self._rollback_check.status is ReplicaStatus.ACTIVE and not self.chain.snapshot_height
-        )
+        return self._is_active and not self.chain.snapshot_height
 
     def _run_backfill(self) -> None:
         """Backfill one block if this node is otherwise idle, and request more."""
@@ -863,7 +882,7 @@ class Replica:
         self._peer_promises.observe(sender, message)
         if self.status is ReplicaStatus.RECOVERING and not self._may_respond(message):
             return
-        if not self._rollback_check.is_participating:
+        if self._is_paused or not self._rollback_check.is_participating:
             return
         self.raft.step(sender, message)
         if isinstance(message, messages.Append) and sender == self.raft.leader:

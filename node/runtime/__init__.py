@@ -8,6 +8,7 @@ Start with `node`, whose class `Node` is the facade for the rest of the server. 
 - `store_writer`: writes the replica's batches durably.
 - `transport`: carries the replica's messages to and from peers.
 - `key_guard`: disables the signing keys after a rollback or retirement.
+- `clock_guard`: saves the trusted time, and reports a hold after a large clock jump.
 - `notifier`: lets coroutines wait for record outcomes, block heights and read barriers.
 - `signature_pool`: verifies signatures in parallel.
 - `peer_monitor`: raises alarms about unreachable peers and clock skew.

@@ -28,6 +28,7 @@ class ReplicaDriver:
         tick_ms: Duration of a Raft tick.
         run_effects: Executes the replica's effects at the end of each step.
         check_clocks: Called every `CLOCK_CHECK_TICKS` ticks.
+        should_pause: Polled before each step's inputs. While true, the replica is paused.
         should_step_down: Polled at each wake-up. If true, a leader steps down at once.
         should_transfer_leadership: Polled at each wake-up. If true, a leader starts a transfer.
 
@@ -45,6 +46,7 @@ class ReplicaDriver:
         tick_ms: int,
         run_effects: Callable[[], None],
         check_clocks: Callable[[], None],
+        should_pause: Callable[[], bool],
         should_step_down: Callable[[], bool],
         should_transfer_leadership: Callable[[], bool],
     ) -> None:
@@ -57,6 +59,7 @@ class ReplicaDriver:
         self._tick_s = tick_ms / 1000
         self._run_effects = run_effects
         self._check_clocks = check_clocks
+        self._should_pause = should_pause
         self._should_step_down = should_step_down
         self._should_transfer_leadership = should_transfer_leadership
         self._ticker = Ticker(
@@ -89,8 +92,7 @@ class ReplicaDriver:
     def schedule_step(self) -> None:
         """Schedule one step for all inputs of this loop iteration."""
         if not self.step_scheduled:
-            self.step_scheduled = True
-            self._replica.begin_inputs()
+            self._begin_step()
             self._loop.call_soon(self._step)
             if self._ticker.idle:
                 self._feed_ticks()
@@ -127,6 +129,11 @@ class ReplicaDriver:
         log.error("fatal error, stopping the node", error=str(cause), remedy=cause.remedy)
         self.failed.set_result(cause)
 
+    def _begin_step(self) -> None:
+        self.step_scheduled = True
+        self._replica.begin_inputs()
+        self.feed(lambda: self._replica.set_paused(self._should_pause()))
+
     def _step(self) -> None:
         self.step_scheduled = False
         if self.stopped or self.failed.done():
@@ -149,8 +156,7 @@ class ReplicaDriver:
             self.feed(self._replica.step_down)
         already_scheduled = self.step_scheduled
         if not already_scheduled:
-            self.step_scheduled = True
-            self._replica.begin_inputs()
+            self._begin_step()
         self._feed_ticks()
         if self._should_transfer_leadership():
             self.feed(self._replica.transfer_leadership)

@@ -26,7 +26,7 @@ from ledger.records import Record
 from ledger.signatures import self_test, verify
 from ledger.state_tree import UnflushedPageCache
 from ledger.tree import TILE_ROOTS_MAX, TileRoots
-from ledger.types import NodeId
+from ledger.types import Height, NodeId
 from node.config import Config, replica_settings
 from node.credentials.identity import is_hosted, load_genesis
 from node.errors import IdentityInvalid, SigningUnavailable, describe_unavailable
@@ -39,6 +39,7 @@ from node.replica.messages import CertifiedBlocks
 from node.replica.ports import Rejected
 from node.replica.replica import Replica
 from node.replica.rollback_guard import ReplicaStatus
+from node.runtime.clock_guard import ClockGuard
 from node.runtime.driver import ReplicaDriver
 from node.runtime.effects import EffectExecutor
 from node.runtime.election_monitor import ElectionMonitor
@@ -72,14 +73,6 @@ log = structlog.get_logger("concordat")
 Wait = Literal["certified", "committed"]
 
 
-class SystemClock:
-    """The machine's wall clock."""
-
-    def now_ms(self) -> int:
-        """Return Unix time in milliseconds."""
-        return time.time_ns() // 1_000_000
-
-
 @dataclass(frozen=True, slots=True)
 class OutcomeUnknown:
     """The result of a submission that timed out. The record may still be accepted."""
@@ -93,7 +86,8 @@ class Node:
     Attributes:
         ledger_id: The current ledger's id, for signatures.
         first_ledger_id: The id for commitments and derived ids, which a successor ledger keeps.
-        clock: This machine's wall clock.
+        clock: This machine's wall clock, guarded against large forward jumps.
+        clock_guard: Reports whether such a jump has put the node on hold.
         ledger_clock: The clock for record timestamps and for the ledger's rules.
         tile_roots: Cache of the roots of full Merkle tiles. Thread-safe.
         state_pages: Cache of the unflushed state pages, for proofs. Thread-safe.
@@ -124,12 +118,18 @@ class Node:
         self.ledger_id = self.genesis.ledger_id
         self.first_ledger_id = self.genesis.first_ledger_id
         self.department = config.node.department
-        self.clock = SystemClock()
+        self.alarms = Alarms()
+        self.clock_guard = ClockGuard(
+            config,
+            self.alarms,
+            genesis_ms=self.genesis.genesis.created_ms,
+            get_quorum_time_ms=self._get_quorum_time_ms,
+        )
+        self.clock = self.clock_guard.clock
         self.store = store or open_node_store(config.path(config.node.data), keys=keys_directory)
         self.tile_roots: TileRoots = GenerationalCache(TILE_ROOTS_MAX)
         self.state_pages = UnflushedPageCache()
         self._watermark = WatermarkFile(keys_directory / "watermark")
-        self.alarms = Alarms()
         self.metrics = Metrics()
         self.in_maintenance = False
         self._loop_thread_id = get_ident()
@@ -163,6 +163,7 @@ class Node:
             tick_ms=config.rpc.tick_ms,
             run_effects=lambda: self._effects.run(),
             check_clocks=self.peer_monitor.check_clocks,
+            should_pause=lambda: self.clock.is_on_hold,
             # A leader whose disk has stalled must step down (R47 in docs/internals/pitfalls.md).
             should_step_down=lambda: writer.pending_s > election_s,
             should_transfer_leadership=lambda: self.in_maintenance and self.can_transfer_leadership,
@@ -216,7 +217,7 @@ class Node:
             on_problem=self._transport.on_problem,
             on_unreachable=self.peer_monitor.on_unreachable,
             on_time=self.peer_monitor.on_peer_time,
-            now_ms=self.clock.now_ms,
+            now_ms=self.peer_monitor.get_ping_time_ms,
             handlers={
                 **{name: self._while_serving(handler) for name, handler in handlers.items()},
                 **(out_of_service_handlers or {}),
@@ -349,7 +350,7 @@ class Node:
     def out_of_service(self) -> str | None:
         """A human-readable reason why the node is out of service, or None if it is in service."""
         if not self.status.is_final:
-            return None
+            return self.clock_guard.hold_reason
         if self.status is ReplicaStatus.OUTDATED:
             return "this node must be upgraded: it does not support the ledger's rules version"
         if self.status is ReplicaStatus.SUPERSEDED:
@@ -357,6 +358,14 @@ class Node:
                 "this ledger has been replaced by a successor ledger that this node has not joined"
             )
         return f"this node's keys are disabled ({self.status.value}): {self._keys.reason}"
+
+    def _get_quorum_time_ms(self) -> int:
+        """Return the latest Unix time that a certified block or a quorum's clocks have reached."""
+        time_ms = self.peer_monitor.get_quorum_time_ms()
+        chain, height = self.replica.chain, Height(self.events.certified_height)
+        if height > chain.snapshot_height:
+            time_ms = max(time_ms, chain.header(height).time_ms)
+        return time_ms
 
     # Inputs.
 

@@ -6,14 +6,16 @@ from statistics import median_low
 import structlog
 
 from contracts.consortium import get_node
+from ledger.checkpoints import signatures_needed
 from ledger.timestamps import format_time
 from ledger.types import NodeId
 from node.errors import LocalizedText
 from node.peers import DialFailure, Peer
 from node.replica.chain import LedgerClock
-from node.replica.ports import Alarm, Clock
+from node.replica.ports import Alarm
 from node.replica.replica import Replica
 from node.system.alarms import Alarms
+from node.system.trusted_time import GuardedClock
 
 log = structlog.get_logger("concordat")
 
@@ -63,6 +65,10 @@ LEDGER_AHEAD_TOLERANCE_MS = 10_000
 """How far the newest block's timestamp may be ahead of the local clock without an alarm."""
 
 
+ON_HOLD_TIME_MS = 0
+"""The time with which a node on hold responds to pings, since it does not know the real one."""
+
+
 class PeerMonitor:
     """Monitors peer reachability and clocks, and maintains their alarms. Not thread-safe.
 
@@ -71,13 +77,14 @@ class PeerMonitor:
     """
 
     def __init__(
-        self, replica: Replica, alarms: Alarms, clock: Clock, *, clock_tolerance_ms: int
+        self, replica: Replica, alarms: Alarms, clock: GuardedClock, *, clock_tolerance_ms: int
     ) -> None:
         self._replica = replica
         self._alarms = alarms
         self._clock = clock
         self._ledger_clock = LedgerClock(clock, replica.chain)
         self._clocks = PeerClocks(tolerance_ms=clock_tolerance_ms)
+        self._peer_times_ms: dict[NodeId, int] = {}
         self._seen_peers: set[NodeId] = set()
         self.unreachable: dict[NodeId, DialFailure] = {}
 
@@ -91,6 +98,28 @@ class PeerMonitor:
         """How far this node's clock is ahead of the majority, or 0 if it agrees with them."""
         active = [node_id for node_id in self._replica.members if not self._is_retired(node_id)]
         return self._clocks.own_skew_ms(nodes=len(active))
+
+    def is_on_hold(self, peer: NodeId) -> bool:
+        """Return True if the peer's latest response to a ping said that it is on hold."""
+        return self._peer_times_ms.get(peer) == ON_HOLD_TIME_MS
+
+    def get_ping_time_ms(self) -> int:
+        """Return this node's Unix time for pings, or `ON_HOLD_TIME_MS`."""
+        reading = self._clock.read()
+        return ON_HOLD_TIME_MS if reading.is_on_hold else reading.system_ms
+
+    def get_quorum_time_ms(self) -> int:
+        """Return the latest Unix time that enough other voters reported to certify a block, or 0.
+
+        An idle ledger has no recent block that could confirm the time.
+        """
+        chain = self._replica.chain
+        quorum_times_ms = []
+        for voters in chain.tip.voters.sets():
+            needed = signatures_needed(len(voters), byzantine_voters=chain.byzantine_voters)
+            times_ms = sorted(self._peer_times_ms.get(voter, 0) for voter in voters)
+            quorum_times_ms.append(times_ms[-needed])
+        return min(quorum_times_ms)
 
     def on_unreachable(self, peer: Peer, failure: DialFailure) -> None:
         """Raise an alarm for a peer that has been unreachable for a while, unless it is retired."""
@@ -118,6 +147,7 @@ class PeerMonitor:
             if node_id not in members or self._is_retired(node_id)
         }:
             self._seen_peers.discard(peer)
+            self._peer_times_ms.pop(peer, None)
             self._clocks.skew_ms.pop(peer, None)
             self.unreachable.pop(peer, None)
             self._alarms.clear("peer-unreachable", about=peer.hex())
@@ -125,7 +155,11 @@ class PeerMonitor:
 
     def on_peer_time(self, peer: NodeId, sent_ms: int, peer_time_ms: int) -> None:
         """Record the time in a peer's response to a ping that was sent at `sent_ms`."""
-        received_ms = self._clock.now_ms()
+        self._peer_times_ms[peer] = peer_time_ms
+        received_ms = self.get_ping_time_ms()
+        if ON_HOLD_TIME_MS in (sent_ms, peer_time_ms, received_ms):
+            self._clocks.skew_ms.pop(peer, None)
+            return
         self._clocks.record(
             peer, sent_ms=sent_ms, peer_time_ms=peer_time_ms, received_ms=received_ms
         )
@@ -156,7 +190,7 @@ class PeerMonitor:
     def _check_ledger_time(self, own_skew_ms: int) -> None:
         """Raise an alarm if ledger time is ahead of the local clock, unless that clock is wrong."""
         ahead_ms = self._ledger_clock.ahead_ms
-        if own_skew_ms or ahead_ms <= LEDGER_AHEAD_TOLERANCE_MS:
+        if own_skew_ms or self._clock.is_on_hold or ahead_ms <= LEDGER_AHEAD_TOLERANCE_MS:
             self._alarms.clear("ledger-ahead")
             return
         until = format_time(self._replica.chain.tip.time_ms)

@@ -141,15 +141,23 @@ def _background_workers(
     async def refresh_issuer_keys() -> None:
         await owner.shared.issuer_keys.refresh_due(list_issuer_urls(node.config, node.view()))
 
+    async def start_after_hold(job: Worker) -> None:
+        await node.clock_guard.wait_until_trusted()  # after a long shutdown, the time is outdated
+        await job()
+
     workers: list[Worker] = [
-        partial(announce, node, owner.signer),
+        node.clock_guard.run,
         block_fetcher.run,
-        owner.witness_client.run,
         owner.health.run,
         owner.health.watch_peer_disks,
         owner.health.lateness.run,
-        partial(run_periodically, refresh_issuer_keys, interval_s=ISSUER_POLL_INTERVAL_S),
         snapshot_server.run,
+        partial(watch_for_successor, node),
+    ]
+    jobs: list[Worker] = [
+        partial(announce, node, owner.signer),
+        owner.witness_client.run,
+        partial(run_periodically, refresh_issuer_keys, interval_s=ISSUER_POLL_INTERVAL_S),
         *(department.approver.run for department in owner.departments),
         *(AuditLog(department).run for department in owner.departments),
         *(department.usage_indexer.run for department in owner.departments),
@@ -158,14 +166,14 @@ def _background_workers(
         *(department.notice_sender.run for department in owner.departments),
         *(department.portals.run for department in owner.departments),
         *(department.subject_requests.store.run for department in owner.departments),
-        partial(watch_for_successor, node),
     ]
     if owner.usage_stats is not None:
         workers.append(owner.usage_stats.run)
     if signers := _list_token_signers(owner):
         probe = partial(probe_keys, signers, node.alarms)
         workers.append(partial(run_periodically, probe, interval_s=PROBE_INTERVAL_S))
-    return workers + _notification_workers(owner)
+    jobs += _notification_workers(owner)
+    return workers + [partial(start_after_hold, job) for job in jobs]
 
 
 def _list_token_signers(owner: DepartmentContext) -> list[Pkcs11Signer]:
@@ -267,6 +275,7 @@ def _create_signers(
         department=config.node.department,
         identity=identity,
         clock=node.ledger_clock,
+        check_clock=node.clock_guard.check,
         store=node.store,
     )
     return create_signer(), create_signer(valid_ms=BULK_VALID_MS)

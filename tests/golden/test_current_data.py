@@ -170,6 +170,7 @@ def test_golden_nodes_start_and_exchange_data(golden: Path) -> None:
         text += "\n[peers]\n" + "".join(f'"{key}" = "{at}"\n' for key, at in addresses.items())
         path.write_text(text, encoding="utf-8")
         each.tokens = known["tokens"][name]
+        run_command(concordat_node, "confirm-time", "--yes", "--config", path)
     try:
         cluster.start()
         client = cluster["housing"].client("steward")

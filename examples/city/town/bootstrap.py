@@ -109,7 +109,7 @@ class Town(Cluster):
             language: The language of all free text. Titles are published in every language.
             index_interval_ms: How often access logs are updated.
         """
-        super().__init__(folder, NODES)
+        super().__init__(folder, NODES, trust_clock=True)
         self.translator = Translator(language)
         self._settings = (*SETTINGS, f"index-interval-ms={index_interval_ms}")
         self.hosted_departments = select_hosted_departments(departments)

@@ -14,6 +14,7 @@ import click
 
 from node.admin.commands import (
     backup,
+    clock,
     diagnostics,
     enrolment,
     keys,
@@ -32,6 +33,7 @@ COMMANDS = (
     server.run,
     server.maintenance,
     server.dev,
+    clock.confirm_time,
     tokens.token,
     pseudonyms.resolve_pseudonym,
     keys.public_keys,

@@ -14,6 +14,7 @@ from node.config import load_config
 from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid
 from node.roles import ROLES
+from node.runtime.clock_guard import describe_hold, read_saved_clock
 
 
 @click.group()
@@ -64,6 +65,13 @@ def token_add(
     """
     config = load_config(config_path)
     expires_at_ms = time.time_ns() // 1_000_000 + days * DAY_MS
+    reading = read_saved_clock(config)
+    if reading is not None and reading.is_on_hold:
+        click.echo(
+            f"warning: {describe_hold(reading)}. If the clock is wrong, so is this token's expiry: "
+            "revoke the token once the clock is corrected.",
+            err=True,
+        )
     tokens = TokenStore(config.path(config.node.tokens))
     secret = tokens.add(
         name=name,

@@ -22,6 +22,7 @@ from node.health.checks import (
     run_local_checks,
 )
 from node.outbound.http import Outgoing
+from node.runtime.clock_guard import read_guarded_time_ms
 from node.system.threads import run_in_daemon_thread
 
 EXTERNAL_TIMEOUT_S = 60.0
@@ -45,7 +46,7 @@ def run_checks(path: Path, *, live: bool = True) -> list[HealthCheck]:
 async def _run_checks(
     config: Config, hosted_configs: Sequence[Config], *, live: bool
 ) -> list[HealthCheck]:
-    now_ms = time.time_ns() // 1_000_000
+    now_ms = read_guarded_time_ms(config)
     hosted = is_hosted(config)
     sources, external, local, running = await asyncio.gather(
         _catch_errors("sources", asyncio.to_thread(check_all_sources, config, hosted_configs)),

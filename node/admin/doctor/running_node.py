@@ -22,6 +22,7 @@ from node.health.checks import (
     PeerState,
     check_clocks,
     check_peers,
+    check_trusted_time,
 )
 from node.health.latency_checks import check_disk_latency
 from node.health.peer_probe import NO_RESPONSE, RESPONSE_TIMEOUT_S, PeerProbe
@@ -30,6 +31,7 @@ from node.peers import DialFailure
 from node.peers.dialer import KEY_MISMATCH
 from node.peers.frames import abort
 from node.replica.errors import NodeError
+from node.runtime.clock_guard import read_saved_clock
 from node.runtime.peer_monitor import PeerClocks
 from node.storage.sync_monitor import SLOW_SYNCS_MIN, STALLED_S, SlowDisk, get_slow_threshold_s
 from node.system.threads import run_in_daemon_thread
@@ -170,9 +172,11 @@ async def _check_peers(config: Config, probe: PeerProbe, own_id: NodeId) -> list
 
     peers = await asyncio.gather(*map(probe_member, others))
     own_skew_ms = clocks.own_skew_ms(nodes=len(members))
+    reading = read_saved_clock(config)
+    own_clock = None if reading is None else check_trusted_time(reading)
     return [
         check_peers(peers),
-        check_clocks(peers, own_skew_ms=own_skew_ms, tolerance_ms=tolerance_ms),
+        own_clock or check_clocks(peers, own_skew_ms=own_skew_ms, tolerance_ms=tolerance_ms),
     ]
 
 

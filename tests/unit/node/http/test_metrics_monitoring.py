@@ -29,6 +29,7 @@ FIRING = {
     "ConcordatRecordsRefused": ('concordat_check_state{check="ledger"}', "2"),
     "ConcordatCheckFailed": ('concordat_check_state{check="keys"}', "2"),
     "ConcordatSigningUnavailable": ('concordat_check_state{check="hsm"}', "2"),
+    "ConcordatClockUnconfirmed": ("concordat_clock_unconfirmed", "1"),
     "ConcordatClockSkew": ("concordat_clock_skew_seconds", "-5"),
     "ConcordatDiskTooSlow": ('concordat_check_state{check="disk-latency"}', "2"),
     "ConcordatDiskSlow": ('concordat_check_state{check="disk-latency"}', "1"),
