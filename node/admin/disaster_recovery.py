@@ -21,6 +21,7 @@ from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import LocalWorkerPool
 from common.files import sync_directory
 from contracts.consortium import config_change_between, get_active_departments, get_member, get_node
+from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.state import View
 from contracts.state_machine import Candidate
 from contracts.successor_ledger import build_successor_genesis, check_predecessor_end
@@ -30,6 +31,7 @@ from ledger.checkpoints import Certificate, parse_certificate, required_sets
 from ledger.errors import LedgerError
 from ledger.genesis import EnrolmentFile, GenesisFile, parse_enrolment_file, parse_genesis_file
 from ledger.records import Record
+from ledger.timestamps import format_time
 from ledger.types import Height, NodeId
 from node.admin.init import enrol
 from node.admin.recovery_key import RecoveryKey
@@ -41,7 +43,7 @@ from node.credentials.identity import (
     load_identity,
     load_signer,
 )
-from node.errors import ConfigInvalid, Unavailable
+from node.errors import ClockUnconfirmed, ConfigInvalid, Unavailable
 from node.replica import ports
 from node.replica.chain import Chain
 from node.replica.nonce_filter import NonceFilter
@@ -137,13 +139,29 @@ def merge_genesis_files(paths: Sequence[Path]) -> GenesisFile:
     return first.merged(others)
 
 
+def _check_not_from_future(config: Config, created_ms: int) -> None:
+    """Refuse a successor's time that this node would not follow, since it becomes ledger time."""
+    now_ms = read_guarded_time_ms(config)
+    if created_ms > now_ms + CLOCK_JUMP_MS_MAX:
+        raise ClockUnconfirmed(
+            f"the successor ledger is dated {format_time(created_ms)}, more than 36 hours after "
+            f"the last time that this node trusts, {format_time(now_ms)}",
+            remedy=(
+                "If that date is right, run `concordat-node confirm-time` and try again. "
+                "Otherwise ask the file's author to correct their clock and draft it again."
+            ),
+        )
+
+
 def sign(config: Config, file: GenesisFile) -> GenesisFile:
     """Add the signature of this node's department. The node must be stopped.
 
     Raises:
         ConfigInvalid: This node has a later certificate than the genesis.
+        ClockUnconfirmed: The genesis is dated far ahead of this node's trusted time.
         LedgerError: The signature cannot be added.
     """
+    _check_not_from_future(config, file.genesis.created_ms)
     data = config.path(config.node.data)
     if data.exists():
         with closing(LedgerStore(data)) as store:

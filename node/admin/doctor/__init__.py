@@ -6,7 +6,6 @@ change before the node loads it.
 """
 
 import asyncio
-import time
 from collections.abc import Awaitable, Sequence
 from dataclasses import replace
 from pathlib import Path

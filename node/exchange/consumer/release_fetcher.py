@@ -228,7 +228,7 @@ class ReleaseFetcher:
         assert network is not None
         failure: Exception | None = None
         nodes = serving_member.nodes if attempt.node_id is None else (attempt.node_id,)
-        for node_id in nodes:
+        for node_id in sorted(nodes, key=self._node.peer_monitor.is_on_hold):
             try:
                 if node_id != self._node.identity.node_id:
                     await network.get_rpc_client(node_id, timeout_s=timeout_s)

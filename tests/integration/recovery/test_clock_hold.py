@@ -28,7 +28,6 @@ from node.http.availability import check_in_service
 from node.http.metrics import render_metrics
 from node.replica.ports import Accepted
 from node.runtime import clock_guard
-from node.runtime.peer_monitor import PeerMonitor
 from node.server.wiring import run_node
 from node.system.trusted_time import ClockReading
 

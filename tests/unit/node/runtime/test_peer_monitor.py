@@ -10,8 +10,9 @@ from contracts.consortium import NodeState
 from contracts.state import node_key
 from ledger.codec import encode
 from node.peers import DialFailure, Peer
-from node.runtime.peer_monitor import PeerMonitor
+from node.runtime.peer_monitor import ON_HOLD_TIME_MS, PeerMonitor
 from node.system.alarms import Alarms
+from node.system.trusted_time import ClockReading
 
 OWN, ONE, TWO = (name * 32 for name in (b"o", b"1", b"2"))
 NOW_MS = 1_700_000_000_000
@@ -28,7 +29,9 @@ class MonitorHarness:
             members=(OWN, ONE, TWO), chain=SimpleNamespace(view=view, tip=self.tip)
         )
         self._alarms = Alarms()
-        clock: Any = SimpleNamespace(now_ms=lambda: NOW_MS)
+        clock: Any = SimpleNamespace(
+            now_ms=lambda: NOW_MS, read=lambda: ClockReading(NOW_MS, NOW_MS), is_on_hold=False
+        )
         self.monitor = PeerMonitor(self.replica, self._alarms, clock, clock_tolerance_ms=2_000)
         for peer in (ONE, TWO):
             self.monitor.on_connected(peer)
@@ -55,6 +58,20 @@ def test_clock_alarm_blames_peer_or_own_node_by_majority() -> None:
     assert own.startswith("clock-wrong: this node's clock is 2.0 h ahead of those of most other")
     harness.monitor.on_members_changed(cast("Any", {OWN, ONE}))
     assert harness.report_clocks(0, 0) == []
+
+
+def test_peers_on_hold_do_not_make_own_clock_look_wrong() -> None:
+    harness = MonitorHarness()
+    assert harness.report_clocks(ON_HOLD_TIME_MS - NOW_MS, ON_HOLD_TIME_MS - NOW_MS) == []
+    assert harness.monitor.is_on_hold(ONE)
+
+
+def test_one_voter_cannot_confirm_a_time() -> None:
+    harness = MonitorHarness()
+    harness.tip.voters = SimpleNamespace(sets=lambda: [(OWN, ONE, TWO)])
+    harness.replica.chain.byzantine_voters = 0
+    harness.report_clocks(5, 10**12)
+    assert harness.monitor.get_quorum_time_ms() == NOW_MS + 5
 
 
 def test_retired_nodes_are_excluded_from_clock_majority() -> None:
