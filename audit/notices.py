@@ -54,7 +54,8 @@ class Notice(Format, frozen=True):
 
     Attributes:
         blinding: Prevents guessing the notice from its id. Not derivable by the person.
-        subject: None for a recipient of exports, or of rows without identifiers.
+        subject: None for a recipient of exports, or of rows without identifiers, and for a
+            consumer with receipts that the holder cannot open.
     """
 
     request_id: Hash
@@ -90,12 +91,15 @@ class NoticeReport(Format, frozen=True):
         content: Opens the request's commitment.
         leaves: The concatenated leaves of the root, or empty until it is recorded.
         delivered: The ids of the notices that a node of their recipient has stored.
+        is_incomplete: The holder cannot tell exactly who received the data, or has lost the list
+            that it recorded.
     """
 
     content: RequestContent
     leaves: bytes
     openings: tuple[NoticeOpening, ...]
     delivered: tuple[Hash, ...]
+    is_incomplete: bool = False
 
 
 NOTICE = Decoder[Notice](Notice, what="notice", bytes_max=128 * 1024)

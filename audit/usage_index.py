@@ -15,6 +15,7 @@ extends it incrementally with new receipts:
 | `t` digest      | the `AccessTerms` with that digest                                 |
 | `u` key hash    | the key's `IndexEntry`                                             |
 | `n`             | number of receipts whose tags could not be opened, 8 bytes         |
+| `n` grant, epoch | the same for one grant and tag epoch                              |
 
 Nothing is ever deleted from a store. If some of a period's receipts expire (`contracts.retention`),
 its index is built again in an empty one.
@@ -22,6 +23,7 @@ its index is built again in an empty one.
 Throughout this module, `ledger` reads the ledger's store and `store` reads the index's store.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -326,10 +328,11 @@ def index_batch(
         _PROGRESS_PREFIX + grant_id: encode(progress)
         for grant_id, progress in batch.progress.items()
     }
-    unopened = 0
+    unopened: Counter[bytes] = Counter()
     for pending, opening in zip(batch.receipts, openings, strict=True):
         if opening is None:
-            unopened += 1
+            unopened[_UNOPENED_KEY] += 1
+            unopened[_get_unopened_key(pending.grant_id, pending.epoch)] += 1
             if pending.receipt.subjects:
                 item = AccessItem(pending.access, pending.time_ms, pending.terms.digest).to_bytes()
                 added[untagged_key(pending.grant_id, pending.access)] = [item]
@@ -341,8 +344,8 @@ def index_batch(
             item = AccessItem(pending.access, pending.time_ms, digest).to_bytes()
             for tag in group.tags:
                 added.setdefault(pending.grant_id + tag, []).append(item)
-    if unopened:
-        writes[_UNOPENED_KEY] = _encode_u64(_read_counter(store, _UNOPENED_KEY) + unopened)
+    for key, count in unopened.items():
+        writes[key] = _encode_u64(_read_counter(store, key) + count)
     values: dict[bytes, bytes] = {}
     for key, items in added.items():
         entry = get_index_entry(store, key)
@@ -363,7 +366,8 @@ def finalize_index(
         for epoch in get_progress(store, grant.grant_id, used).epochs:
             key = get_subject_tag_key(view, grant.grant_id, epoch) if epoch else bytes(HASH_BYTES)
             assert key is not None, "a receipt's epoch has a key"
-            items.append(grant.grant_id + _encode_u64(epoch) + key)
+            unopened = count_unopened(store, grant.grant_id, [epoch])
+            items.append(grant.grant_id + _encode_u64(epoch) + key + _encode_u64(unopened))
     value = IndexEntry(COVERED_GRANTS_KEY, EMPTY_LIST.append(items))
     if value == get_index_entry(store, COVERED_GRANTS_KEY):
         return {}
@@ -379,6 +383,15 @@ def finalize_index(
 def get_index_summary(store: Get) -> tuple[bytes, int]:
     """Return the index root and the number of receipts whose tags were not opened."""
     return open_tree(store).root(), _read_counter(store, _UNOPENED_KEY)
+
+
+def count_unopened(store: Get, grant_id: bytes, epochs: Iterable[int]) -> int:
+    """Return the number of a grant's indexed receipts, in these tag epochs, that are unopened."""
+    return sum(_read_counter(store, _get_unopened_key(grant_id, epoch)) for epoch in epochs)
+
+
+def _get_unopened_key(grant_id: bytes, epoch: int) -> bytes:
+    return _UNOPENED_KEY + grant_id + _encode_u64(epoch)
 
 
 def get_index_entry(store: Get, key: bytes) -> IndexEntry:
@@ -501,6 +514,11 @@ class VerifiableAccessLog(Format, frozen=True):
     def grant_ids(self) -> list[bytes]:
         """The ids of the covered grants, sorted."""
         return sorted({item[:HASH_BYTES] for item in self.covered.accesses})
+
+    @property
+    def unopened_grant_ids(self) -> list[bytes]:
+        """The ids of the covered grants with receipts that are attributed to nobody, sorted."""
+        return sorted({item[:HASH_BYTES] for item in self.covered.accesses if any(item[-8:])})
 
     @property
     def tag_keys(self) -> dict[tuple[bytes, int], bytes]:
@@ -632,7 +650,7 @@ class SubjectAccesses(Struct, frozen=True):
 
 def parse_tag_keys(covered: AccessListProof) -> dict[tuple[bytes, int], bytes]:
     """Return the public tag keys in an index's list of covered grants, by grant id and epoch."""
-    items = ((item[:32], read_number(item[32:40]), item[40:]) for item in covered.accesses)
+    items = ((item[:32], read_number(item[32:40]), item[40:72]) for item in covered.accesses)
     return {(grant_id, epoch): key for grant_id, epoch, key in items if epoch}
 
 

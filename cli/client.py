@@ -141,10 +141,15 @@ class Client:
 
     def pages(self, path: str, **parameters: Any) -> Iterator[dict[str, Any]]:
         """Yield every item of a paginated list."""
+        for page in self.iter_pages(path, **parameters):
+            yield from page["items"]
+
+    def iter_pages(self, path: str, **parameters: Any) -> Iterator[dict[str, Any]]:
+        """Yield every page of a paginated list. There is at least one."""
         cursor: str | None = None
         while True:
             page = self.get(path, cursor=cursor, **parameters)
-            yield from page["items"]
+            yield page
             cursor = page["next"]
             if cursor is None:
                 return

@@ -120,7 +120,12 @@ def exchange_find(
     """
     if case is None and actor is None:
         raise click.UsageError("specify CASE, --actor, or both")
-    items = list(connect(url, token).pages("/v1/exchanges", case=case, actor=actor, reason=reason))
+    client = connect(url, token)
+    pages = list(client.iter_pages("/v1/exchanges", case=case, actor=actor, reason=reason))
+    for gap in pages[0]["gaps"]:
+        start, end = format_time(gap["from_ms"]), format_time(gap["until_ms"])
+        output.note(f"incomplete: a restore has lost this node's exchanges from {start} to {end}")
+    items = [item for page in pages for item in page["items"]]
     items.sort(key=lambda item: item["time_ms"])
     output.result(items, lambda: _print_exchanges(items, case, actor))
 
@@ -131,7 +136,7 @@ def _print_exchanges(items: list[dict[str, Any]], case: str | None, actor: str |
     )
     if not items:
         console.print(
-            f"this node requested nothing {criteria}. Check the spelling. Each node of a "
+            f"this node has no request {criteria}. Check the spelling. Each node of a "
             "department stores only its own requests, and only until their retention ends.",
             markup=False,
         )

@@ -25,7 +25,8 @@ def notice_list(url: str, token: str | None, unconfirmed: bool, output: Output) 
             item["notice_id"],
             f"{item['provider']}/{item['dataset']}",
             item["kind"] or "",
-            *(", ".join(item[name]) for name in ("identifiers", "fields", "cases")),
+            *(", ".join(item[name]) for name in ("identifiers", "fields")),
+            ("(incomplete) " if item["is_incomplete"] else "") + ", ".join(item["cases"]),
             format_time(item["confirmed_ms"]) if item["confirmed_ms"] else "",
         )
         for item in items

@@ -160,11 +160,12 @@ IndexKey = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=2 * HASH_BYTE
 COVERED_GRANTS_KEY = bytes(HASH_BYTES)
 """The key of the sorted list of all indexed grants.
 
-Each item is grant id ‖ tag epoch (8 bytes) ‖ that epoch's public key. There is one for each epoch
-of the grant's indexed receipts. For receipts without a tag key, epoch and key are zero.
+Each item is grant id ‖ tag epoch (8 bytes) ‖ that epoch's public key ‖ the number of its unopened
+receipts (8 bytes). There is one for each epoch of the grant's indexed receipts. For receipts
+without a tag key, epoch and key are zero.
 """
 
-COVERED_GRANT_BYTES = 2 * HASH_BYTES + 8
+COVERED_GRANT_BYTES = 2 * HASH_BYTES + 16
 
 
 class IndexEntry(Format, frozen=True):

@@ -149,6 +149,7 @@ def _describe_index(
 ) -> _Facts:
     cutoff_ms = period.indexed_until_ms if log is None else log.until_ms
     state = None if log is None else get_index(certified, provider, period.number, cutoff_ms)
+    unopened_ids = [] if log is None else log.unopened_grant_ids
     return {
         "provider": provider,
         "period": period.number,
@@ -156,6 +157,7 @@ def _describe_index(
         "is_newest": cutoff_ms == period.indexed_until_ms,
         "is_current": period.is_covered_by(cutoff_ms, certified.header.time_ms),
         "unopened": state.index.unopened if state else 0,
+        "unopened_grants": [_describe_parties(_require_grant(certified, x)) for x in unopened_ids],
         "confirmed": list(state.confirmed) if state else [],
         "differing": list(state.differing) if state else [],
     }
@@ -211,6 +213,8 @@ def _describe_notice(grant: Grant) -> _Facts:
 
 
 def _to_sentences(facts: _Facts) -> Iterator[str]:
+    if not facts["is_whole"]:
+        yield "This access log is incomplete: accesses may be missing."
     if facts["identifiers"]:
         yield f"This is the access log of the person with ID number {facts['identifiers'][0]}."
     yield from _format_periods(facts)
@@ -244,12 +248,14 @@ def _format_provider(provider: _Facts) -> str:
     confirmed = ", ".join(provider["confirmed"])
     if not confirmed:
         confirmed = "nobody yet" if provider["is_whole"] else "nobody in this file"
+    consumers = ", ".join(sorted({each["consumer"] for each in provider["unopened_grants"]}))
     remarks = {
         f"Disputed by {', '.join(provider['differing'])}.": provider["differing"],
         "There is a newer one.": not provider["is_newest"],
         "It awaits an update, which may add accesses.": not provider["is_current"],
         "The person's accesses in it are missing, in whole or in part.": not provider["is_whole"],
-        f"Receipts that it attributes to nobody: {provider['unopened']}.": provider["unopened"],
+        f"Accesses that it cannot attribute: {provider['unopened']}.": provider["unopened"],
+        f"They were made by {consumers}, and may concern this person.": consumers,
     }
     return (
         f"{provider['provider']}: usage index up to {format_time(provider['until_ms'])}, confirmed "

@@ -83,7 +83,7 @@ def describe_notices(statement: NoticesStatement, certified: CertifiedView) -> D
                 remedy=f"Ask the data protection officer of {holder} to notify that department.",
             )
     indexes = [x for x in log_facts["providers"] if x["provider"] == holder and x["period"] in logs]
-    is_whole = all(x["is_whole"] and not x["differing"] and not x["unopened"] for x in indexes)
+    is_whole = all(_is_whole_for_dataset(each, draft.dataset) for each in indexes)
     facts = {
         "request_id": statement.request_id,
         "request_kind": request.body.kind,
@@ -97,6 +97,12 @@ def describe_notices(statement: NoticesStatement, certified: CertifiedView) -> D
         "is_recounted": all(x["is_newest"] and x["is_current"] and x["confirmed"] for x in indexes),
     }
     return tuple(_to_sentences(facts)), facts
+
+
+def _is_whole_for_dataset(index: dict[str, Any], dataset: str | None) -> bool:
+    affected = {grant["dataset"] for grant in index["unopened_grants"]}
+    has_unopened = dataset in affected if affected else index["unopened"] > 0
+    return bool(index["is_whole"]) and not index["differing"] and not has_unopened
 
 
 def list_notified_periods(view: View, holder: str, until_ms: int, now_ms: int) -> list[Period]:
@@ -185,6 +191,8 @@ def _matches_request(notice: Notice, content: RequestContent) -> bool:
 
 
 def _to_sentences(facts: dict[str, Any]) -> Iterator[str]:
+    if not facts["is_whole"]:
+        yield "This proof is incomplete: it cannot show who else received the data."
     yield (
         f"{facts['holder']} fulfilled a request for {facts['request_kind']} concerning "
         f"{', '.join(facts['fields']) or 'all fields'} of {facts['dataset']}, for the person with "

@@ -258,9 +258,11 @@ class SubjectAudit:
         coverage.proven_until_ms = min(until_ms, period.end_ms)
         coverage.is_finding |= bool(index.differing)
         lacks_disclosure = period.has_disclosure_between(until_ms, self._mirror_ms)
+        consumers = {self._grants[x].consumer for x in log.unopened_grant_ids if x in self._grants}
         gaps = {
             "it has lost a tag key": not is_whole,
-            f"receipts that it attributes to nobody: {index.index.unopened}": index.index.unopened,
+            f"accesses that it cannot attribute: {index.index.unopened}": index.index.unopened,
+            f"they were made by {', '.join(sorted(consumers))}": consumers,
             "it did not use its newest index": until_ms < period.indexed_until_ms,
             "its index ends before the period did": until_ms < period.end_ms <= self._mirror_ms,
             "its index predates the end of a deferral": lacks_disclosure,

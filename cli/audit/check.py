@@ -90,7 +90,8 @@ def check(
     The keys of former voters can forge both, so FILE must be confirmed by every trust anchor at
     hand: --voters or --ledger, and the checkpoint that `audit verify` saved. Without any, the
     anchor is the genesis. Exits with 0 if FILE is confirmed, 4 if it is unconfirmed, and 1 if it is
-    invalid or its content does not match. An access log that is not proven complete is unconfirmed.
+    invalid or its content does not match. An access log that is not proven complete is unconfirmed,
+    and so are notices that rest on an incomplete one.
 
     \b
     concordat audit check record.json --genesis genesis.json \\
@@ -134,6 +135,8 @@ def check(
     if status == "does-not-match":
         raise SystemExit(ExitCode.FINDING)
     if verified.kind == "access-log" and not verified.facts["is_complete"]:
+        raise SystemExit(ExitCode.UNCONFIRMED)
+    if verified.kind == "notices" and not verified.facts["is_whole"]:
         raise SystemExit(ExitCode.UNCONFIRMED)
 
 

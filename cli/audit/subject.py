@@ -24,6 +24,8 @@ from cli.output import (
 )
 from ledger.timestamps import format_time
 
+INCOMPLETE = "The list may be INCOMPLETE."
+
 LEGEND = (
     "Evidence: proven = in the provider's usage index; stated = only the provider's word; "
     "everybody = may concern anybody, and shows all granted fields.",
@@ -92,8 +94,10 @@ def subject(
             audit.add(provider_responses, url)
         rows, coverage, status = audit.list_accesses(), audit.list_coverage(), mirror.status
     is_complete = not failures and not any(each.gaps for each in coverage)
-    verdict = "The list is complete for these periods." if is_complete else "It may be INCOMPLETE."
-    lines = (*failures, *map(_describe, coverage), verdict, *LEGEND, describe_status(status))
+    verdict = "The list is complete for these periods." if is_complete else INCOMPLETE
+    if output.is_table and not is_complete:
+        output.note(f"{verdict} The reasons follow the list.")
+    lines = (verdict, *failures, *map(_describe, coverage), *LEGEND, describe_status(status))
     notes = [collapse_whitespace(line) for line in lines]
     if output.is_table and console.is_terminal:  # a table would be too wide, and hide columns
         output.result(None, lambda: _print_accesses(rows, notes))

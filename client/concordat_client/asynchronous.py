@@ -5,6 +5,7 @@ import re
 import secrets
 import ssl
 import time
+import warnings
 from asyncio import Lock, sleep, to_thread
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -331,7 +332,8 @@ class AsyncClient:
     async def list_exchanges(self, case: str, *, reason: str = "") -> AsyncIterator[dict[str, Any]]:
         """List the department's exchanges for a case number, with their actors.
 
-        Requires a steward's or an auditor's token.
+        Requires a steward's or an auditor's token. Issues a `RuntimeWarning` if the list may be
+        incomplete, because the node was restored from a backup.
 
         Args:
             reason: The justification for this access. It is first logged on the ledger, where all
@@ -848,6 +850,7 @@ class AsyncClient:
         """List the notices that data which this application received was corrected, oldest first.
 
         A notice never contains the new value. Request the data again, then call `confirm_notice`.
+        If `is_incomplete` is true, it may concern more of your cases than it lists.
 
         Args:
             grant_id: List only the notices about data that was received under this grant.
@@ -940,6 +943,9 @@ class AsyncClient:
         cursor: str | None = None
         while True:
             page = await self._get_json(path, cursor=cursor, **filters)
+            if cursor is None and page.get("gaps"):
+                message = f"the list is incomplete: a restore has lost the times {page['gaps']}"
+                warnings.warn(message, RuntimeWarning, stacklevel=3)
             for item in page.get("items", ()):
                 yield item
             cursor = page.get("next")

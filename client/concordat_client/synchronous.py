@@ -3,6 +3,7 @@
 import os
 import re
 import secrets
+import warnings
 import ssl
 import time
 from threading import Lock
@@ -332,7 +333,8 @@ class Client:
     def list_exchanges(self, case: str, *, reason: str = "") -> Iterator[dict[str, Any]]:
         """List the department's exchanges for a case number, with their actors.
 
-        Requires a steward's or an auditor's token.
+        Requires a steward's or an auditor's token. Issues a `RuntimeWarning` if the list may be
+        incomplete, because the node was restored from a backup.
 
         Args:
             reason: The justification for this access. It is first logged on the ledger, where all
@@ -849,6 +851,7 @@ class Client:
         """List the notices that data which this application received was corrected, oldest first.
 
         A notice never contains the new value. Request the data again, then call `confirm_notice`.
+        If `is_incomplete` is true, it may concern more of your cases than it lists.
 
         Args:
             grant_id: List only the notices about data that was received under this grant.
@@ -941,6 +944,9 @@ class Client:
         cursor: str | None = None
         while True:
             page = self._get_json(path, cursor=cursor, **filters)
+            if cursor is None and page.get("gaps"):
+                message = f"the list is incomplete: a restore has lost the times {page['gaps']}"
+                warnings.warn(message, RuntimeWarning, stacklevel=3)
             for item in page.get("items", ()):
                 yield item
             cursor = page.get("next")

@@ -27,6 +27,7 @@ import json
 import os
 import shutil
 import tarfile
+import time
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -414,10 +415,12 @@ def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> 
     opened = Vault(vault, identity)
     try:
         opened.check_secret()
+        now_ms = time.time_ns() // 1_000_000
         if is_copy:
-            opened.mark_as_copy()
+            opened.mark_as_copy(now_ms)
         else:
             opened.erase_orphans()
+            opened.record_gap(now_ms)
     finally:
         opened.close()
         if not is_copy:  # a copy links to the node's own tables, whose owner must not change

@@ -41,11 +41,13 @@ class AccessCursor(NamedTuple):
         position: The line of the next receipt, and its offset in that line.
         local_position: The same for this node's own receipts. It is ahead while a node is down.
         complete_from_line: Receipts in earlier lines may be missing.
+        unopened: Number of receipts before `position` that no node could open, indexed or not.
     """
 
     position: tuple[int, int] = (0, 0)
     local_position: tuple[int, int] = (0, 0)
     complete_from_line: int = 0
+    unopened: int = 0
 
 
 _ROW = msgpack.Decoder(AccessRow)

@@ -11,6 +11,7 @@ commitments and tags can no longer be opened, but every proof on the ledger rema
 | `subject`        | public key, subject | the subject's tag, and its proof if a query named her  |
 | `subject-count`  | public key          | number of distinct subjects tagged under the key       |
 | `tagged-access`  | period, tag, number | an `AccessRow` (`node.exchange.access_table`)          |
+| `copied-tags`    | exchange id         | `ExchangeTags` from another node of the department     |
 | `write-call`     | commitment          | the call of a consumer's write, for its proof of filing |
 | `first-seen`     | empty               | when a sweep found the scope without its document      |
 | any other        | document id         | a document: a tag key, a request, a notice, a consent  |
@@ -21,6 +22,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | key                   | value                                                         |
 |-----------------------|---------------------------------------------------------------|
 | `x` exchange id       | plaintext: the scope. It also keeps the id from being reused  |
+| `y` exchange id       | plaintext: the scope of its copied tags                       |
 | `o` commitment        | plaintext: the scope of a write's call                        |
 | `f` H(grant)          | `FieldUsage` as JSON                                          |
 | `l` H(grant, version) | exact rows and bytes charged to the version's limits, as JSON |
@@ -30,7 +32,8 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
 | `j` job               | plaintext: the `Progress` of a background job                 |
 | `v`                   | empty: verifies the node's secret                             |
-| `r`                   | plaintext: marks a copy, whose scopes may have expired since  |
+| `r`                   | plaintext: the time of a copy, whose scopes may have expired  |
+| `g`                   | plaintext: each restore's `VaultGap`                          |
 """
 
 import asyncio
@@ -46,6 +49,7 @@ from typing import Literal, NamedTuple
 import msgspec
 from cachetools import LRUCache
 
+from audit.usage_index import OpenedTags
 from contracts.exchanges import TagGroup
 from contracts.limits import Counts
 from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
@@ -70,6 +74,22 @@ class UnfinishedExchange:
 
     grant_id: bytes
     since_height: int
+
+
+class ExchangeTags(NamedTuple):
+    """The opening of a receipt's subject tags, with the grant and the epoch of their key."""
+
+    grant_id: bytes
+    epoch: int
+    opening: OpenedTags
+
+
+@dataclass(frozen=True, slots=True)
+class VaultGap:
+    """The Unix times of a backup and of its restore. What the node stored in between is lost."""
+
+    from_ms: int
+    until_ms: int
 
 
 class Progress(NamedTuple):
@@ -495,16 +515,27 @@ class Vault:
         """Raise `StoreCorrupt` if the vault was created under another secret. Blocking."""
         self._get_plaintext(b"v")
 
-    def mark_as_copy(self) -> None:
+    def mark_as_copy(self, now_ms: int) -> None:
         """Mark a backup's snapshot, and delete its markers and pending revocations. Blocking.
 
         A copy of the vault never learns their outcome. A node that started from the copy would
         otherwise void receipts whose data was delivered, suspend grants again, and report writes
         as never sent that were sent later.
         """
-        self._store.write(
-            {b"r": b""}, [key for prefix in (b"u", b"w", b"e") for key in self._store.keys(prefix)]
-        )
+        markers = [key for prefix in (b"u", b"w", b"e") for key in self._store.keys(prefix)]
+        self._store.write({b"r": self._store.get(b"r") or now_ms.to_bytes(8, "big")}, markers)
+
+    def record_gap(self, now_ms: int) -> None:
+        """Record that a copy has been restored. Do nothing if this is no copy. Blocking."""
+        if copied := self._store.get(b"r"):
+            gap = VaultGap(int.from_bytes(copied, "big"), now_ms)
+            earlier = [each for each in self.list_gaps() if each.from_ms != gap.from_ms]
+            self._store.write({b"g": msgspec.msgpack.encode([*earlier, gap])})
+
+    def list_gaps(self) -> list[VaultGap]:
+        """Return what each restore has lost, oldest first. Blocking."""
+        stored = self._store.get(b"g")
+        return [] if stored is None else msgspec.msgpack.decode(stored, type=list[VaultGap])
 
     def erase_orphans(self) -> None:
         """Erase the keys and search terms that a backup has without their data. Blocking."""
@@ -607,6 +638,26 @@ class Vault:
     def _get_tag(self, scope: Scope, name: bytes) -> SubjectTag | None:
         content = self._scoped.get(scope, "subject", name)
         return None if content is None else SubjectTag(content[:TAG_BYTES], content[TAG_BYTES:])
+
+    def get_tags(self, exchange_id: bytes) -> ExchangeTags | None:
+        """Return the tags of an exchange that this node served or has copied, or None."""
+        entry = self.get(exchange_id)
+        if isinstance(entry, ProviderEntry):
+            opening = OpenedTags(entry.subjects_blinding, entry.subjects)
+            return ExchangeTags(entry.grant_id, entry.subjects_epoch, opening)
+        scope = self._read_scope(b"y" + exchange_id)
+        stored = None if scope is None else self._scoped.get(scope, "copied-tags", exchange_id)
+        return None if stored is None else msgspec.msgpack.decode(stored, type=ExchangeTags)
+
+    def put_copied_tags(self, copies: Iterable[tuple[Scope, bytes, ExchangeTags]]) -> None:
+        """Store tags from the department's other nodes, by scope and exchange id. Blocking."""
+        puts: dict[bytes, bytes] = {}
+        for scope, exchange_id, tags in copies:
+            values = {exchange_id: msgspec.msgpack.encode(tags)}
+            puts |= self._scoped.prepare(scope, "copied-tags", values)
+            puts[b"y" + exchange_id] = scope.to_bytes()
+        if puts:
+            self._scoped.write(puts)
 
     def get_access_table(self, ledger_id: bytes, period: int) -> AccessTable:
         """Return the provider's table of one period's accesses by subject tag."""

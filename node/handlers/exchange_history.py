@@ -8,6 +8,7 @@ from anyio.to_thread import run_sync
 from contracts.grants import get_grant
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
+from ledger.timestamps import format_time
 from node.credentials.tokens import Token
 from node.exchange.vault import ConsumerEntry
 from node.handlers.access_logging import log_data_access
@@ -70,19 +71,19 @@ def search_exchanges(
         assert actor is not None, "the caller requires a case or an actor"
         requests = department.vault.find_requests("actor", actor, after=after)
     items: list[ExchangeSummary] = []
-    last = after
+    last, gaps = after, department.vault.list_gaps()
     with open_snapshot(department) as view:
         for scanned, (exchange_id, entry) in enumerate(requests):
             if scanned >= PAGE_ROWS_MAX:
-                return ExchangePage(items=items, next=last.hex())
+                return ExchangePage(gaps=gaps, items=items, next=last.hex())
             if actor in (None, entry.actor) and _may_see(token, entry):
                 summary = _summarize(view, exchange_id, entry)
                 if token.covers(summary.dataset):
                     if len(items) >= limit:
-                        return ExchangePage(items=items, next=last.hex())
+                        return ExchangePage(gaps=gaps, items=items, next=last.hex())
                     items.append(summary)
             last = exchange_id
-    return ExchangePage(items=items, next=None)
+    return ExchangePage(gaps=gaps, items=items, next=None)
 
 
 def _may_see(token: Token, entry: ConsumerEntry) -> bool:
@@ -153,7 +154,11 @@ def load_exchange(
     if entry is None and department.vault.has_expired(bytes.fromhex(exchange_id)):
         raise Problem("retention-ended", f"the retention of exchange {exchange_id} has ended")
     if not isinstance(entry, ConsumerEntry) or not _may_see(token, entry):
-        raise Problem("not-found", f"there is no exchange {exchange_id} that {token.name} may see")
+        detail = f"there is no exchange {exchange_id} that {token.name} may see"
+        for gap in department.vault.list_gaps():
+            start, end = format_time(gap.from_ms), format_time(gap.until_ms)
+            detail += f"; a restore has lost this node's exchanges from {start} to {end}"
+        raise Problem("not-found", detail)
     with open_snapshot(department) as view:
         summary = _summarize(view, bytes.fromhex(exchange_id), entry)
     check_scope(token, summary.dataset)

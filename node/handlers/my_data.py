@@ -131,17 +131,19 @@ async def get_access_log(
     logs = {each.provider: [each.response] for each in results if each.response is not None}
     proven = await _prove_access_log(department, period.number, logs)
     by_provider = {result.provider: result for result in results}
+    providers = [
+        by_provider.get(name, _ProviderResult(name)).to_view(department)
+        for name in await run_sync(_list_providers, department)
+    ]
     return AccessLogView(
+        is_incomplete=any(x.missing or (x.index and x.index.disputed_by) for x in providers),
         person=PersonView(
             identifiers=list(subject.identifiers), represented_until_ms=subject.represents_until_ms
         ),
         period=period,
         periods=[PeriodView(**each._asdict()) for each in proven.periods.summarize()],
         from_ms=proven.periods.from_ms,
-        providers=[
-            by_provider.get(name, _ProviderResult(name)).to_view(department)
-            for name in await run_sync(_list_providers, department)
-        ],
+        providers=providers,
         entries=log.entries,
         notices=proven.notices,
         holds=await run_sync(_list_holds, department, results),
@@ -487,7 +489,27 @@ async def _query_provider(
     except (ArithmeticError, LedgerError, LookupError, ValueError) as error:
         return _failed_result(provider, "malformed-response", str(error))
     missing = _find_gap(department, provider, period, response.log.until_ms, is_whole=is_whole)
+    if missing is None or not is_whole:
+        missing = await run_sync(_find_unopened, department, provider, response) or missing
     return _ProviderResult(provider, response.log, missing, frozenset(response.named))
+
+
+def _find_unopened(
+    department: DepartmentContext, provider: str, response: AccessLogResponse
+) -> MissingView | None:
+    """Return the gap left by receipts that a provider cannot open, or None. Blocks."""
+    view, log = department.node.view(), response.log
+    index = get_index(view, provider, log.period, log.until_ms)
+    grants = (get_grant(view, x) for x in {*log.unopened_grant_ids, *response.unopened_grants})
+    consumers = {each.consumer for each in grants if each and each.request.provider == provider}
+    if not consumers and not (index and index.index.unopened):
+        return None
+    return MissingView(
+        code="receipts-unopened",
+        detail=f"{provider} cannot tell whom some of the accesses in this period concerned",
+        remedy="Ask the departments that made these accesses whether they hold the person's data.",
+        consumers=sorted(consumers),
+    )
 
 
 def _find_gap(

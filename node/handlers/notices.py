@@ -131,6 +131,9 @@ async def prove_my_notices(
     report = await department.notices.fetch_report(request, id_token)
     if report is None:
         raise unavailable
+    if report.is_incomplete and not report.leaves:
+        detail = f"the list is incomplete: {holder} does not have the one that it recorded"
+        raise Problem("not-found", f"{detail}; ask its data protection officer")
     until_ms, now_ms = request.notices.until_ms, department.node.ledger_clock.now_ms()
     logs, dataset = [], report.content.draft.dataset
     for period in list_notified_periods(department.node.view(), holder, until_ms, now_ms):

@@ -9,6 +9,7 @@
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -16,9 +17,9 @@ from audit.usage_index import iter_providers
 from contracts.consortium import get_setting, is_retired
 from contracts.periods import get_next_cutoff_ms, get_period, get_provider_periods
 from contracts.retention import get_latest_expiry_ms
-from contracts.usage_index import IndexState, get_index, get_recounters
+from contracts.usage_index import IndexState, get_index, get_latest_index, get_recounters
 from ledger.timestamps import format_date, format_time
-from node.errors import LocalizedText
+from node.errors import LocalizedText, Unavailable
 from node.health.checks import HealthCheck, catch_as_failed_check, format_names
 from node.privacy.index_recounter import list_due_recounters
 from node.privacy.index_stores import StoreId
@@ -43,6 +44,10 @@ _REMEDIES = {
     "recount": LocalizedText(
         "Check that the provider and the assigned departments are connected. Ask the operators of "
         "those departments to search their logs for `usage index is delayed`."
+    ),
+    "openings": LocalizedText(
+        "If another node of the department is down, start it. Otherwise tell the data protection "
+        "officer. The next usage index states the loss on the ledger."
     ),
     "destruction": LocalizedText(
         "Fix the `usage-index` check first. Then search the node's log for `background task "
@@ -124,7 +129,31 @@ class LatenessMonitor:
             report.checks.extend(self._check_recount_results())
         with catch_as_failed_check("usage-index", report.checks):
             report.checks.extend(self._check_missing_indexes())
+        with catch_as_failed_check("openings", report.checks):
+            report.checks.extend(self._check_openings())
         return report
+
+    def _check_openings(self) -> Iterator[HealthCheck]:
+        """State the number of unopened receipts. It is a warning until the ledger states it too."""
+        view = self._node.view()
+        for name, indexer, _ in self.departments:
+            count = published = 0
+            for number in get_provider_periods(view, name).retained:
+                latest = get_latest_index(view, name, number)
+                published += 0 if latest is None else latest.index.unopened
+                count += indexer.publisher.count_unopened(number)
+                with suppress(Unavailable):  # `_check_missing_indexes` reports it
+                    count += sum(indexer.unindexed.count_unopened(number).values())
+            text = LocalizedText(
+                "%(count)s of the receipts of %(name)s cannot be opened, so the access logs of "
+                "their periods are incomplete",
+                count=count,
+                name=name,
+            )
+            if count > published:
+                yield HealthCheck("openings", "warning", text, _REMEDIES["openings"])
+            elif count:
+                yield HealthCheck("openings", "ok", text)
 
     def _check_missing_indexes(self) -> Iterator[HealthCheck]:
         missing = [

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 from audit.usage_index import (
     SubjectAccesses,
     UnindexedAccess,
+    count_unopened,
     get_progress,
     iter_indexed_accesses,
     iter_period_grants,
@@ -34,9 +35,8 @@ from node.errors import Unavailable
 from node.exchange.vault import Scope, Vault
 from node.peers.rpc import RpcError
 from node.privacy.access_log import AccessLogService
-from node.privacy.unindexed_accesses import AccessTableUpdater
+from node.privacy.unindexed_accesses import AccessTableUpdater, count_unindexed_losses
 from node.runtime.node import Node
-from node.sources.base import SourceUnavailable
 from node.system.threads import in_thread
 
 UPDATE_TIMEOUT_S = 15.0
@@ -60,11 +60,19 @@ class FoundAccesses:
     """A person's accesses, in no particular order.
 
     Attributes:
-        is_unindexed_whole: Whether all receipts that no index covers were searched.
+        unopened: The ids of the grants with receipts that cannot be attributed to anybody.
+        unsearched: The ids of the grants that could not be searched completely at the moment,
+            because an index is being rebuilt or another node is down.
     """
 
     accesses: list[FoundAccess] = field(default_factory=list)
-    is_unindexed_whole: bool = True
+    unopened: set[bytes] = field(default_factory=set)
+    unsearched: set[bytes] = field(default_factory=set)
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether no access can be missing."""
+        return not self.unopened and not self.unsearched
 
 
 class _Query(NamedTuple):
@@ -75,11 +83,7 @@ class _Query(NamedTuple):
 
 
 class AccessHistory:
-    """Searches the accesses to one department's data.
-
-    Its methods raise `SourceUnavailable` if an index, the vault or a tag key is not available at
-    the moment.
-    """
+    """Searches the accesses to one department's data."""
 
     def __init__(
         self,
@@ -111,6 +115,9 @@ class AccessHistory:
 
         Args:
             number: The period, by default the latest retained one.
+
+        Raises:
+            SourceUnavailable: The index or a tag key is not available at the moment.
         """
         provider, loop = self._department, asyncio.get_running_loop()
         periods = get_provider_periods(self._node.view(), provider).retained
@@ -126,9 +133,7 @@ class AccessHistory:
             UnindexedAccess(each.grant_id.hex(), each.access_id.hex(), each.terms.fields)
             for each in found.accesses
         ]
-        return SubjectAccesses(
-            provider, list(periods), number, log, unindexed, found.is_unindexed_whole
-        )
+        return SubjectAccesses(provider, list(periods), number, log, unindexed, found.is_whole)
 
     def _encode_log(self, number: int, query: _Query) -> bytes | None:
         period = get_period(self._node.view(), self._department, number)
@@ -141,29 +146,36 @@ class AccessHistory:
             return await in_thread(function, *arguments)
 
     async def _search(self, periods: Sequence[Period], query: _Query) -> FoundAccesses:
-        found = FoundAccesses(is_unindexed_whole=False)
-        try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(UPDATE_TIMEOUT_S):
-                    updated = [await self._unindexed.update(each) for each in reversed(periods)]
-                    found.is_unindexed_whole = all(updated)
-            for period in periods:
-                await self._run(self._search_period, period.number, query, found)
-        except (RpcError, Unavailable) as error:
-            raise SourceUnavailable(str(error)) from None
+        found, updated = FoundAccesses(), set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(UPDATE_TIMEOUT_S):
+                for period in reversed(periods):
+                    with suppress(Unavailable):
+                        if await self._unindexed.update(period):
+                            updated.add(period.number)
+        for number in (period.number for period in periods):
+            await self._run(self._search_period, number, query, found, number in updated)
         return found
 
-    def _search_period(self, number: int, query: _Query, found: FoundAccesses) -> None:
+    def _search_period(
+        self, number: int, query: _Query, found: FoundAccesses, is_updated: bool
+    ) -> None:
         """Add a period's accesses to `found`. Blocking."""
         view = self._node.view()
         period = get_period(view, self._department, number)
         if period is None:
             return  # it has expired meanwhile
         grants = iter_period_grants(self._node.store.get, view, self._department, number)
-        with self._unindexed.open_index(period) as index:
-            for grant, used in grants:
-                if query.dataset in (None, grant.request.dataset):
+        selected = [each for each in grants if query.dataset in (None, each[0].request.dataset)]
+        searched = set()
+        with suppress(Unavailable), self._unindexed.open_index(period) as index:
+            for grant, used in selected:
+                with suppress(RpcError):  # another node has the tag key
                     self._search_grant(index.get, grant, used, query, found)
+                    searched.add(grant.grant_id)
+        for grant, _ in selected:
+            if not is_updated or grant.grant_id not in searched:
+                found.unsearched.add(grant.grant_id)
 
     def _search_grant(
         self, index: Get, grant: Grant, used: GrantPeriod, query: _Query, found: FoundAccesses
@@ -172,8 +184,11 @@ class AccessHistory:
         table = self._vault.get_access_table(self._node.ledger_id, used.number)
         cursor, first_line = table.get_cursor(grant_id), get_progress(index, grant_id, used).line
         has_unindexed = cursor.local_position > (first_line, 0)
-        if cursor.complete_from_line > first_line:
-            found.is_unindexed_whole = False
+        is_in_index = not query.unindexed_only and count_unopened(index, grant_id, used.epochs)
+        if is_in_index or count_unindexed_losses(index, grant_id, used, cursor):
+            found.unopened.add(grant_id)
+        elif cursor.complete_from_line > first_line:
+            found.unsearched.add(grant_id)  # the table continues a newer index than this one
         if query.unindexed_only and not has_unindexed:
             return
         for epoch in used.epochs:
@@ -182,7 +197,7 @@ class AccessHistory:
                 continue
             key = self._access_log.load_tag_key(grant_id, epoch, query.loop)
             if key is None:
-                found.is_unindexed_whole &= not has_unindexed
+                found.unopened.add(grant_id)
                 continue
             for identifier in query.identifiers:
                 normalized = normalize_identifier(identifier, grant.normalization)

@@ -152,10 +152,13 @@ class AccessLogResponse(Format, frozen=True):
     Attributes:
         named: The ids of recent accesses whose query named the person, so that the consumer knows
             her identity. The portal asks consumers only about these. It is not proven or shown.
+        unopened_grants: The disclosed grants with receipts after the log's cutoff that the provider
+            cannot open. The next index proves them.
     """
 
     log: VerifiableAccessLog
     named: tuple[bytes, ...]
+    unopened_grants: tuple[Hash, ...] = ()
 
 
 DETAILS_REQUEST: Decoder[AccessDetailsRequest] = Decoder(
@@ -330,6 +333,15 @@ class AccessLogService:
         assert grant is not None, "an indexed grant is in the state"
         return grant
 
+    def list_unopened_grants(self, period: int) -> tuple[bytes, ...]:
+        """Return `AccessLogResponse.unopened_grants`, or raise SourceUnavailable. Blocking."""
+        try:
+            grant_ids = sorted(self._indexer.unindexed.count_unopened(period))
+        except Unavailable as error:
+            raise SourceUnavailable(str(error)) from None
+        now_ms = self._node.clock.now_ms()
+        return tuple(each for each in grant_ids if is_disclosed(self._get_grant(each), now_ms))
+
     def list_named_accesses(self, log: VerifiableAccessLog) -> tuple[bytes, ...]:
         """Return the ids of the newest accesses whose query named the person. Blocking."""
         lists = [(grant_id, accesses) for grant_id, accesses in log.list_accesses() if accesses]
@@ -392,7 +404,8 @@ class _SingleAccessLogSource(Source):
             self._scope.dataset,
             self._cancellation.check,
         )
-        data = encode(AccessLogResponse(log, self._service.list_named_accesses(log)))
+        unopened = self._service.list_unopened_grants(log.period)
+        data = encode(AccessLogResponse(log, self._service.list_named_accesses(log), unopened))
         text = base64.b64encode(data).decode()
         for start in range(0, len(text), PART_CHARACTERS):
             part = text[start : start + PART_CHARACTERS].ljust(PART_CHARACTERS)

@@ -26,7 +26,10 @@ from node.storage.leveldb import StateView
 def build_access_report(
     view: StateView, provider: str, found: FoundAccesses, _: Language, *, now_ms: int
 ) -> Sheet:
-    """List a person's accesses, newest first, and then those that may concern anybody. Blocks."""
+    """List a person's accesses, newest first, and then those that may concern anybody. Blocks.
+
+    If accesses may be missing, the first note and the first rows say so.
+    """
     grants = {
         grant.grant_id: grant
         for grant in iter_grants(view, provider)
@@ -40,6 +43,7 @@ def build_access_report(
         for each in sorted(accesses.values(), key=lambda each: -each.time_ms)
         if each.grant_id in grants
     ]
+    gaps = []
     for grant in grants.values():
         request = grant.request
         terms = AccessTerms(
@@ -49,13 +53,23 @@ def build_access_report(
             _describe(view, grant, text, terms, titles, _)
             for text in _iter_untagged(view, grant, _)
         )
+        if gap := _describe_gap(found, grant, _):
+            gaps.append(_describe(view, grant, gap, terms, titles, _))
     headings = (_("Recipient"), _("Access"), _("Data"), _("Fields"), _("Purpose"))
     notes = _list_notes(view, provider, _, now_ms=now_ms)
-    if not found.is_unindexed_whole:
-        notes.insert(0, _("Incomplete: the most recent accesses could not all be searched."))
+    if gaps:
+        notes.insert(0, _("This report is incomplete. Its first rows say what may be missing."))
     return Sheet(
-        _("Access log"), notes, (*headings, _("Legal basis"), _("Entry retained for")), rows
+        _("Access log"), notes, (*headings, _("Legal basis"), _("Entry retained for")), gaps + rows
     )
+
+
+def _describe_gap(found: FoundAccesses, grant: Grant, _: Language) -> str | None:
+    if grant.grant_id in found.unopened:
+        return _("Incomplete: some accesses cannot be attributed to a person, and may concern you")
+    if grant.grant_id in found.unsearched:
+        return _("Incomplete: some accesses could not be searched yet, and may concern you")
+    return None
 
 
 def _iter_untagged(view: StateView, grant: Grant, _: Language) -> Iterator[str]:

@@ -2,7 +2,8 @@
 
 import asyncio
 
-from contracts.consortium import get_member, get_serving_department
+from contracts.consortium import get_member, get_serving_department, get_setting
+from contracts.state import View
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.runtime.node import Node
 
@@ -10,6 +11,16 @@ RESPONSE_BYTES_MAX = 1024 * 1024
 
 RPC_TIMEOUT_S = 5.0
 """How long a caller waits for the nodes of one department."""
+
+OUTAGE_WAIT_MS_MIN = 20_000
+
+
+def get_outage_wait_ms(view: View) -> int:
+    """Return how long indexes and notices wait for one of a department's several nodes.
+
+    It is a quarter of the index interval, so that notices can still be recorded in time.
+    """
+    return max(OUTAGE_WAIT_MS_MIN, get_setting(view, "index-interval-ms") // 4)
 
 
 async def call_department(node: Node, department: str, name: str, body: bytes) -> list[bytes]:

@@ -3,19 +3,24 @@
 Providers and recounters build an index in the same way (`audit.usage_index`). The work is divided
 into time slices, so that rebuilding an old period does not delay the current one. It is also
 throttled, so that it does not slow down exchanges.
+
+A provider's node keeps a copy of the tags that it fetches from the department's other nodes. They
+therefore survive the loss or the restore of the node that served the exchange.
 """
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
+from functools import cache, partial
 from threading import Event
 from typing import Any, TypeVar
 
 from audit.usage_index import (
     RECEIPTS_MAX,
     OpenedTags,
+    PendingReceipt,
     finalize_index,
     get_index_summary,
     index_batch,
@@ -24,13 +29,15 @@ from audit.usage_index import (
 )
 from contracts.consortium import get_member, get_serving_department
 from contracts.exchanges import Receipt
+from contracts.grants import get_grant
 from contracts.periods import get_period
 from ledger.codec import Decoder
 from ledger.errors import Malformed
 from ledger.store_keys import Get
 from node.errors import Unavailable
-from node.exchange.vault import ProviderEntry, Vault
+from node.exchange.vault import ExchangeTags, Scope, Vault
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.privacy.department_rpc import get_outage_wait_ms
 from node.privacy.index_stores import IndexStores, StoreId
 from node.runtime.node import Node
 from node.storage.leveldb import StateView
@@ -59,6 +66,9 @@ TIME_SLICE_S = 30.0
 
 RPC_BUDGET_S = 60.0
 """Time from the start of a time slice within which all its RPCs must finish."""
+
+OUTAGE_GAP_S = 3_600.0
+"""Failed calls that are further apart than this belong to separate outages."""
 
 THROTTLE_FACTOR = 2
 """The thread sleeps this many times as long as it has worked, to leave CPU time for exchanges."""
@@ -89,6 +99,7 @@ class IndexBuilder:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pending_calls: set[Future[bytes | None]] = set()
         self._stopping = Event()
+        self._outages_s: dict[bytes, tuple[float, float]] = {}  # by node: first and last failure
         self._started_s = 0.0
         self._resumed_cpu_s = 0.0
 
@@ -140,14 +151,40 @@ class IndexBuilder:
             for batch in iter_pending_batches(
                 ledger, view, index, provider=provider, period=period, until_ms=until_ms
             ):
-                receipts = [pending.receipt for pending in batch.receipts]
-                openings = self.collect_openings(provider, period.number, receipts)
+                openings = self.open_receipts(provider, period.number, batch.receipts)
                 store.write(index_batch(index, batch, openings))
                 if time.monotonic() - self._started_s > TIME_SLICE_S:
                     return None
             if writes := finalize_index(ledger, view, index, provider, period.number):
                 store.write(writes)
             return get_index_summary(store.get)
+
+    def open_receipts(
+        self,
+        provider: str,
+        period: int,
+        receipts: Sequence[PendingReceipt],
+        *,
+        local_only: bool = False,
+    ) -> list[OpenedTags | None]:
+        """Like `collect_openings`, but a provider also stores the tags that it lacks. Blocking."""
+        items = [each.receipt for each in receipts]
+        openings = self.collect_openings(provider, period, items, local_only=local_only)
+        if provider == self._department and self.list_other_nodes(provider):
+            self._vault.put_copied_tags(self._iter_new_tags(receipts, openings))
+        return openings
+
+    def _iter_new_tags(
+        self, receipts: Sequence[PendingReceipt], openings: Sequence[OpenedTags | None]
+    ) -> Iterator[tuple[Scope, bytes, ExchangeTags]]:
+        load_grant = cache(partial(get_grant, self._node.view()))
+        for pending, opening in zip(receipts, openings, strict=True):
+            self.throttle()
+            exchange_id, grant = pending.receipt.exchange_id, load_grant(pending.grant_id)
+            epoch = None if grant is None else grant.get_tag_epoch(pending.epoch)
+            if opening and epoch and self._vault.get_tags(exchange_id) is None:
+                tags = ExchangeTags(pending.grant_id, pending.epoch, opening)
+                yield Scope(pending.grant_id, epoch.period), exchange_id, tags
 
     def collect_openings(
         self,
@@ -160,7 +197,8 @@ class IndexBuilder:
         """Return the verified tags of receipts, from the vault or the provider's nodes. Blocking.
 
         Consumers choose exchange ids, so two nodes may have different exchanges under one id. Only
-        openings that match the receipt are accepted.
+        openings that match the receipt are accepted. An unreachable node matters only if it may
+        have tags that the others lack, and only until `get_outage_wait_ms` has passed.
 
         Args:
             receipts: At most OPEN_TAGS_IDS_MAX.
@@ -184,17 +222,44 @@ class IndexBuilder:
             return openings
         # A receipt without subjects has no tags to open.
         tagged = [position for position, receipt in enumerate(receipts) if receipt.subjects]
-        for node_id in self.list_other_nodes(provider):
+
+        def fetch_missing(node_id: bytes) -> None:
             missing = [position for position in tagged if openings[position] is None]
             while missing:
                 ids = b"".join(exchange_ids[position] for position in missing)
                 response = self.call(node_id, provider, OPEN_TAGS_METHOD, period, ids)
+                self._outages_s.pop(node_id, None)
                 if response is None:
                     break
                 candidates = _TAGS_RESPONSE.decode(response)
                 accept_matching(missing, candidates)
                 missing = missing[max(1, len(candidates)) :]
+
+        # Nodes that have failed before come last, because each call may take until its timeout.
+        nodes = sorted(self.list_other_nodes(provider), key=lambda each: each in self._outages_s)
+        failures, is_waiting = [], False
+        for node_id in nodes:
+            try:
+                fetch_missing(node_id)
+            except PeerUnavailable as error:
+                if time.monotonic() - self._started_s >= RPC_BUDGET_S:
+                    raise  # the node is only slow
+                failures.append(error)
+                is_waiting |= not self._record_outage(node_id)
+        has_response = provider == self._department or len(failures) < len(nodes)
+        has_missing = any(openings[position] is None for position in tagged)
+        if failures and has_missing and (is_waiting or not has_response):
+            raise failures[0]
         return openings
+
+    def _record_outage(self, node_id: bytes) -> bool:
+        """Record a failed call, and return True if the node has been unreachable for too long."""
+        now_s, wait_s = time.monotonic(), get_outage_wait_ms(self._node.view()) / 1000
+        first_s, last_s = self._outages_s.get(node_id, (now_s, now_s))
+        if now_s - last_s > OUTAGE_GAP_S:
+            first_s = now_s
+        self._outages_s[node_id] = (first_s, now_s)
+        return now_s - first_s >= wait_s
 
     def list_other_nodes(self, provider: str) -> list[bytes]:
         """Return the ids of the nodes that serve a provider, except for this node."""
@@ -241,10 +306,8 @@ class IndexBuilder:
             self._pending_calls.discard(pending)
 
     def _get_local_opening(self, exchange_id: bytes) -> OpenedTags | None:
-        entry = self._vault.get(exchange_id)
-        if not isinstance(entry, ProviderEntry):
-            return None
-        return OpenedTags(entry.subjects_blinding, entry.subjects)
+        tags = self._vault.get_tags(exchange_id)
+        return None if tags is None else tags.opening
 
     def throttled(self, get: Get) -> Get:
         """Wrap a store's `get`. Indexing reads all the time, so that throttles all of it."""

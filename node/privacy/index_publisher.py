@@ -5,7 +5,7 @@ Every node of the department builds every index, and the first to finish records
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
 from audit.usage_index import get_index_summary, iter_period_grants
@@ -65,6 +65,7 @@ class IndexPublisher:
             set()
         )  # period and cutoff of the indexes in the stores
         self._snapshots: dict[StoreId, _Snapshot] = {}
+        self._built: dict[int, tuple[StoreId, int]] = {}  # by period: last finished store, cutoff
 
     def list_due(self, until_ms: int) -> list[Period]:
         """Return the periods to update at the cutoff `until_ms`, newest first.
@@ -107,6 +108,7 @@ class IndexPublisher:
         summary = await self._builder.run(self._builder.extend, store_id, until_ms)
         if summary is None:
             return False
+        self._built[period.number] = (store_id, until_ms)
         if until_ms >= period.end_ms:
             scopes = await in_thread(self._list_missing_scopes, period)
             await asyncio.gather(*map(self._vault.create_scope, scopes))
@@ -186,6 +188,33 @@ class IndexPublisher:
                     return
         raise Unavailable("this node is building its usage index", remedy="Try again later.")
 
+    @contextmanager
+    def open_searchable(self, period: int) -> Iterator[PublishedIndex]:
+        """Like `open_published`, but fall back to a rebuilt index that awaits the next cutoff.
+
+        That index proves nothing yet, but it has all accesses that the department can still find.
+        """
+        with ExitStack() as context:
+            try:
+                index = context.enter_context(self.open_published(period))
+            except Unavailable:
+                if (built := self._built.get(period)) is None:
+                    raise
+                store_id, until_ms = built
+                store = context.enter_context(self._stores.open(store_id))
+                index = PublishedIndex(until_ms, store.snapshot_getter())
+            yield index
+
+    def count_unopened(self, period: int) -> int:
+        """Return the number of unopened receipts in a period's index. Blocking."""
+        latest = get_latest_index(self._node.view(), self._department, period)
+        if latest is None:
+            return 0
+        if (period, latest.index.until_ms) not in self._matched:
+            with suppress(Unavailable), self.open_searchable(period) as index:
+                return get_index_summary(index.get)[1]
+        return latest.index.unopened
+
     def list_missing(self) -> list[Period]:
         """Return the periods whose index this node lacks, as after a restore. Blocking."""
         missing = []
@@ -223,6 +252,9 @@ class IndexPublisher:
                 self._remove(store_id)
 
     def _remove(self, store_id: StoreId) -> None:
+        built = self._built.get(store_id.period)
+        if built is not None and built[0] == store_id:
+            self._built.pop(store_id.period, None)
         self._release_snapshot(store_id)
         self._stores.remove(store_id)
 

@@ -2,6 +2,8 @@
 
 A recounter has one store per draw (`contracts.usage_index.RecountDraw`). It therefore extends its
 store daily while it follows an open period, and starts from scratch for a closing or rebuilt root.
+It also starts again if the provider has lost openings that the store still contains, or regained
+some: a loss that the provider states is not an omission.
 """
 
 import time
@@ -97,6 +99,7 @@ class IndexRecounter:
         self._builder = builder
         self._submit = submit
         self._finished: set[tuple[str, int, int]] = set()  # provider, period and cutoff
+        self._restarted: set[tuple[str, int, int]] = set()
 
     def list_due(self, settled_ms: int) -> list[IndexState]:
         """Return the indexes up to `settled_ms` that this department has to recount. Blocking.
@@ -113,6 +116,7 @@ class IndexRecounter:
             if period.expired_ms < period.indexed_until_ms <= settled_ms
         }
         self._finished &= latest
+        self._restarted &= latest
         due = []
         for key in sorted(latest - self._finished, reverse=True):
             state = get_index(view, *key)
@@ -139,6 +143,12 @@ class IndexRecounter:
             return False
         key = (store_id.provider, index.period, index.until_ms)
         if self._department not in state.differing:
+            _, unopened = summary
+            is_extended = store_id.first_cutoff_ms < index.until_ms
+            if is_extended and unopened != index.unopened and key not in self._restarted:
+                self._restarted.add(key)
+                await in_thread(self._stores.remove, store_id)
+                return False
             await self._submit("subjects.recount", SubjectsRecount(*key, *summary))
         # The ledger rejects a recount that may differ only because of an expiry.
         recorded = get_index(self._node.view(), *key) or state

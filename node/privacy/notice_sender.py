@@ -3,14 +3,23 @@
     decision ──> notices to the recipients known so far, retried until each one is confirmed
     the next cutoff, once recounted ──> the final list of recipients ──> `subject-request.notify`
 
-Only the node that made the decision does this, because the notices are blinded with its secret. It
-finds its work on the ledger, so a restart loses nothing. `node.privacy.notices` is the other side.
+The work is found on the ledger, so a restart loses nothing. `node.privacy.notices` is the other
+side. These rules keep the notices complete after a restore or the loss of a node:
+
+1. The node that made the decision sends them. The department's other nodes copy its outbox
+   (`node.privacy.notice_outbox`), and take over if it does not respond.
+2. A consumer with unopened receipts on the dataset may have received the person's data, so it gets
+   at least the anonymous notice.
+3. That consumer is first asked for the notices that it already has. A restored holder thereby
+   recovers the list that it recorded, and sends no second notice.
+4. A list is final only if nothing was left to search.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 
 import structlog
 from msgspec.structs import replace
@@ -39,23 +48,26 @@ from contracts.subject_requests import (
     get_subject_request,
 )
 from contracts.usage_index import get_index, get_latest_index, is_disclosed
-from ledger.codec import Decoder, Format, encode
+from ledger.codec import Decoder, encode
 from ledger.errors import LedgerError, Malformed
-from ledger.types import Hash, Natural, NodeId
+from ledger.types import NodeId
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
 from node.exchange.batcher import TIMEOUT_S
 from node.exchange.errors import SignInRefused
 from node.exchange.openings import queried_subjects
-from node.exchange.vault import Progress, ProviderEntry, Scope, Vault
+from node.exchange.vault import Progress, ProviderEntry, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.access_history import AccessHistory, FoundAccesses
-from node.privacy.department_rpc import RESPONSE_BYTES_MAX, call_department
+from node.privacy.department_rpc import call_department, get_outage_wait_ms
 from node.privacy.id_token import check_portal_node, verify_id_token
 from node.privacy.issuer_keys import IssuerKeys
+from node.privacy.notice_outbox import Outbox, OutboxStore
 from node.privacy.notices import (
     EXCHANGES_MAX,
+    FIND_METHOD,
     NOTICE_METHOD,
+    OPENINGS,
     NoticeDelivery,
     NoticeReportRequest,
 )
@@ -63,7 +75,6 @@ from node.privacy.portal_grants import iter_grants
 from node.privacy.subject_requests import SubjectRequestService
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
-from node.sources.base import SourceUnavailable
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 
@@ -75,24 +86,15 @@ RETRY_MS_MAX = 600_000
 log = structlog.get_logger("concordat.exchange")
 
 
-class _Outbox(Format, frozen=True):
-    """The notices of one request. `until_ms` and `leaves` are set once the list is final."""
-
-    openings: tuple[NoticeOpening, ...] = ()
-    delivered: tuple[Hash, ...] = ()
-    until_ms: Natural = 0
-    leaves: bytes = b""
-
-
 @dataclass(slots=True)
 class _Progress:
     """An unfinished request. Its exchange ids, by grant, must not be stored in its scope."""
 
     retry_ms: int = 0
-    exchange_ids: dict[bytes, tuple[bytes, ...]] | None = None
+    is_searched: bool = False
+    exchange_ids: dict[bytes, tuple[bytes, ...]] = field(default_factory=dict)
 
 
-_OUTBOX = Decoder[_Outbox](_Outbox, what="notices", bytes_max=RESPONSE_BYTES_MAX)
 _OPENING = Decoder[NoticeOpening](NoticeOpening, what="notice", bytes_max=128 * 1024)
 _REQUEST = Decoder[NoticeReportRequest](NoticeReportRequest, what="request", bytes_max=64 * 1024)
 
@@ -120,7 +122,7 @@ class NoticeSender:
         self._job = b"notices" + node.ledger_id
         self._seen_count, unfinished = vault.get_progress(self._job)
         self._unfinished = {request_id: _Progress() for request_id in unfinished}
-        self._outbox_lock = asyncio.Lock()
+        self.outboxes = OutboxStore(node, author, vault, requests)
 
     async def run(self) -> None:
         """Call `poll` every `POLL_INTERVAL_S`."""
@@ -139,7 +141,7 @@ class NoticeSender:
             try:
                 if not request.requires_notices or await self._advance(request, progress):
                     del self._unfinished[request.request_id]
-            except (LedgerError, SourceUnavailable, Unavailable) as error:
+            except (LedgerError, Unavailable) as error:
                 log.warning("notices are delayed", id=request.request_id.hex(), error=str(error))
         position = Progress(self._seen_count, tuple(self._unfinished))
         await in_thread(self._vault.put_progress, self._job, position)
@@ -152,24 +154,27 @@ class NoticeSender:
     async def _advance(self, request: SubjectRequestState, progress: _Progress) -> bool:
         """Make one attempt, and return True if this node has nothing left to do for a request."""
         request_id = request.request_id
-        documents = await in_thread(self._requests.store.load, request)
+        documents = await self._requests.store.fetch(request)
         if documents.submission is None or documents.reply is None:
             return self._requests.store.is_past_retention(request)
+        outbox = await self.outboxes.load(request_id)
+        if outbox.is_recorded(request) and not self._list_unconfirmed(outbox):
+            return True
+        is_decider_up = await self.outboxes.sync(request)
+        outbox = await self.outboxes.load(request_id)
+        if request.notices and outbox.until_ms and not self._list_unconfirmed(outbox):
+            return True
         if not self._requests.is_own_reply(request_id, documents.reply):
-            return True
-        outbox = await self._load(request_id) or _Outbox()
-        if request.notices is not None and not self._list_unconfirmed(outbox):
-            return True
+            waited_ms = self._node.clock.now_ms() - (request.ended_ms or 0)
+            if is_decider_up or waited_ms < get_outage_wait_ms(self._node.view()):
+                return False
+            if request.notices is not None and not outbox.revision:
+                return True  # they were sent, and without their secret they would be duplicates
         until_ms = 0 if outbox.until_ms else await in_thread(self._find_cutoff, request)
-        if progress.exchange_ids is None or until_ms:
-            content = documents.submission.content
-            accesses = await self._history.find(content.identifiers, content.draft.dataset or "")
-            found, progress.exchange_ids = await in_thread(
-                self._build_outbox, request_id, content, accesses, outbox.until_ms or until_ms
-            )
-            if not outbox.until_ms:
-                outbox = await self._replace_notices(request_id, found)
-        await asyncio.gather(*map(self._deliver, self._list_unconfirmed(outbox)))
+        if not progress.is_searched or until_ms:
+            content, until_ms = documents.submission.content, outbox.until_ms or until_ms
+            outbox = await self._find_recipients(request, content, outbox, until_ms, progress)
+        await asyncio.gather(*(self._deliver(x, outbox) for x in self._list_unconfirmed(outbox)))
         if outbox.until_ms and request.notices is None:
             root = compute_notices_root(outbox.leaves)
             body = SubjectRequestNotify(request_id, outbox.until_ms, root)
@@ -180,6 +185,8 @@ class NoticeSender:
 
     def _find_cutoff(self, request: SubjectRequestState) -> int:
         """Return the first cutoff after the decision once it is recounted, or else 0. Blocking."""
+        if request.notices is not None:
+            return request.notices.until_ms
         settled_ms, decided_ms = self._indexer.settled_ms(), request.ended_ms or 0
         view, provider = self._node.view(), self._author.department
         interval_ms = get_setting(view, "index-interval-ms")
@@ -192,45 +199,97 @@ class NoticeSender:
 
     # Finding the recipients.
 
-    def _build_outbox(
+    async def _find_recipients(
         self,
-        request_id: bytes,
+        request: SubjectRequestState,
         content: RequestContent,
-        found: FoundAccesses,
+        outbox: Outbox,
         until_ms: int,
-    ) -> tuple[_Outbox, dict[bytes, tuple[bytes, ...]]]:
-        """Return the notices, and the exchanges that each may list by grant. Blocking.
+        progress: _Progress,
+    ) -> Outbox:
+        """Search the person's accesses, and store the resulting notices unless they are final.
 
         Args:
             until_ms: The cutoff for the final list, or 0 for a list of all recipients so far.
         """
-        provider, now_ms = self._author.department, self._node.clock.now_ms()
-        list_key = grants_list(provider, content.draft.dataset or "")
-        grants = {grant.grant_id: grant for grant in iter_grants(self._node, list_key)}
+        request_id, dataset = request.request_id, content.draft.dataset or ""
+        found = await self._history.find(content.identifiers, dataset)
+        grants = await in_thread(self._list_grants, request, dataset)
+        subjects, progress.exchange_ids = await in_thread(
+            self._list_subjects, grants, content, found, until_ms or self._node.clock.now_ms()
+        )
+        if outbox.until_ms:
+            progress.is_searched = not found.unsearched
+            return outbox
+        notices = {key: outbox.build_notice(request_id, key, x) for key, x in subjects.items()}
+        anonymous = {
+            key: outbox.build_notice(request_id, key, None)
+            for key in sorted(found.unopened.intersection(grants))
+        }
+        incomplete = tuple(sorted(found.unopened | found.unsearched))
+        held = await asyncio.gather(*(self._fetch_held(x, outbox) for x in anonymous.values()))
+        earlier = [each.notice for each in outbox.openings if each.notice.grant_id in incomplete]
+        for notice in (*earlier, *(notice for each in held for notice in each or ())):
+            if _covers(notice, notices.get(notice.grant_id)):
+                notices[notice.grant_id] = notice
+        # A list that was recorded before the loss is complete without the anonymous notices.
+        listed = _build_list(outbox, grants, notices, until_ms)
+        if not listed.is_recorded(request):
+            listed = _build_list(outbox, grants, anonymous | notices, until_ms)
+        may_recover = request.notices and None in held and not listed.is_recorded(request)
+        if not until_ms or found.unsearched or may_recover:
+            listed = replace(listed, until_ms=0, leaves=b"")
+        listed = replace(listed, incomplete=incomplete)
+        outbox = await self.outboxes.update(request_id, partial(_keep_responses, listed))
+        progress.is_searched = not found.unsearched
+        return outbox
+
+    def _list_grants(self, request: SubjectRequestState, dataset: str) -> dict[bytes, Grant]:
+        """Return the grants on a dataset, as of the notices' root if it is recorded. Blocking."""
+        return {
+            grant.grant_id: grant
+            for grant in iter_grants(self._node, grants_list(self._author.department, dataset))
+            if request.notices is None or grant.requested.height < request.notices.event.height
+        }
+
+    def _list_subjects(
+        self,
+        grants: dict[bytes, Grant],
+        content: RequestContent,
+        found: FoundAccesses,
+        until_ms: int,
+    ) -> tuple[dict[bytes, NoticeSubject | None], dict[bytes, tuple[bytes, ...]]]:
+        """Return, by grant, what each recipient is told and the exchanges concerned. Blocking."""
         accesses = (
             Access(each.grant_id, each.access_id, each.identifier, each.time_ms, each.terms.fields)
             for each in found.accesses
         )
-        recipients = list_recipients(grants.values(), accesses, content.draft, until_ms or now_ms)
-        openings, leaves, exchange_ids = [], [], {}
-        for grant_id, grant in grants.items():
-            known = self._select_identified(grant, recipients.get(grant_id, ()))
+        recipients = list_recipients(grants.values(), accesses, content.draft, until_ms)
+        subjects, exchange_ids = {}, {}
+        for grant_id, concerned in recipients.items():
+            known = self._select_identified(grants[grant_id], concerned)
             subject = NoticeSubject(
                 content.draft.kind,
                 tuple(sorted({access.identifier for access in known.values()})),
                 tuple(sorted({name for access in known.values() for name in access.fields})),
             )
-            blinding = self._author.identity.derive("notice", request_id, grant_id)
-            notice = Notice(request_id, grant_id, blinding, subject if known else None)
-            leaves.append(notice.notice_id if grant_id in recipients else blinding)
-            if grant_id in recipients:
-                openings.append(NoticeOpening(notice, None))
-                exchange_ids[grant_id] = tuple(known)[-EXCHANGES_MAX:]
-        # A missing opening may be at a node that is offline. It may be lost, so limit the wait.
-        has_waited = now_ms - until_ms > get_setting(self._node.view(), "index-interval-ms")
-        if until_ms and (found.is_unindexed_whole or has_waited):
-            return _Outbox(tuple(openings), (), until_ms, b"".join(sorted(leaves))), exchange_ids
-        return _Outbox(tuple(openings)), exchange_ids
+            subjects[grant_id] = subject if known else None
+            exchange_ids[grant_id] = tuple(known)[-EXCHANGES_MAX:]
+        return subjects, exchange_ids
+
+    async def _fetch_held(self, notice: Notice, outbox: Outbox) -> list[Notice] | None:
+        """Return the recipient's notices for the same request and grant. None if it is down."""
+        consumer, ids = self._get_grant(notice).consumer, (notice.request_id, notice.grant_id)
+        if is_retired(self._node.view(), consumer):
+            return []
+        try:
+            responses = await call_department(self._node, consumer, FIND_METHOD, b"".join(ids))
+            held = [each.notice for response in responses for each in OPENINGS.decode(response)]
+        except (Malformed, RpcError):
+            return None
+        if not responses:
+            return None
+        return [each for each in held if each == outbox.build_notice(*ids, each.subject)]
 
     def _select_identified(self, grant: Grant, accesses: Sequence[Access]) -> dict[bytes, Access]:
         """Return the accesses whose consumer knows whom they were about, by exchange id."""
@@ -258,18 +317,17 @@ class NoticeSender:
 
     # Delivery.
 
-    def _list_unconfirmed(self, outbox: _Outbox) -> list[Notice]:
+    def _list_unconfirmed(self, outbox: Outbox) -> list[Notice]:
         notices = (each.notice for each in outbox.openings if each.confirmation is None)
         view = self._node.view()
         return [each for each in notices if not is_retired(view, self._get_grant(each).consumer)]
 
-    async def _deliver(self, notice: Notice) -> None:
+    async def _deliver(self, notice: Notice, outbox: Outbox) -> None:
         """Send a notice to the recipient's nodes, and store any valid confirmation."""
         consumer = self._get_grant(notice).consumer
         progress = self._unfinished.get(notice.request_id, _Progress())
-        body = encode(
-            NoticeDelivery(notice, (progress.exchange_ids or {}).get(notice.grant_id, ()))
-        )
+        exchange_ids = progress.exchange_ids.get(notice.grant_id, ())
+        body = encode(NoticeDelivery(notice, exchange_ids, notice.grant_id in outbox.incomplete))
         with suppress(RpcError):
             for response in await call_department(self._node, consumer, NOTICE_METHOD, body):
                 with suppress(LedgerError):
@@ -277,7 +335,7 @@ class NoticeSender:
                     get_notice_state(
                         self._node.view(), self._node.genesis.ledger_ids, consumer, opening
                     )
-                    await self._store_response(opening)
+                    await self.outboxes.update(notice.request_id, partial(_add_response, opening))
 
     async def serve_collect(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `notice-collect` RPC: fetch the sender's confirmation now."""
@@ -285,44 +343,12 @@ class NoticeSender:
             notice = NOTICE.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        is_awaited = notice in self._list_unconfirmed(
-            await self._load(notice.request_id) or _Outbox()
-        )
+        outbox = await self.outboxes.load(notice.request_id)
+        is_awaited = notice in self._list_unconfirmed(outbox)
         view = self._node.view()
         if is_awaited and may_act_for(view, NodeId(sender), self._get_grant(notice).consumer):
-            await self._deliver(notice)
+            await self._deliver(notice, outbox)
         yield b"done"
-
-    async def _store_response(self, response: NoticeOpening) -> None:
-        request_id = response.notice.request_id
-        async with self._outbox_lock:
-            outbox = await self._load(request_id) or _Outbox()
-            unconfirmed = NoticeOpening(response.notice, None)
-            updated = replace(
-                outbox,
-                openings=tuple(response if x == unconfirmed else x for x in outbox.openings),
-                delivered=tuple(sorted({*outbox.delivered, response.notice.notice_id})),
-            )
-            if updated != outbox:
-                await self._store(request_id, updated)
-
-    async def _replace_notices(self, request_id: bytes, found: _Outbox) -> _Outbox:
-        """Store a newer list of notices. Those that are unchanged keep their confirmations."""
-        async with self._outbox_lock:
-            previous = await self._load(request_id) or _Outbox()
-            known = {each.notice: each for each in previous.openings}
-            openings = tuple(known.get(each.notice, each) for each in found.openings)
-            outbox = replace(found, openings=openings, delivered=previous.delivered)
-            await self._store(request_id, outbox)
-        return outbox
-
-    async def _load(self, request_id: bytes) -> _Outbox | None:
-        content = await in_thread(self._vault.get_document, "notice-outbox", request_id)
-        return None if content is None else _OUTBOX.decode(content)
-
-    async def _store(self, request_id: bytes, outbox: _Outbox) -> None:
-        scope = Scope(request_id, 0)
-        await self._vault.put_document("notice-outbox", request_id, encode(outbox), scope=scope)
 
     def _get_grant(self, notice: Notice) -> Grant:
         grant = get_grant(self._node.view(), notice.grant_id)
@@ -357,19 +383,62 @@ class NoticeSender:
         yield encode(report)
 
     async def build_report(self, request: SubjectRequestState) -> NoticeReport | None:
-        """Return what the person may see of a request's notices, or None if this node sent none.
+        """Return what the person may see of a request's notices, or None if this node has none.
 
         Deferral is evaluated by the local clock, because a leader may postdate blocks.
         """
-        outbox, now_ms = await self._load(request.request_id), self._node.clock.now_ms()
+        outbox, now_ms = await self.outboxes.load(request.request_id), self._node.clock.now_ms()
         submission = (await in_thread(self._requests.store.load, request)).submission
-        if outbox is None or submission is None:
+        if not outbox.revision or submission is None:
             return None
         shown = [x for x in outbox.openings if is_disclosed(self._get_grant(x.notice), now_ms)]
         delivered = {each.notice.notice_id for each in shown}.intersection(outbox.delivered)
+        grants = (get_grant(self._node.view(), each) for each in outbox.incomplete)
+        has_gap = any(each and is_disclosed(each, now_ms) for each in grants)
+        is_lost = request.notices is not None and not outbox.is_recorded(request)
         return NoticeReport(
-            submission.content, outbox.leaves, tuple(shown), tuple(sorted(delivered))
+            content=submission.content,
+            leaves=b"" if is_lost else outbox.leaves,
+            openings=tuple(shown),
+            delivered=tuple(sorted(delivered)),
+            is_incomplete=has_gap or is_lost,
         )
+
+
+def _covers(notice: Notice, other: Notice | None) -> bool:
+    """Return True if a notice says everything that another one for the same grant does."""
+    if other is None or other.subject is None:
+        return True
+    return (
+        notice.subject is not None
+        and {*notice.subject.identifiers} >= {*other.subject.identifiers}
+        and {*notice.subject.fields} >= {*other.subject.fields}
+    )
+
+
+def _build_list(
+    outbox: Outbox, grants: dict[bytes, Grant], notices: dict[bytes, Notice], until_ms: int
+) -> Outbox:
+    openings = tuple(NoticeOpening(notices[key], None) for key in grants if key in notices)
+    leaves = [each.notice.notice_id for each in openings]
+    leaves += (outbox.build_padding(key) for key in grants if key not in notices)
+    return replace(outbox, openings=openings, until_ms=until_ms, leaves=b"".join(sorted(leaves)))
+
+
+def _keep_responses(newer: Outbox, previous: Outbox) -> Outbox:
+    """Return a newer list of notices, in which the unchanged ones keep their confirmations."""
+    known = {each.notice: each for each in previous.openings}
+    openings = tuple(known.get(each.notice, each) for each in newer.openings)
+    return replace(newer, openings=openings, delivered=previous.delivered)
+
+
+def _add_response(response: NoticeOpening, outbox: Outbox) -> Outbox:
+    unconfirmed = NoticeOpening(response.notice, None)
+    return replace(
+        outbox,
+        openings=tuple(response if each == unconfirmed else each for each in outbox.openings),
+        delivered=tuple(sorted({*outbox.delivered, response.notice.notice_id})),
+    )
 
 
 def _is_recounted(view: View, provider: str, period: Period, until_ms: int) -> bool:

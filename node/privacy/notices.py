@@ -6,6 +6,11 @@
        └─────── notice ────────────> holder's nodes        `notice-collect` RPC: ask me again now
     portal ──── ID token ──────────> holder's nodes        `notice-report` RPC
 
+After a restore, each side fetches what it lacks from the other:
+
+    holder ──── request and grant ─> recipient's nodes     `notice-find` RPC
+    recipient ─ a time ────────────> holder's nodes        `notice-confirmations` RPC
+
 `node.privacy.notice_sender` is the holder's side, and `audit.notices` defines the formats. A case
 number ties the person to a receipt, so it is stored in that receipt's scope and expires with it.
 """
@@ -28,37 +33,59 @@ from audit.notices import (
     NoticeState,
     get_notice_state,
 )
-from contracts.consortium import may_act_for
+from audit.usage_index import iter_providers
+from contracts.consortium import is_retired, may_act_for
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.grants import Grant, get_grant
 from contracts.periods import get_provider_periods
 from contracts.subject_requests import SubjectRequestState, get_notices_due_ms, get_subject_request
 from ledger.codec import Decoder, Format, encode
-from ledger.errors import BadSignature, Malformed
+from ledger.errors import BadSignature, LedgerError, Malformed
 from ledger.statements import notice_confirmation_statement
-from ledger.types import Hash, Identifier, Natural, NodeId
+from ledger.types import HASH_BYTES, Hash, Identifier, Natural, NodeId
 from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.vault import ConsumerEntry, Listing, Scope, Vault
+from node.exchange.vault import ConsumerEntry, Listing, Progress, Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.department_rpc import RESPONSE_BYTES_MAX, call_department
 from node.runtime.node import Node
+from node.system.periodic import DONE, run_periodically
 from node.system.threads import in_thread
 
 NOTICE_METHOD = "notice"
 CONFIRMED_METHOD = "notice-confirmed"
 COLLECT_METHOD = "notice-collect"
 REPORT_METHOD = "notice-report"
+FIND_METHOD = "notice-find"
+CONFIRMATIONS_METHOD = "notice-confirmations"
+
+CONFIRMATIONS_MAX = 100
+"""Maximum number of notices in a response of the `notice-confirmations` RPC."""
+
+RECOVERY_RETRY_S = 10.0
+"""Interval at which a node that has started asks the holders that have not responded yet."""
 
 EXCHANGES_MAX = 1_000
 """Maximum number of exchanges, the newest, whose case numbers a notice lists."""
 
 
 class NoticeDelivery(Format, frozen=True):
-    """Body of the `notice` RPC. The recipient looks up its case numbers by the exchange ids."""
+    """Body of the `notice` RPC. The recipient looks up its case numbers by the exchange ids.
+
+    Attributes:
+        is_incomplete: The holder may not have found all exchanges that the notice concerns.
+    """
 
     notice: Notice
     exchange_ids: Annotated[tuple[Hash, ...], Meta(max_length=EXCHANGES_MAX)]
+    is_incomplete: bool = False
+
+
+class ConfirmationsRequest(Format, frozen=True):
+    """Asks for the notices that a recipient has confirmed from a Unix time on, oldest first."""
+
+    consumer: Identifier
+    from_ms: Natural
 
 
 class NoticeReportRequest(Format, frozen=True):
@@ -73,6 +100,7 @@ class _StoredNotice(Format, frozen=True):
     notice: Notice
     received_ms: Natural
     confirmed_ms: Natural | None
+    is_incomplete: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +108,16 @@ class ReceivedNotice:
     """A notice that this department has received. It contains neither texts nor the new value.
 
     Attributes:
+        is_incomplete: The notice may concern exchanges whose cases it does not list, because their
+            records are lost or on another node.
         kind: `rectification`, `erasure` or `objection`. Null, with empty lists, if the department
-            received the data in an export or without identifiers.
+            received the data in an export or without identifiers, or if the holder cannot tell
+            whom its accesses concerned.
         cases: The department's case numbers of the exchanges that this node requested.
         confirmed_ms: Null until the department has confirmed the notice.
     """
 
+    is_incomplete: bool
     notice_id: str
     grant_id: str
     provider: str
@@ -120,12 +152,15 @@ class NoticeStatus:
     """The notices that follow a fulfilled request, except those under grants that are deferred.
 
     Attributes:
+        is_incomplete: The holder has supplied no list, has lost the recorded one, or cannot tell
+            exactly who received the data.
         recipients: Null if the holder did not supply a valid list.
         recorded_ms: When the holder recorded the root. Until then, more recipients may be added.
         due_ms: When the root is due.
         is_late: Whether the root is overdue or was recorded after `due_ms`.
     """
 
+    is_incomplete: bool
     request_id: str
     holder: str
     recipients: list[RecipientStatus] | None
@@ -136,9 +171,18 @@ class NoticeStatus:
 
 _RECEIVED_LIST, _UNCONFIRMED_LIST = "notices", "unconfirmed-notices"
 
+OPENINGS: Decoder[tuple[NoticeOpening, ...]] = Decoder(
+    tuple[NoticeOpening, ...], what="notices", bytes_max=RESPONSE_BYTES_MAX
+)
 _DELIVERY: Decoder[NoticeDelivery] = Decoder(NoticeDelivery, what="notice", bytes_max=128 * 1024)
 _STORED: Decoder[_StoredNotice] = Decoder(_StoredNotice, what="notice", bytes_max=128 * 1024)
 _REPORT: Decoder[NoticeReport] = Decoder(NoticeReport, what="notices", bytes_max=RESPONSE_BYTES_MAX)
+
+
+def _measure_progress(report: NoticeReport) -> tuple[int, ...]:
+    """Order the reports of a holder's nodes, whose copies may lag behind."""
+    confirmed = sum(each.confirmation is not None for each in report.openings)
+    return len(report.leaves), len(report.openings), confirmed, len(report.delivered)
 
 
 class NoticeService:
@@ -153,6 +197,7 @@ class NoticeService:
         self._author = author
         self._vault = vault
         self.received_count = 0
+        self._recovered_holders: set[str] = set()
         self._store_lock = asyncio.Lock()  # a notice must be listed under one time only
 
     # The recipient's side.
@@ -197,27 +242,97 @@ class NoticeService:
             delivery = _DELIVERY.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        notice, view = delivery.notice, self._node.view()
-        grant = get_grant(view, notice.grant_id)
-        request = get_subject_request(view, notice.request_id)
+        notice = delivery.notice
+        self._check_holder(sender, notice.request_id, notice.grant_id)
+        try:
+            stored = await in_thread(self._get_stored, notice.notice_id)
+            if stored is None:
+                has_cases = await self._store_cases(delivery)
+                await self._put_new(notice, is_incomplete=delivery.is_incomplete or not has_cases)
+                self.received_count += 1
+        except Unavailable as error:
+            raise RpcError(*describe_unavailable(error)) from None
+        yield encode(NoticeOpening(notice, None if stored is None else self._sign(stored)))
+
+    async def serve_find(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
+        """Handle the `notice-find` RPC, whose body is a request id followed by a grant id."""
+        self._check_holder(sender, body[:HASH_BYTES], body[HASH_BYTES:])
+        try:
+            found = await in_thread(lambda: list(self._vault.find_documents("notice", body.hex())))
+        except Unavailable as error:
+            raise RpcError(*describe_unavailable(error)) from None
+        yield encode(tuple(NoticeOpening(_STORED.decode(each).notice, None) for each in found))
+
+    def _check_holder(self, sender: bytes, request_id: bytes, grant_id: bytes) -> None:
+        holder = self._find_holder(request_id, grant_id)
+        if holder is None or not may_act_for(self._node.view(), NodeId(sender), holder):
+            raise RpcError("malformed-request", "this node knows of no such correction")
+
+    def _find_holder(self, request_id: bytes, grant_id: bytes) -> str | None:
+        """Return the department that may notify this one of a request under a grant, or None."""
+        view = self._node.view()
+        grant, request = get_grant(view, grant_id), get_subject_request(view, request_id)
         if (
             grant is None
             or request is None
             or not request.requires_notices
             or grant.consumer != self._author.department
             or grant.request.provider != request.body.addressee
-            or not may_act_for(view, NodeId(sender), request.body.addressee)
         ):
-            raise RpcError("malformed-request", "this node knows of no such correction")
-        stored = await in_thread(self._get_stored, notice.notice_id)
-        if stored is None:
-            try:
-                await self._store_cases(delivery)
-                await self._put_new(notice)
-            except Unavailable as error:
-                raise RpcError(*describe_unavailable(error)) from None
-            self.received_count += 1
-        yield encode(NoticeOpening(notice, None if stored is None else self._sign(stored)))
+            return None
+        return request.body.addressee
+
+    async def run(self) -> None:
+        """Call `recover` after startup, until every holder has responded."""
+        await self._node.wait_for_backfill()
+        await run_periodically(self.recover, interval_s=RECOVERY_RETRY_S)
+
+    async def recover(self) -> float | None:
+        """Fetch the confirmed notices that this node may lack. Return `DONE` once it has all.
+
+        Holders send unconfirmed notices again by themselves.
+        """
+        if not await self._node.certified_barrier(timeout_s=RECOVERY_RETRY_S):
+            return None
+        holders = await in_thread(lambda: set(iter_providers(self._node.store.get)))
+        for holder in holders - self._recovered_holders:
+            with suppress(LedgerError, RpcError, Unavailable):
+                if is_retired(self._node.view(), holder) or await self._recover_from(holder):
+                    self._recovered_holders.add(holder)
+        return DONE if holders <= self._recovered_holders else None
+
+    async def _recover_from(self, holder: str) -> bool:
+        """Continue from the time that the vault has saved. Return False if the holder is down."""
+        job = f"confirmations/{holder}".encode()
+        from_ms = (await in_thread(self._vault.get_progress, job)).seen_count
+        while True:
+            body = encode(ConfirmationsRequest(self._author.department, from_ms))
+            responses = await call_department(self._node, holder, CONFIRMATIONS_METHOD, body)
+            ends_ms = []
+            for page in filter(None, map(OPENINGS.decode, responses)):
+                times_ms = [await self._restore(holder, each) for each in page]
+                ends_ms.append(max(times_ms))
+            later_ms = [each for each in ends_ms if each > from_ms]
+            if not later_ms:
+                return bool(responses)
+            from_ms = min(later_ms)
+            await in_thread(self._vault.put_progress, job, Progress(from_ms))
+
+    async def _restore(self, holder: str, opening: NoticeOpening) -> int:
+        """Store a notice that this department has confirmed, and return when it did so."""
+        notice, confirmation = opening.notice, opening.confirmation
+        if confirmation is None:
+            raise Malformed("notice", "it has no confirmation")
+        ledger_ids = self._node.genesis.ledger_ids
+        get_notice_state(self._node.view(), ledger_ids, self._author.department, opening)
+        confirmed_ms = confirmation.confirmed_ms
+        if self._find_holder(notice.request_id, notice.grant_id) == holder:
+            async with self._store_lock:
+                stored = await in_thread(self._get_stored, notice.notice_id)
+                stored = stored or _StoredNotice(notice, confirmed_ms, None, is_incomplete=True)
+                if stored.confirmed_ms is None:
+                    await self._put(replace(stored, confirmed_ms=confirmed_ms))
+        return confirmed_ms
 
     async def serve_confirmed(self, sender: bytes, notice_id: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `notice-confirmed` RPC from another node of this department."""
@@ -227,8 +342,9 @@ class NoticeService:
                 await self._mark_confirmed(stored)
         yield b"done"
 
-    async def _store_cases(self, delivery: NoticeDelivery) -> None:
-        notice = delivery.notice
+    async def _store_cases(self, delivery: NoticeDelivery) -> bool:
+        """Return False if this node has no record of one of the exchanges."""
+        notice, has_all = delivery.notice, True
         for exchange_id in delivery.exchange_ids:
             entry = await in_thread(self._vault.get, exchange_id)
             scope = self._vault.get_scope(exchange_id)
@@ -240,17 +356,22 @@ class NoticeService:
                     scope=scope,
                     index=[notice.notice_id.hex()],
                 )
+            else:
+                has_all = False
+        return has_all
 
     async def _mark_confirmed(self, stored: _StoredNotice) -> int:
         confirmed_ms = stored.confirmed_ms or self._node.clock.now_ms()
         await self._put(replace(stored, confirmed_ms=confirmed_ms))
         return confirmed_ms
 
-    async def _put_new(self, notice: Notice) -> None:
+    async def _put_new(self, notice: Notice, *, is_incomplete: bool) -> None:
         async with self._store_lock:
             await self._vault.wait_for_writes()  # a cancelled delivery may still be written
             if await in_thread(self._get_stored, notice.notice_id) is None:
-                await self._put(_StoredNotice(notice, self._node.clock.now_ms(), None))
+                await self._put(
+                    _StoredNotice(notice, self._node.clock.now_ms(), None, is_incomplete)
+                )
 
     async def _put(self, stored: _StoredNotice) -> None:
         notice_id, scope = stored.notice.notice_id, Scope(stored.notice.request_id, 0)
@@ -258,8 +379,9 @@ class NoticeService:
             Listing(_RECEIVED_LIST, stored.received_ms),
             Listing(_UNCONFIRMED_LIST, stored.received_ms, is_listed=stored.confirmed_ms is None),
         )
+        index = [(stored.notice.request_id + stored.notice.grant_id).hex()]
         await self._vault.put_document(
-            "notice", notice_id, encode(stored), scope=scope, listings=listings
+            "notice", notice_id, encode(stored), scope=scope, index=index, listings=listings
         )
 
     def _get_stored(self, notice_id: bytes) -> _StoredNotice | None:
@@ -282,6 +404,7 @@ class NoticeService:
         terms = self._get_grant(notice).request
         cases = self._vault.find_documents("notice-case", notice.notice_id.hex())
         return ReceivedNotice(
+            is_incomplete=stored.is_incomplete,
             notice_id=notice.notice_id.hex(),
             grant_id=notice.grant_id.hex(),
             provider=terms.provider,
@@ -316,8 +439,8 @@ class NoticeService:
         holder = request.body.addressee
         body = encode(NoticeReportRequest(self._author.department, id_token, request.request_id))
         with suppress(Malformed, RpcError):
-            for response in await call_department(self._node, holder, REPORT_METHOD, body):
-                return _REPORT.decode(response)
+            responses = await call_department(self._node, holder, REPORT_METHOD, body)
+            return max(map(_REPORT.decode, responses), key=_measure_progress, default=None)
         return None
 
     async def build_status(
@@ -336,8 +459,15 @@ class NoticeService:
             period.unused_until_ms < (request.ended_ms or 0) for period in stored.periods
         )
         is_late = was_read and (recorded_ms or self._node.clock.now_ms()) > due_ms
+        is_incomplete = report is None or recipients is None or report.is_incomplete
         return NoticeStatus(
-            request.request_id.hex(), holder, recipients, recorded_ms, due_ms, is_late
+            is_incomplete,
+            request.request_id.hex(),
+            holder,
+            recipients,
+            recorded_ms,
+            due_ms,
+            is_late,
         )
 
     def _list_recipients(self, report: NoticeReport) -> list[RecipientStatus]:

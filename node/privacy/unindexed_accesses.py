@@ -9,7 +9,7 @@ projection of the ledger, and these rules keep it exact:
    loss of the vault, the work resumes where the table ends.
 3. Each node adds the receipts of all nodes of its department. While another node is down, it adds
    its own, and returns to the others later.
-4. A receipt that no node can open marks the table as incomplete, until an index covers its line.
+4. A receipt that no node can open is counted, so that its loss is stated before the next index.
 5. The table is updated every `UPDATE_INTERVAL_S` and before each search, even if the next index is
    late. A search therefore reads only the latest receipts, and the person's own rows. Updates and
    searches both pause while a lost index is rebuilt.
@@ -28,13 +28,21 @@ from audit.usage_index import (
     GrantProgress,
     OpenedTags,
     PendingReceipt,
+    count_unopened,
     get_progress,
     iter_grant_receipts,
     iter_period_grants,
 )
 from contracts.grants import Grant
-from contracts.periods import GrantPeriod, Period, get_provider_periods
+from contracts.periods import (
+    GrantPeriod,
+    Period,
+    get_grant_period,
+    get_period,
+    get_provider_periods,
+)
 from ledger.errors import Malformed
+from ledger.store_keys import Get
 from node.errors import Unavailable
 from node.exchange.access_table import AccessCursor, AccessRow, AccessTable
 from node.exchange.vault import Scope, Vault
@@ -45,6 +53,9 @@ from node.runtime.node import Node
 from node.storage.leveldb import StateView
 
 UPDATE_INTERVAL_S = 60.0
+
+RETRY_S = 2.0
+"""The interval while the node catches up, or waits for its vault or an index, after a restore."""
 
 
 class _Step(NamedTuple):
@@ -81,6 +92,7 @@ class AccessTableUpdater:
         self._builder = builder
         self._settled_ms = settled_ms
         self._finished_periods: set[int] = set()
+        self._lost: dict[int, dict[bytes, AccessCursor]] = {}  # cursors with unopened receipts
         self._update_lock = asyncio.Lock()
 
     async def run(self) -> None:
@@ -91,13 +103,34 @@ class AccessTableUpdater:
         """Wait for the thread to end."""
         self._builder.close()
 
-    async def poll(self) -> None:
-        """Update the table of each retained period."""
+    async def poll(self) -> float | None:
+        """Update the table of each retained period. Return `RETRY_S` if one is not ready."""
+        pause_s = None if self._settled_ms() and not self._vault.is_locked else RETRY_S
         retained = get_provider_periods(self._node.view(), self._department).retained
         self._finished_periods.intersection_update(retained)
+        self._lost = {number: self._lost[number] for number in self._lost.keys() & retained}
         for period in reversed(retained.values()):
-            with suppress(Unavailable):  # the indexer and the stores report their own faults
+            try:
                 await self.update(period)
+            except Unavailable:  # the indexer and the stores report their own faults
+                pause_s = RETRY_S
+        return pause_s
+
+    def count_unopened(self, number: int) -> dict[bytes, int]:
+        """Count a period's unopened receipts that no index covers yet, by grant id. Blocking.
+
+        The counts are as of the latest update. Raises the same as `update`.
+        """
+        view, counts = self._node.view(), {}
+        period, lost = get_period(view, self._department, number), self._lost.get(number)
+        if period is None or not lost:
+            return {}
+        with self.open_index(period) as index:
+            for grant_id, cursor in lost.items():
+                used = get_grant_period(view, grant_id, number)
+                if used and (count := count_unindexed_losses(index.get, grant_id, used, cursor)):
+                    counts[grant_id] = count
+        return counts
 
     async def update(self, period: Period) -> bool:
         """Add a period's new receipts to its table. A cancellation ends it after the current batch.
@@ -125,9 +158,9 @@ class AccessTableUpdater:
 
     @contextmanager
     def open_index(self, period: Period) -> Iterator[PublishedIndex]:
-        """Like `IndexPublisher.open_published`, but empty if the period has no index yet."""
+        """Like `IndexPublisher.open_searchable`, but empty if the period has no index yet."""
         if period.indexed_until_ms:
-            with self._publisher.open_published(period.number) as index:
+            with self._publisher.open_searchable(period.number) as index:
                 yield index
         else:
             yield PublishedIndex(0, lambda _: None)
@@ -147,11 +180,8 @@ class AccessTableUpdater:
         def add_batch(steps: Iterator[_Step]) -> bool:
             batch = _take_batch(steps)
             receipts = [step.pending for step in batch if step.pending is not None]
-            openings = self._builder.collect_openings(
-                self._department,
-                period.number,
-                [each.receipt for each in receipts],
-                local_only=local_only,
+            openings = self._builder.open_receipts(
+                self._department, period.number, receipts, local_only=local_only
             )
             opened = {each.access: tags for each, tags in zip(receipts, openings, strict=True)}
             if batch:
@@ -163,6 +193,7 @@ class AccessTableUpdater:
         steps = iter_steps()
         while await self._builder.run(add_batch, steps):
             pass
+        self._lost[period.number] = {key: each for key, each in cursors.items() if each.unopened}
 
     def _load_cursors(
         self, period: Period, table: AccessTable
@@ -180,6 +211,9 @@ class AccessTableUpdater:
                 cursor = table.get_cursor(grant.grant_id)
                 if cursor.position < (line, 0):
                     cursor = AccessCursor((line, 0), max(cursor.local_position, (line, 0)), line)
+                if cursor.complete_from_line <= line:
+                    indexed = count_unopened(index.get, grant.grant_id, used.epochs)
+                    cursor = cursor._replace(unopened=indexed)
                 grants.append((grant, used))
                 cursors[grant.grant_id] = cursor
             return grants, cursors
@@ -200,6 +234,15 @@ class AccessTableUpdater:
                 for tag in group.tags:
                     self._builder.throttle()
                     yield scope, tag, row
+
+
+def count_unindexed_losses(
+    index: Get, grant_id: bytes, used: GrantPeriod, cursor: AccessCursor
+) -> int:
+    """Return how many of a grant's unopened receipts are in the table, but not yet in the index."""
+    if cursor.complete_from_line <= get_progress(index, grant_id, used).line:
+        return 0
+    return max(0, cursor.unopened - count_unopened(index, grant_id, used.epochs))
 
 
 def _take_batch(steps: Iterator[_Step]) -> list[_Step]:
@@ -227,7 +270,9 @@ def _advance_cursors(
         if not local_only:
             cursor = cursor._replace(position=position)
             if pending is not None and pending.receipt.subjects and opened[pending.access] is None:
-                cursor = cursor._replace(complete_from_line=_get_line(reached) + 1)
+                cursor = cursor._replace(
+                    complete_from_line=_get_line(reached) + 1, unopened=cursor.unopened + 1
+                )
         changed[grant.grant_id] = cursor
     return changed
 

@@ -32,7 +32,7 @@ from ledger.types import HASH_BYTES
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
 from node.exchange.batcher import TIMEOUT_S
-from node.exchange.vault import ProviderEntry, Vault
+from node.exchange.vault import Vault
 from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleRequestGuard
 from node.privacy.index_builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBuilder
 from node.privacy.index_publisher import IndexPublisher
@@ -253,10 +253,10 @@ class UsageIndexer:
 
         response: list[OpenedTags | None] = []
         size = 0
-        for entry in map(self._vault.get, ids):
+        for tags in map(self._vault.get_tags, ids):
             opened = None
-            if isinstance(entry, ProviderEntry) and may_open(entry.grant_id, entry.subjects_epoch):
-                opened = OpenedTags(entry.subjects_blinding, entry.subjects)
+            if tags is not None and may_open(tags.grant_id, tags.epoch):
+                opened = tags.opening
                 size += len(encode(opened))
             response.append(opened)
             if size > RESPONSE_TARGET_BYTES:

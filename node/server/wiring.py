@@ -43,10 +43,13 @@ from node.privacy.consents import CONSENT_FIND_METHOD, CONSENT_STORE_METHOD
 from node.privacy.index_builder import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD
 from node.privacy.issuer_keys import POLL_INTERVAL_S as ISSUER_POLL_INTERVAL_S
 from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
+from node.privacy.notice_outbox import OUTBOX_METHOD
 from node.privacy.notice_sender import NoticeSender
 from node.privacy.notices import (
     COLLECT_METHOD,
+    CONFIRMATIONS_METHOD,
     CONFIRMED_METHOD,
+    FIND_METHOD,
     NOTICE_METHOD,
     REPORT_METHOD,
     NoticeService,
@@ -163,6 +166,7 @@ def _background_workers(
         *(department.usage_indexer.run for department in owner.departments),
         *(department.usage_indexer.unindexed.run for department in owner.departments),
         *(department.retention.run for department in owner.departments),
+        *(department.notices.run for department in owner.departments),
         *(department.notice_sender.run for department in owner.departments),
         *(department.portals.run for department in owner.departments),
         *(department.subject_requests.store.run for department in owner.departments),
@@ -210,6 +214,9 @@ def _department_rpc_handlers(owner: DepartmentContext) -> dict[str, RpcHandler]:
             (CONSENT_FIND_METHOD, department.consent_store.serve_find),
             (NOTICE_METHOD, department.notices.serve_notice),
             (CONFIRMED_METHOD, department.notices.serve_confirmed),
+            (FIND_METHOD, department.notices.serve_find),
+            (OUTBOX_METHOD, department.notice_sender.outboxes.serve_copy),
+            (CONFIRMATIONS_METHOD, department.notice_sender.outboxes.serve_confirmations),
             (COLLECT_METHOD, department.notice_sender.serve_collect),
             (REPORT_METHOD, department.notice_sender.serve_report),
             (DETAILS_METHOD, department.access_log.serve),

@@ -314,6 +314,7 @@ def test_log_with_a_gap_is_valid_but_not_complete(project: Path, gap: str, is_wh
         register.publish_index(UNTIL_MS + DAY_MS)
     facts = show_in_both(project, register, register.prove(log))
     assert (facts["is_whole"], facts["is_complete"]) == (is_whole, False)
+    assert len(facts["providers"][0]["unopened_grants"]) == (gap == "unopened")
 
 
 def test_changed_access_log_is_refused_or_shown_unchanged(

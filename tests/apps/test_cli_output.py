@@ -63,8 +63,7 @@ def test_exchange_find_lists_served_and_denied_exchanges_by_case_and_actor(
     shown = run_cli(node, "exchange", "find", "F-1", *REASON).output
     assert "purpose-mismatch: the grant is for" in shown and "what to do: Use the" in shown
     assert (
-        "requested nothing under case F-2"
-        in run_cli(node, "exchange", "find", "F-2", *REASON).output
+        "has no request under case F-2" in run_cli(node, "exchange", "find", "F-2", *REASON).output
     )
 
 

@@ -219,13 +219,15 @@ def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
     page.route("**/access-log.js*", lose)
     sign_in(page, city.person)
     expect(page.locator("#check")).to_contain_text("cannot attribute to a person: 3.")
+    expect(page.locator("h1")).to_contain_text("This access log is incomplete.")
     expect(page.locator("#complete")).to_be_hidden()
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
     page.goto("/verify")
     page.locator("#file").set_input_files(download.value.path())
     expect(page.locator("#result")).to_contain_text("cannot attribute to a person: 3.")
-    assert "complete" not in page.locator("#result").inner_text()
+    expect(page.locator("#result h2")).to_contain_text("This proof is incomplete.")
+    assert "is complete" not in page.locator("#result").inner_text()
 
 
 def test_sign_out_is_reachable_on_phone_with_long_name(city: City) -> None:

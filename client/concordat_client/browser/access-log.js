@@ -114,9 +114,9 @@ async function verifyLists(root, provider, log, grants, dataset) {
   const lists = new Map();
   const entries = log.accesses.map((all) => new Map(all.map((each) => [`${hex(each.grant_id)} ${each.epoch}`, each])));
   let isWhole = true;
-  // The all-zero key lists the indexed grants: grant ID (32 bytes), epoch (8) and VRF key (32).
-  for (const item of await verifyList(root, new Uint8Array(32), log.covered, 72)) {
-    const [grantId, epoch, key] = [item.slice(0, 32), fromEightBytes(item.slice(32, 40)), item.slice(40)];
+  // The all-zero key lists the indexed grants: grant ID (32 bytes), epoch (8), VRF key (32), unopened receipts (8).
+  for (const item of await verifyList(root, new Uint8Array(32), log.covered, 80)) {
+    const [grantId, epoch, key] = [item.slice(0, 32), fromEightBytes(item.slice(32, 40)), item.slice(40, 72)];
     const grant = grants.get(hex(grantId));
     require(grant.request.provider === provider, "unindexed-use");
     for (const [i, identifier] of epoch ? log.identifiers.entries() : []) {
@@ -177,7 +177,9 @@ async function verifyIndex(root, provider, { state, log }, grants, { dataset, un
   const terms = new Map();
   for (const encoded of log.terms) terms.set(hex(await sha(encoded)), ACCESS_TERMS(unpack(encoded)));
   const accesses = lists.flatMap((list) => describeAccesses(list, terms, unfolded));
-  return { cutoff: index.until_ms, unopened: index.unopened, confirmed, differing, isWhole, accesses };
+  const unopenedIds = log.covered.items.filter((item) => fromEightBytes(item.slice(72))).map((item) => hex(item.slice(0, 32)));
+  const unopenedGrants = [...new Set(unopenedIds)].sort().map((grantId) => describeParties(grants.get(grantId)));
+  return { cutoff: index.until_ms, unopened: index.unopened, unopenedGrants, confirmed, differing, isWhole, accesses };
 }
 
 // Periods, like `audit/proofs/access_log_periods.py`
@@ -217,6 +219,7 @@ function describePart(part, verified, now) {
     period: part.number,
     until_ms: Math.min(cutoff, part.end_ms),
     is_newest: isNewest, unopened, confirmed, differing,
+    unopened_grants: verified?.unopenedGrants ?? [],
     is_current: !hasEndedSince && !hasExpirySince && !hasDisclosureBetween(part, cutoff, now),
     is_whole: isWhole,
   };
@@ -318,8 +321,8 @@ CHECKS["access-log"] = async (_, { statement }, { state_root: root, time_ms: now
  * - `periods`: all retained periods on the ledger, newest first, with their bounds.
  * - `providers`: for each covered period and each department whose data was used in it, the end of its
  *   index (0 if it has none), whether that is the newest, which departments confirmed or disputed it,
- *   and the number of accesses that it attributes to nobody (`unopened`). `is_current` is false if the
- *   period or a deferral has ended since, or receipts have expired.
+ *   and the number of accesses that it cannot attribute (`unopened`), with their `unopened_grants`.
+ *   `is_current` is false if the period or a deferral has ended since, or receipts have expired.
  *   `is_whole` is false if the log is absent or a tag key was lost.
  * - `accesses`: the person's accesses, newest first. Each has the IDs of its `records`.
  * - `notices`: the lifetime totals of searches and exports under each grant, which are reported to everybody.

@@ -87,6 +87,12 @@ function selectLogs(listed, until, now) {
   });
 }
 
+function isWholeForDataset(index, dataset) {
+  const affected = index.unopened_grants.map((grant) => grant.dataset);
+  const hasUnopened = affected.length ? affected.includes(dataset) : index.unopened > 0;
+  return index.is_whole && !index.differing.length && !hasUnopened;
+}
+
 CHECKS.notices = async (trust, { statement }, header) => {
   const root = header.state_root;
   const { body, decision, notices } = SUBJECT_REQUEST(await stateValue(root, "subject-request/", statement.request_id, statement.request));
@@ -119,7 +125,7 @@ CHECKS.notices = async (trust, { statement }, header) => {
     identifiers: proven,
     until_ms: notices.until_ms,
     recipients,
-    is_whole: indexes.every((each) => each.is_whole && !each.differing.length && !each.unopened) && isSubset(identifiers, proven),
+    is_whole: indexes.every((each) => isWholeForDataset(each, draft.dataset)) && isSubset(identifiers, proven),
     is_recounted: indexes.every((each) => each.is_newest && each.is_current && each.confirmed.length),
   };
 };

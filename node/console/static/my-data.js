@@ -63,6 +63,10 @@ async function check() {
     showAnchor(result.anchor);
     // The page of a new period says that there is no log yet.
     const isNew = facts.providers.every((provider) => !provider.until_ms && provider.is_current);
+    if (!facts.is_whole && !isNew && !("incomplete" in status.dataset)) {
+      const headline = [document.getElementById("incomplete").content, document.getElementById("complete")];
+      document.getElementById("headline").replaceChildren(...headline);
+    }
     return showState((facts.is_whole || isNew) && !isPartial ? "valid" : "partial");
   } catch (error) {
     if (!(error instanceof Unconfirmed)) return showState(error instanceof InvalidProof ? "invalid" : "unchecked");

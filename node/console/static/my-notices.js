@@ -26,7 +26,7 @@ async function check() {
     const { facts } = await verifyAnchored(verifyNotices, await response.text());
     if (!matchesPage(facts)) return showState("invalid");
     document.getElementById("notices-uncounted").hidden = facts.is_recounted;
-    return showState(facts.is_whole ? "valid" : "partial");
+    return showState(facts.is_whole && !("incomplete" in status.dataset) ? "valid" : "partial");
   } catch (error) {
     return showState(error instanceof InvalidProof ? "invalid" : "unchecked");
   }

@@ -100,7 +100,7 @@ function listBundleDetails(facts) {
 }
 
 /** Like `summarize`, for an access log. `verifyAccessLog` documents its facts. */
-function summarizeAccessLog({ identifiers, period, periods, providers, accesses, from_ms: fromMs, until_ms: untilMs, is_complete: isComplete }) {
+function summarizeAccessLog({ identifiers, period, periods, providers, accesses, from_ms: fromMs, until_ms: untilMs, is_whole: isWhole, is_complete: isComplete }) {
   const titles = (entries) => list(new Set(entries.map(({ provider }) => title(provider))));
   const covered = periods.filter((each) => [null, each.number].includes(period));
   const whole = providers.filter((provider) => provider.is_whole);
@@ -109,12 +109,13 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
   const released = accesses.filter((access) => access.fields.length || access.dataset === "access-log");
   const count = released.reduce((sum, { records }) => sum + records.length, 0);
   const unopened = providers.reduce((sum, provider) => sum + provider.unopened, 0);
+  const consumers = list(new Set(providers.flatMap((each) => each.unopened_grants).map(({ consumer }) => title(consumer))));
   const until = whole.length && formatDateTime(untilMs);
   const pending = titles(whole.filter((provider) => !provider.is_current || !provider.is_newest));
   const applies = {
     [period === null ? "history" : "period"]: covered.length,
     "no-period": !covered.length,
-    count: identifiers.length,
+    [isWhole ? "count" : "listed"]: identifiers.length,
     complete: isComplete,
     ends: until && !isComplete,
     expired: fromMs,
@@ -123,13 +124,14 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
     sources: whole.length,
     disputed,
     unopened,
+    consumers,
     uncounted: whole.some((provider) => !provider.confirmed.length),
     scope: true,
   };
   const names = Object.keys(applies).filter((name) => applies[name]);
   const values = { person: identifiers[0], sources: titles(whole), count, unopened, silent, disputed, until };
   const [from, start, end] = [fromMs, covered.at(-1)?.start_ms, covered[0]?.end_ms].map(formatDateTime);
-  Object.assign(values, { from, start, end, pending, periods: periods.length });
+  Object.assign(values, { from, start, end, pending, consumers, periods: periods.length });
   return [names.map((name) => `uses-${name}`), values];
 }
 
@@ -278,7 +280,8 @@ async function check(file) {
     attach.hidden = kind !== "bundle";
     const isMismatch = result.facts.content === "does-not-match";
     const [names, values] = summarize(result);
-    const heading = element("h2", message(isMismatch ? "mismatch" : "valid"));
+    const verdict = result.facts.is_whole === false ? "incomplete" : "valid";
+    const heading = element("h2", message(isMismatch ? "mismatch" : verdict));
     const summary = element("p", ...interpolate(names.map(message).join(" "), values));
     summary.className = "proven";
     const entries = result.kind === "access-log" ? listAccessLog(result.facts) : "";

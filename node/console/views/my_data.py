@@ -117,6 +117,7 @@ def _render_access_log(
         ],
         notices=_describe_notices(ctx, access_log.notices),
         providers=access_log.providers,
+        is_incomplete=access_log.is_incomplete,
         missing=[item for item in access_log.providers if item.missing and not item.index],
         late=[item for item in access_log.providers if item.missing and item.index],
         disputed=[item for item in access_log.providers if item.index and item.index.disputed_by],

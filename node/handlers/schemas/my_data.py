@@ -74,11 +74,16 @@ class IndexView(BaseModel):
 
 
 class MissingView(BaseModel):
-    """Why a department's entries are missing, and what to do about it."""
+    """Why a department's entries are missing, and what to do about it.
+
+    Attributes:
+        consumers: For `receipts-unopened`, the departments whose accesses may be missing.
+    """
 
     code: str
     detail: str
     remedy: str
+    consumers: list[str] = []
 
 
 class ProviderView(BaseModel):
@@ -207,12 +212,15 @@ class AccessLogView(BaseModel):
     """One period of a person's access log, newest entry first.
 
     Attributes:
+        is_incomplete: Accesses may be missing, for the reasons in `providers`. Show this first, and
+            do not present an empty list as "no accesses".
         periods: All periods with unexpired accesses to anybody's data, newest first.
         from_ms: Accesses before this time may have expired. 0 if none has.
         has_more: The period has further entries; request them with `until_ms`.
         proof: The whole period as a proof file. Null if none could be built in time.
     """
 
+    is_incomplete: bool
     person: PersonView
     period: PeriodView
     periods: list[PeriodView]

@@ -20,6 +20,7 @@ from contracts.grants import APPLICATIONS_MAX, Disclosure
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
 from contracts.services import OPERATIONS_MAX, Method
 from ledger.translations import LANGUAGE_TAG_PATTERN, TRANSLATIONS_MAX
+from node.exchange.vault import VaultGap
 
 PATTERN_DESCRIPTIONS = {
     r"^[0-9a-f]{64}$": "64 lower-case hexadecimal digits",
@@ -740,8 +741,13 @@ class ExchangeSummary(BaseModel):
 
 
 class ExchangePage(BaseModel):
-    """A page of exchanges. `next` is the cursor of the next page, or null on the last."""
+    """A page of exchanges. `next` is the cursor of the next page, or null on the last.
 
+    Attributes:
+        gaps: The list is incomplete for these times, because the node was restored from a backup.
+    """
+
+    gaps: list[VaultGap]
     items: list[ExchangeSummary]
     next: str | None
 

@@ -56,7 +56,7 @@ async def find(
     """Return the exchange ids of a person's accesses, and whether they are said to be all."""
     found = await department.access_history.find([person], dataset)
     receipts = (read_receipt(department.node.store.get, x.access_id) for x in found.accesses)
-    return sorted(receipt.exchange_id for receipt in receipts), found.is_unindexed_whole
+    return sorted(receipt.exchange_id for receipt in receipts), found.is_whole
 
 
 def scan(nodes: Sequence[DepartmentContext], grants: Sequence[bytes], person: str) -> list[bytes]:
@@ -191,7 +191,17 @@ def test_search_is_whole_only_if_every_receipt_was_opened(tmp_path: Path) -> Non
         vault.mkdir()
         async with run_node(configs[2]) as other:
             await catch_up(other)
-            assert await find(other, ADA) == (scan([one], [grant_id], ADA), False)
+            while (await other.access_history.find([ADA])).unsearched:  # until it has reconnected
+                await asyncio.sleep(0.1)
+            assert await find(other, ADA) == (expected, True), "the first node has copies"
+            await record(other, await prepare(other, grant_id, [ADA]))
+
+        await catch_up(one)  # the second node is lost for good, with the only opening
+        found = await one.access_history.find([ADA])
+        assert (found.unsearched, found.unopened) == ({grant_id}, set())
+        with patch("node.privacy.index_builder.get_outage_wait_ms", return_value=0):
+            found = await one.access_history.find([ADA])
+        assert (found.unsearched, found.unopened) == (set(), {grant_id})
 
     async def main() -> None:
         async with asyncio.timeout(100), AsyncExitStack() as stack:

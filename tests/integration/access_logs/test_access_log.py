@@ -278,7 +278,7 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
             error = await missing()
             assert error is not None and error.code == "log-incomplete"
         now = access_log.build_access_log((ADA,), period, asyncio.get_running_loop())
-        items = tuple(each[:40] + bytes(32) for each in now.covered.accesses)
+        items = tuple(each[:40] + bytes(40) for each in now.covered.accesses)
         covered = msgspec.structs.replace(now.covered, accesses=items)
         false_keys = msgspec.structs.replace(now, covered=covered)
         monkeypatch.setattr(access_log, "build_access_log", lambda *_: false_keys)

@@ -238,6 +238,8 @@ async def forge_early_index(pair: Pair) -> bytes:
         patch.setitem(CONTRACTS, kind, replace_fields(CONTRACTS[kind], execute=accept))  # type: ignore[arg-type]
         await _submit(pair.provider, kind, body, None)
         await catch_up(pair)
+    outboxes = pair.provider.notice_sender.outboxes
+    await outboxes.update(body.request_id, lambda each: replace(each, until_ms=1_000, leaves=b""))
     return await fetch_proof(pair, request_id)
 
 
