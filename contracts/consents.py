@@ -9,6 +9,8 @@ consent it is, so contracts cannot match receipts to consents. The provider's no
 `contracts.grants.check_legal_basis` restricts the grants that can rely on consent.
 """
 
+from typing import Annotated, Literal
+
 import msgspec
 
 from contracts.catalogue import get_dataset
@@ -25,10 +27,16 @@ from contracts.grants import (
 )
 from contracts.issuers import get_portal_departments
 from contracts.refusals import Refusal
-from contracts.state import WITHDRAWALS_LIST, Context, View, consent_key, read
+from contracts.state import WITHDRAWALS_LIST, Context, View, consent_key, consents_list, read
 from contracts.vocabularies import TermName
 from ledger.codec import Decoder, Format, encode
 from ledger.types import Hash, Natural
+
+REPLACED_MAX = 16
+"""Maximum number of consents that one consent replaces."""
+
+WithdrawalReason = Literal["requested", "lost", "unverifiable"]
+"""The person asked for it, no copy of the consent remains, or a party cannot verify its copy."""
 
 
 class ConsentTerms(Format, frozen=True):
@@ -69,17 +77,25 @@ class ConsentGive(Format, frozen=True):
 
     Attributes:
         terms: Commitment to the `ConsentTerms`.
+        replaces: The person's previous consents to the grant at this portal. They stay replaced
+            even if every copy of this one is lost.
     """
 
     consent_id: Hash
     grant_id: Hash
     terms: Hash
+    replaces: Annotated[tuple[Hash, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
 
 
 class ConsentWithdraw(Format, frozen=True):
-    """Body of `consent.withdraw`. The author is the consent's portal or the grant's provider."""
+    """Body of `consent.withdraw`. The author is the consent's portal or the grant's provider.
+
+    Attributes:
+        reason: The person can still request the withdrawal after one for another reason.
+    """
 
     consent_id: Hash
+    reason: WithdrawalReason = "requested"
 
 
 class Consent(Format, frozen=True):
@@ -92,6 +108,8 @@ class Consent(Format, frozen=True):
         given: The portal, height and time of `consent.give`.
         withdrawn: The author, height and time of `consent.withdraw`, or None.
         withdrawal_record: Id of that record, or None.
+        withdrawal_reason: The reason in that record, or None.
+        is_replaced: Whether a later `consent.give` has replaced it.
     """
 
     consent_id: Hash
@@ -101,6 +119,8 @@ class Consent(Format, frozen=True):
     given: GrantEvent
     withdrawn: GrantEvent | None = None
     withdrawal_record: Hash | None = None
+    withdrawal_reason: WithdrawalReason | None = None
+    is_replaced: bool = False
 
     @property
     def ended_ms(self) -> int:
@@ -162,9 +182,19 @@ def give(context: Context, body: ConsentGive) -> Refusal | None:
     grant = get_consent_grant(context.state, body.grant_id, time_ms=context.time_ms)
     if isinstance(grant, Refusal):
         return grant
+    for earlier_id in body.replaces:
+        earlier = get_consent(context.state, earlier_id)
+        if earlier is None or earlier.grant_id != body.grant_id:
+            return Refusal("unknown-consent", f"the grant has no consent {earlier_id.hex()}")
+        if earlier.given.department != context.department:
+            return Refusal("not-the-portal", f"{earlier.given.department} recorded that consent")
+        replaced = msgspec.structs.replace(earlier, is_replaced=True)
+        context.state.put_value(consent_key(earlier_id), replaced)
     expires_ms, given = grant.request.valid_until_ms, current_event(context)
     consent = Consent(body.consent_id, body.grant_id, body.terms, expires_ms, given)
     context.state.put_value(consent_key(body.consent_id), consent)
+    for party in sorted({context.department, grant.request.provider}):
+        context.state.append(consents_list(party), [body.consent_id])
     return None
 
 
@@ -177,10 +207,14 @@ def withdraw(context: Context, body: ConsentWithdraw) -> Refusal | None:
     assert grant is not None, "grants are never deleted"
     if context.department not in (consent.given.department, grant.request.provider):
         return Refusal("not-the-portal", f"{consent.given.department} recorded this consent")
-    if consent.withdrawn is not None:
+    is_first_request = body.reason == "requested" and consent.withdrawal_reason != "requested"
+    if consent.withdrawn is not None and not is_first_request:
         return Refusal("consent-withdrawn", f"at height {consent.withdrawn.height}")
     withdrawn = msgspec.structs.replace(
-        consent, withdrawn=current_event(context), withdrawal_record=context.record_id
+        consent,
+        withdrawn=current_event(context),
+        withdrawal_record=context.record_id,
+        withdrawal_reason=body.reason,
     )
     context.state.put_value(consent_key(body.consent_id), withdrawn)
     context.state.append(WITHDRAWALS_LIST, [body.consent_id])

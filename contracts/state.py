@@ -51,6 +51,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `list/questions`                                | ListHead of inquiry ids                 |
 | `list/questions/` department                    | ListHead of the inquiries it opened     |
 | `list/subject-requests/` department             | ListHead of requests from or to it      |
+| `list/consents/` department                     | ListHead of consents given at or to it  |
 
 The heads of the lists `list/receipts/` and `list/acts/`, each followed by a grant id, are embedded
 in the grant's value, so that a grant occupies a single key.
@@ -482,6 +483,11 @@ def opened_inquiries_list(department: str) -> bytes:
 def subject_requests_list(department: str) -> bytes:
     """Return the key of the list of subject requests that a department opened or must decide."""
     return f"list/subject-requests/{department}".encode()
+
+
+def consents_list(department: str) -> bytes:
+    """Return the key of the list of consents whose portal or provider a department is."""
+    return f"list/consents/{department}".encode()
 
 
 class Context(msgspec.Struct, frozen=True, gc=False):

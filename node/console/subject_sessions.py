@@ -31,6 +31,7 @@ from node.handlers.context import DepartmentContext, SharedComponents
 from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
+from node.privacy.document_sync import Gaps
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 
 HOME = "/my-data"
@@ -322,3 +323,13 @@ async def render_sign_in(
     return ctx.render(
         "my_data_sign_in.html", status=status, issuers=registrations, text=text, next_url=next_url
     )
+
+
+def explain_unlisted(gaps: Gaps, unknown: LocalizedText) -> Problem:
+    """Return why a consent or request is not in a person's list: `unknown`, if that is complete."""
+    if gaps.is_recovering:
+        detail = LocalizedText("this portal is still recovering its records; try again later")
+        return Problem("busy", detail)
+    if gaps.lost is not None:
+        return Problem("not-found", LocalizedText("this portal has no such record; it may be lost"))
+    return Problem("not-found", unknown)

@@ -3,8 +3,10 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 from audit.reports.anomalies import Alert
+from contracts.consents import Consent
 from node.config import Config
 from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import TokenStore
@@ -23,6 +25,7 @@ from node.privacy.access_history import AccessHistory
 from node.privacy.access_log import AccessLogService
 from node.privacy.consent_portal import ConsentPortal
 from node.privacy.consent_store import ConsentStore
+from node.privacy.document_sync import DocumentSync
 from node.privacy.issuer_keys import IssuerKeys
 from node.privacy.notice_sender import NoticeSender
 from node.privacy.notices import NoticeService
@@ -93,6 +96,7 @@ class DepartmentContext:
     access_history: AccessHistory
     consents: ConsentPortal
     consent_store: ConsentStore
+    consent_sync: DocumentSync[Consent]
     portals: PortalGrantManager
     subject_requests: SubjectRequestService
     notices: NoticeService
@@ -124,6 +128,11 @@ class DepartmentContext:
     def usage_stats(self) -> UsageStats | None:
         """The node's usage statistics, or None if the console is disabled."""
         return self.shared.usage_stats
+
+    @property
+    def document_syncs(self) -> tuple[DocumentSync[Any], ...]:
+        """The components that fetch missing consents and requests."""
+        return self.consent_sync, self.subject_requests.store.sync
 
     @property
     def departments(self) -> tuple["DepartmentContext", ...]:

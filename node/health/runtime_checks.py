@@ -7,7 +7,7 @@ key, so it needs no token. Other members receive only the node's time, and wheth
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from importlib.metadata import PackageNotFoundError, version
-from typing import Annotated, NamedTuple, get_args
+from typing import Annotated, Any, NamedTuple, get_args
 
 import msgspec
 import structlog
@@ -35,9 +35,11 @@ from node.health.checks import (
 )
 from node.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
 from node.health.lateness import LatenessMonitor
+from node.health.missing_documents import check_missing_documents
 from node.peers import DialFailure, PeerUnavailable, RpcError
 from node.peers.dialer import KEY_MISMATCH
 from node.peers.rpc import read_response
+from node.privacy.document_sync import DocumentSync
 from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
@@ -118,6 +120,7 @@ class Health:
         self._local_checks: Sequence[HealthCheck] = ()
         self.local_stats = LocalStats(None, {}, None, ())
         self.lateness = LatenessMonitor(node)
+        self.document_syncs: Sequence[DocumentSync[Any]] = ()
         self._installed = VERSION
         self._peer_syncs_ms: dict[str, int] = {}
         self._is_healthy = False
@@ -210,6 +213,7 @@ class Health:
             *self._check_maintenance(),
             *self._check_alarms(),
             *self.lateness.report.checks,
+            *check_missing_documents(self.document_syncs),
         ]
 
     def _check_latency(self) -> list[HealthCheck]:

@@ -1,14 +1,15 @@
 """The provider's side of consents: looks up those that an exchange needs."""
 
-import asyncio
 from collections.abc import Collection
 
 from contracts.calendars import DAY_MS
-from contracts.consents import ConsentSet
+from contracts.consents import Consent, ConsentSet
 from contracts.grants import Grant
-from node.exchange.provider.authorizer import CATCH_UP_S
-from node.privacy.consent_store import ConsentStore, index_by_grant
+from contracts.issuers import get_portal_departments
+from node.peers.rpc import RpcError
+from node.privacy.consent_store import ConsentStore, index_by_grant, may_replace_unlisted
 from node.privacy.consents import ConsentEntry
+from node.privacy.document_sync import DocumentSync
 from node.runtime.node import Node
 from node.system.threads import in_thread
 
@@ -16,9 +17,10 @@ from node.system.threads import in_thread
 class ConsentLookup:
     """Finds the active consents to the use of one provider's data."""
 
-    def __init__(self, *, node: Node, store: ConsentStore) -> None:
+    def __init__(self, *, node: Node, store: ConsentStore, sync: DocumentSync[Consent]) -> None:
         self._node = node
         self._store = store
+        self._sync = sync
 
     async def find_active(self, grant: Grant, named: Collection[str]) -> ConsentSet | None:
         """Return an active consent for each named person, or None if any of them has none.
@@ -27,21 +29,37 @@ class ConsentLookup:
             named: Normalized identifiers.
 
         Raises:
+            RpcError: The node cannot tell until it has recovered further consents.
             Unavailable: The vault cannot be read.
         """
         values = {index_by_grant(grant, identifier) for identifier in named}
-        active = await self._read_active(grant, values)
-        missing = sorted(values - active.keys())
-        if missing:  # this node may have missed them, or lag
-            barrier = self._node.read_barrier(timeout_s=CATCH_UP_S)
-            await asyncio.gather(self._store.fetch_from_peers(missing), barrier)
-            active = await self._read_active(grant, values)
+        active = await self._read_current(grant, values)
+        if active is None or len(active) < len(values):  # this node may have missed some, or lag
+            is_exhaustive = await self._sync.catch_up()
+            active = await self._read_current(grant, values)
+            if active is None or (len(active) < len(values) and not is_exhaustive):
+                raise RpcError("busy", "the provider's node is still recovering consents")
         if not active or len(active) < len(values):
             return None
         # The consumer gets this time, so it must not give away a child's date of birth.
         ends_ms = [entry.stored.valid_until_ms for entry in active.values()]
         until_ms = min(self._node.ledger_clock.now_ms() + DAY_MS, *ends_ms)
         return ConsentSet(tuple(entry.terms.consent_id for entry in active.values()), until_ms)
+
+    async def _read_current(
+        self, grant: Grant, values: Collection[str]
+    ) -> dict[str, ConsentEntry] | None:
+        """Return the active consents, or None if a missing consent may have replaced one."""
+        is_exhaustive = await self._sync.read_ledger()
+        missing = self._sync.list_missing()  # first, or one that arrives now would be in neither
+        active = await self._read_active(grant, values)
+        for entry in active.values():
+            if any(may_replace_unlisted(item.state, entry.state) for item in missing):
+                return None
+            own_portal = {entry.state.given.department}
+            if not is_exhaustive and get_portal_departments(self._node.view()) != own_portal:
+                return None
+        return active
 
     async def _read_active(self, grant: Grant, values: Collection[str]) -> dict[str, ConsentEntry]:
         """Return the active consents that this node has, by index value."""

@@ -1,19 +1,27 @@
 """The portal's side of consents: a person gives, lists and withdraws them."""
 
 import secrets
+from collections.abc import Sequence
 
-from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
+from contracts.consents import (
+    REPLACED_MAX,
+    Consent,
+    ConsentGive,
+    ConsentTerms,
+    ConsentWithdraw,
+    get_consent,
+)
 from contracts.grants import Grant, get_grant
 from ledger.codec import Format, encode
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR, TIMEOUT_S
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.authorizer import CATCH_UP_S
 from node.peers.rpc import RpcError
 from node.privacy.consent_store import ConsentStore, index_by_person
 from node.privacy.consent_terms import compute_nonce, derive_terms, require_consent_grant
 from node.privacy.consents import CONSENT_STORE_METHOD, ConsentEntry, SignedConsent, StoredConsent
 from node.privacy.department_rpc import call_department
+from node.privacy.document_sync import DocumentSync, Gaps
 from node.privacy.id_token import VerifiedSubject
 from node.replica import ports
 from node.runtime.node import Node
@@ -27,10 +35,13 @@ class ConsentPortal:
     `node.exchange.error_codes`.
     """
 
-    def __init__(self, *, node: Node, author: RecordSigner, store: ConsentStore) -> None:
+    def __init__(
+        self, *, node: Node, author: RecordSigner, store: ConsentStore, sync: DocumentSync[Consent]
+    ) -> None:
         self._node = node
         self._author = author
         self._store = store
+        self._sync = sync
 
     def build_terms(self, grant_id: bytes, *, valid_until_ms: int | None = None) -> ConsentTerms:
         """Return new, single-use terms for a grant. They end with the grant at the latest."""
@@ -51,6 +62,7 @@ class ConsentPortal:
         Args:
             id_token: The person's ID token, with the nonce from `compute_nonce`.
         """
+        await self._sync.catch_up()  # to know which consents this one replaces
         signed = SignedConsent(self._author.department, id_token, terms)
         stored, grant = await self._store.verify(signed)
         for department in dict.fromkeys((grant.request.provider, signed.portal)):
@@ -63,17 +75,28 @@ class ConsentPortal:
             if not responses:
                 raise ExchangeRefused("provider-unavailable", f"{department} is not responding")
         digest = terms.commit(self._node.first_ledger_id)
-        body = ConsentGive(terms.consent_id, terms.grant_id, digest)
+        replaced_ids = [
+            entry.state.consent_id
+            for entry in await self._list_stored(stored.identifiers)
+            if entry.state.grant_id == terms.grant_id
+            and entry.state.withdrawn is None
+            and not entry.state.is_replaced
+        ]
+        replaces = tuple(replaced_ids[:REPLACED_MAX])
+        body = ConsentGive(terms.consent_id, terms.grant_id, digest, replaces)
         await self._certify("consent.give", body, unless="consent-exists")
         entries = self._store.evaluate([stored], grant)
         if not entries or entries[0].state.withdrawn is not None:
             raise ExchangeRefused("consent-exists", "these terms cannot be used again")
         return entries[0]
 
-    async def list_for(self, person: VerifiedSubject) -> list[ConsentEntry]:
-        """Return the consents about a data subject that this portal recorded, newest first."""
-        values = [index_by_person(identifier) for identifier in person.identifiers]
-        await self._store.fetch_from_peers(values)
+    async def list_for(self, person: VerifiedSubject) -> tuple[list[ConsentEntry], Gaps]:
+        """Return a data subject's consents at this portal, newest first, and what they may lack."""
+        gaps = await self._sync.find_gaps()
+        return await self._list_stored(person.identifiers), gaps
+
+    async def _list_stored(self, identifiers: Sequence[str]) -> list[ConsentEntry]:
+        values = [index_by_person(identifier) for identifier in identifiers]
         by_grant: dict[bytes, list[StoredConsent]] = {}
         for stored in await in_thread(self._store.find, values):
             by_grant.setdefault(stored.signed.terms.grant_id, []).append(stored)
@@ -88,13 +111,17 @@ class ConsentPortal:
         The person's other unexpired consents to the same grant are withdrawn first, because a node
         of the provider may know only one of those.
         """
-        await self._node.read_barrier(timeout_s=CATCH_UP_S)
-        entries = {entry.terms.consent_id: entry for entry in await self.list_for(person)}
+        is_exhaustive = await self._sync.catch_up()
+        await self._require_copy(consent_id)
+        listed = await self._list_stored(person.identifiers)
+        entries = {entry.terms.consent_id: entry for entry in listed}
         entry = entries.pop(consent_id, None)
+        if entry is None and not is_exhaustive:
+            raise ExchangeRefused("busy", "the portal is still recovering consents; try again")
         if entry is None:
             raise ExchangeRefused("unknown-consent", "this person gave no such consent here")
         ids_to_withdraw = []
-        if entry.state.withdrawn is None:
+        if entry.state.withdrawal_reason != "requested":
             for other_id, other in entries.items():
                 is_same_grant = other.terms.grant_id == entry.terms.grant_id
                 if is_same_grant and other.status in ("active", "replaced", "outdated"):
@@ -104,6 +131,22 @@ class ConsentPortal:
             body = ConsentWithdraw(each)
             await self._certify("consent.withdraw", body, unless="consent-withdrawn")
         return self._store.evaluate([entry.stored], entry.grant)[0]
+
+    async def _require_copy(self, consent_id: bytes) -> None:
+        """Fetch a consent of this portal if necessary. Only a copy shows who may withdraw it."""
+        state = get_consent(self._node.view(), consent_id)
+        if state is None or state.given.department != self._author.department:
+            return
+        if await in_thread(self._store.get, consent_id) is not None:
+            return
+        if not await in_thread(self._sync.losses.contains, consent_id):
+            await self._sync.fetch(consent_id)
+        if await in_thread(self._sync.losses.contains, consent_id):
+            detail = "every copy of this consent was lost, and it is no longer in force"
+            raise ExchangeRefused("consent-withdrawn", detail)
+        if any(item.item_id == consent_id for item in self._sync.list_missing()):
+            detail = "the portal has not recovered this consent from its provider yet; try again"
+            raise ExchangeRefused("provider-unavailable", detail)
 
     async def _certify(self, kind: str, body: Format, *, unless: str) -> None:
         """Get a record certified. The refusal `unless` means that an equal one came first."""

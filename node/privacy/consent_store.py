@@ -1,9 +1,8 @@
-"""Verifies consents, keeps them in the vault, and shares them among a department's nodes."""
+"""Verifies consents, keeps them in the vault, and determines their status."""
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Iterable, Sequence
-from contextlib import suppress
-from itertools import islice
+from collections.abc import AsyncIterator, Collection, Iterable
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -23,10 +22,6 @@ from node.exchange.vault import Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.consent_terms import compute_nonce, derive_terms, require_consent_grant
 from node.privacy.consents import (
-    CONSENT_FIND_METHOD,
-    FETCHED_MAX,
-    FOUND_CONSENTS,
-    INDEX_VALUES,
     SIGNED_CONSENT,
     STORED_CONSENT,
     ConsentEntry,
@@ -34,8 +29,12 @@ from node.privacy.consents import (
     Status,
     StoredConsent,
 )
-from node.privacy.department_rpc import call_department
-from node.privacy.id_token import find_signing_key, verify_id_token
+from node.privacy.id_token import (
+    VerifiedSubject,
+    find_signing_key,
+    verify_id_token,
+    verify_recorded_id_token,
+)
 from node.privacy.issuer_keys import IssuerKeys
 from node.privacy.lookup_rate_limiter import LookupRateLimiter
 from node.runtime.node import Node
@@ -53,7 +52,7 @@ class ConsentStore:
         self._vault = vault
         self._issuer_keys = issuer_keys
         self._rate_limiter = LookupRateLimiter()
-        self._store_lock = asyncio.Lock()
+        self._store_locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
 
     async def serve_store(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `consent-store` RPC."""
@@ -67,37 +66,19 @@ class ConsentStore:
                 raise RpcError("not-the-provider", f"{grant.request.provider} provides this data")
             if self._rate_limiter.acquire(stored.identifiers[0], self._node.clock.now_ms()):
                 raise RpcError("lookup-rate-limited", "too many consents for this person")
-            if not await self._put(stored):
+            await self._vault.ready()
+            state = get_consent(self._node.executed_view(), signed.terms.consent_id)
+            if state is not None and await in_thread(self.get, state.consent_id) is None:
+                stored = await self.verify_recorded(signed, state)  # not with a later sign-in
+            if not await self.put(stored):
                 raise RpcError("consent-exists", "the id belongs to another consent")
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        except ExchangeRefused as error:
+        except (ExchangeRefused, SignInRefused) as error:
             raise RpcError(error.code, error.detail) from None
         except Unavailable as error:
             raise RpcError(*describe_unavailable(error)) from None
         yield b"stored"
-
-    async def serve_find(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
-        """Handle the `consent-find` RPC."""
-        if not may_act_for(self._node.executed_view(), NodeId(sender), self._department):
-            raise RpcError("not-the-provider", "only nodes of the same department share consents")
-        try:
-            values = INDEX_VALUES.decode(body)[:FETCHED_MAX]
-        except Malformed as error:
-            raise RpcError("malformed-request", str(error)) from None
-        is_self = sender == self._node.identity.node_id
-        found = () if is_self else await in_thread(self.find, values)
-        yield encode(tuple(islice(found, FETCHED_MAX)))
-
-    async def fetch_from_peers(self, values: Sequence[str]) -> None:
-        """Store the consents that the department's other nodes have, as far as they respond."""
-        department = self._department
-        body = encode(tuple(values[:FETCHED_MAX]))
-        with suppress(Malformed, RpcError):
-            responses = await call_department(self._node, department, CONSENT_FIND_METHOD, body)
-            for response in responses:
-                for stored in FOUND_CONSENTS.decode(response):
-                    await self._put(stored)
 
     async def verify(self, signed: SignedConsent) -> tuple[StoredConsent, Grant]:
         """Check that a person signed in for these terms, and that they are the grant's."""
@@ -116,17 +97,49 @@ class ConsentStore:
         current = derive_terms(
             self._node, grant, terms.consent_id, terms.blinding, terms.valid_until_ms
         )
-        if get_grant(view, terms.consent_id) or get_subject_request(view, terms.consent_id):
+        if names_other_scope(view, terms.consent_id):
             raise ExchangeRefused("consent-exists", "the id names another scope of the vault")
         if terms != current:
             raise ExchangeRefused("version-mismatch", "the grant has other terms; request new ones")
-        until_ms = terms.valid_until_ms
+        return self._build_stored(signed, person), grant
+
+    async def verify_recorded(self, signed: SignedConsent, state: Consent) -> StoredConsent:
+        """Verify a consent as of its block. The grant may have been amended or have ended since.
+
+        Raises:
+            IssuerKeysUnavailable: It cannot be verified at the moment.
+            SignInRefused: It is not the recorded consent, or the issuer's current keys do not show
+                that the person signed in for it at that time.
+        """
+        if not self.matches_record(signed, state):
+            raise SignInRefused("consent-exists", "the id belongs to another consent")
+        person = await verify_recorded_id_token(
+            self._node, signed.id_token, self._issuer_keys, event=state.given
+        )
+        if person.nonce != compute_nonce(self._node, signed.terms):
+            raise SignInRefused("sign-in-refused", "the token's nonce is not that of these terms")
+        stored = self._build_stored(signed, person)
+        return msgspec.structs.replace(
+            stored, valid_until_ms=min(stored.valid_until_ms, state.expires_ms)
+        )
+
+    def matches_record(self, signed: SignedConsent, state: Consent) -> bool:
+        """Return True if a consent has the portal and the terms that the ledger recorded."""
+        terms = signed.terms
+        return (
+            signed.portal == state.given.department
+            and (terms.consent_id, terms.grant_id) == (state.consent_id, state.grant_id)
+            and terms.commit(self._node.first_ledger_id) == state.terms
+        )
+
+    def _build_stored(self, signed: SignedConsent, person: VerifiedSubject) -> StoredConsent:
+        now_ms = self._node.clock.now_ms()
+        until_ms = signed.terms.valid_until_ms
         if person.represents_until_ms:
             until_ms = min(until_ms, person.represents_until_ms)
         key = msgspec.json.encode(find_signing_key(signed.id_token, self._issuer_keys).as_dict())
         is_represented = person.represents_until_ms is not None
-        stored = StoredConsent(signed, key, person.identifiers, is_represented, until_ms, now_ms)
-        return stored, grant
+        return StoredConsent(signed, key, person.identifiers, is_represented, until_ms, now_ms)
 
     def evaluate(self, consents: Iterable[StoredConsent], grant: Grant) -> list[ConsentEntry]:
         """Determine the status of one person's consents to a grant. Omits the unrecorded ones."""
@@ -134,23 +147,21 @@ class ConsentStore:
         now_ms = self._node.ledger_clock.now_ms()
         recorded = []
         for stored in consents:
-            signed = stored.signed
-            state = get_consent(view, signed.terms.consent_id)
-            if state is None or state.terms != signed.terms.commit(self._node.first_ledger_id):
-                continue
-            if state.given.department == signed.portal and state.grant_id == grant.grant_id:
+            state = get_consent(view, stored.signed.terms.consent_id)
+            if state is not None and self.matches_record(stored.signed, state):
                 recorded.append((stored, state))
-        latest = max((_rank(state) for _, state in recorded), default=None)
         entries = []
         for stored, state in recorded:
             status: Status = "active" if stored.signed.terms.covers(grant) else "outdated"
-            if state.withdrawn is not None:
+            if state.withdrawn is not None and state.withdrawal_reason == "requested":
                 is_certified = state.withdrawn.height <= self._node.events.certified_height
                 status = "withdrawn" if is_certified else "withdrawing"
             elif now_ms >= stored.valid_until_ms:
                 status = "expired"
-            elif _rank(state) != latest:
+            elif state.is_replaced or any(_replaces(*other, state) for other in recorded):
                 status = "replaced"
+            elif state.withdrawn is not None or not stored.is_verified:
+                status = "needs-renewal"
             entries.append(ConsentEntry(stored, state, grant, status))
         return entries
 
@@ -161,22 +172,25 @@ class ConsentStore:
             found.extend(self._vault.find_documents(DOCUMENT_KIND, value))
         return [STORED_CONSENT.decode(content) for content in dict.fromkeys(found)]
 
-    async def _put(self, stored: StoredConsent) -> bool:
+    def get(self, consent_id: bytes) -> StoredConsent | None:
+        """Return a stored consent, or None. Blocking."""
+        content = self._vault.get_document(DOCUMENT_KIND, consent_id)
+        return None if content is None else STORED_CONSENT.decode(content)
+
+    async def put(self, stored: StoredConsent) -> bool:
         """Store a consent. Return False if its id was used for another one, or has expired."""
         terms = stored.signed.terms
         department = self._department
         grant = get_grant(self._node.executed_view(), terms.grant_id)
-        if grant is None:  # this node lags behind the one that it was fetched from
-            return False
+        assert grant is not None, "the consent was compared with its grant or its record"
         index: list[str] = []
         if department == grant.request.provider:
             index += (index_by_grant(grant, each) for each in stored.identifiers)
         if department == stored.signed.portal:
             index += map(index_by_person, stored.identifiers)
-        async with self._store_lock:
-            content = await in_thread(self._vault.get_document, DOCUMENT_KIND, terms.consent_id)
-            if content is not None:
-                known = STORED_CONSENT.decode(content)
+        # One lock per consent, so that a batch shares its disk syncs.
+        async with self._store_locks.setdefault(terms.consent_id, asyncio.Lock()):
+            if (known := await in_thread(self.get, terms.consent_id)) is not None:
                 return (known.signed.terms, known.identifiers) == (terms, stored.identifiers)
             scope = Scope(terms.consent_id, 0)
             if self._vault.is_destroyed(scope):
@@ -223,10 +237,34 @@ def find_verified_ms(vault: Vault, consent_id: bytes) -> int | None:
     return None if content is None else STORED_CONSENT.decode(content).verified_ms
 
 
+def names_other_scope(view: View, consent_id: bytes) -> bool:
+    """Return True if a consent's id is also that of a grant or a request."""
+    return bool(get_grant(view, consent_id) or get_subject_request(view, consent_id))
+
+
+def may_replace_unlisted(later: Consent, earlier: Consent) -> bool:
+    """Return True if a consent of an unknown person may replace one without the ledger saying so.
+
+    A portal records which of its own consents are replaced, but does not know other portals'.
+    """
+    return (
+        later.grant_id == earlier.grant_id
+        and later.given.department != earlier.given.department
+        and _rank(later) > _rank(earlier)
+    )
+
+
+def _replaces(stored: StoredConsent, state: Consent, earlier: Consent) -> bool:
+    if stored.is_verified:
+        return _rank(state) > _rank(earlier)
+    return may_replace_unlisted(state, earlier)
+
+
 def _rank(state: Consent) -> tuple[int, bool, bytes]:
-    """Order consents by their latest event. Within a block, withdrawals come last."""
-    latest_event = state.given if state.withdrawn is None else state.withdrawn
-    return latest_event.height, state.withdrawn is not None, state.consent_id
+    """Order consents by the person's latest decision. Within a block, withdrawals come last."""
+    if state.withdrawn is not None and state.withdrawal_reason == "requested":
+        return state.withdrawn.height, True, state.consent_id
+    return state.given.height, False, state.consent_id
 
 
 def index_by_grant(grant: Grant, identifier: str) -> str:

@@ -9,8 +9,8 @@ terms. A consent counts only while the ledger has it with the same commitment an
 (`contracts.consents`). The portal keeps its own copy, so a withdrawal does not need the provider.
 
 A person's latest consent to a grant replaces her earlier ones, and a withdrawal ends all that she
-gave before it. A node that missed a consent gets it from its department's other nodes
-(`consent-find` RPC).
+gave before it. A node that lacks a consent fetches it from the nodes of both parties
+(`consent_recovery`).
 
 The portal's side is `consent_portal`, and the provider's is `consent_lookup`. Both build on
 `consent_store`.
@@ -30,15 +30,12 @@ from ledger.types import DataText, Identifier, Natural
 CONSENT_STORE_METHOD = "consent-store"
 """Name of the RPC that takes a `SignedConsent` and responds once it is verified and on disk."""
 
-CONSENT_FIND_METHOD = "consent-find"
-"""Name of the RPC, within a department, that returns the `StoredConsent`s for index values."""
-
-FETCHED_MAX = 256
-"""Maximum number of index values in one `consent-find` request, and of consents in its response."""
-
-Status = Literal["active", "withdrawing", "withdrawn", "expired", "replaced", "outdated"]
+Status = Literal[
+    "active", "withdrawing", "withdrawn", "expired", "replaced", "outdated", "needs-renewal"
+]
 """A withdrawal is `withdrawing` until it is certified. A consent is `outdated` while its grant has
-further fields or another purpose, and `replaced` after a later consent or withdrawal."""
+further fields or another purpose, and `replaced` after a later consent or withdrawal. It is
+`needs-renewal` if a party could not recover or verify it."""
 
 
 class SignedConsent(Format, frozen=True):
@@ -58,6 +55,8 @@ class StoredConsent(Format, frozen=True):
 
     Attributes:
         issuer_key: The JWK that verified the token, which the issuer may since have replaced.
+            Empty if a recovered copy could not be verified. The other party then only claims the
+            following attributes.
         identifiers: The data subject's identifiers, the current one first.
         by_representative: Whether somebody else, such as a guardian, consented for her.
         valid_until_ms: The end of the terms or of the representation, whichever comes first.
@@ -70,6 +69,11 @@ class StoredConsent(Format, frozen=True):
     by_representative: bool
     valid_until_ms: Natural
     verified_ms: Natural
+
+    @property
+    def is_verified(self) -> bool:
+        """True if a node of the department has verified the token."""
+        return bool(self.issuer_key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,10 +97,4 @@ SIGNED_CONSENT: Decoder[SignedConsent] = Decoder(
 )
 STORED_CONSENT: Decoder[StoredConsent] = Decoder(
     StoredConsent, what="consent", bytes_max=128 * 1024
-)
-FOUND_CONSENTS: Decoder[tuple[StoredConsent, ...]] = Decoder(
-    tuple[StoredConsent, ...], what="consents", bytes_max=1024 * 1024
-)
-INDEX_VALUES: Decoder[tuple[str, ...]] = Decoder(
-    tuple[DataText, ...], what="request", bytes_max=256 * 1024
 )

@@ -23,29 +23,33 @@ def get_outage_wait_ms(view: View) -> int:
     return max(OUTAGE_WAIT_MS_MIN, get_setting(view, "index-interval-ms") // 4)
 
 
+async def call_node(
+    node: Node, node_id: bytes, department: str, name: str, body: bytes
+) -> bytes | RpcError | None:
+    """Call a department at one node. Return the response, its error, or None if neither arrives."""
+    assert node.network is not None, "a running node has a network"
+    try:
+        method = method_name_at(node.view(), node_id, name, department)
+        async with asyncio.timeout(RPC_TIMEOUT_S):
+            chunks = node.network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
+            return await read_response(chunks, RESPONSE_BYTES_MAX)
+    except RpcError as error:
+        return error
+    except (PeerUnavailable, TimeoutError):
+        return None
+
+
 async def call_department(node: Node, department: str, name: str, body: bytes) -> list[bytes]:
     """Call all nodes of a department concurrently, and return the responses that arrive in time.
 
     Raises:
         RpcError: No node succeeded, and at least one returned an error.
     """
-    view, network = node.view(), node.network
-    assert network is not None, "a running node has a network"
-
-    async def call(node_id: bytes) -> bytes | RpcError | None:
-        try:
-            method = method_name_at(view, node_id, name, department)
-            async with asyncio.timeout(RPC_TIMEOUT_S):
-                chunks = network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
-                return await read_response(chunks, RESPONSE_BYTES_MAX)
-        except RpcError as error:
-            return error
-        except (PeerUnavailable, TimeoutError):
-            return None
-
+    view = node.view()
     serving_member = get_member(view, get_serving_department(view, department))
+    node_ids = () if serving_member is None else serving_member.nodes
     results = await asyncio.gather(
-        *map(call, () if serving_member is None else serving_member.nodes)
+        *(call_node(node, node_id, department, name, body) for node_id in node_ids)
     )
     responses = [result for result in results if isinstance(result, bytes)]
     errors = [result for result in results if isinstance(result, RpcError)]

@@ -44,6 +44,13 @@ IDENTIFIER_LENGTH_MAX = 200
 """Maximum length of each identifier, in characters."""
 
 
+class IssuerKeysUnavailable(SignInRefused):
+    """A token may be valid, but its issuer's keys cannot be fetched at the moment."""
+
+    def __init__(self, issuer: str) -> None:
+        super().__init__("sign-in-refused", f"this node cannot get the current keys of {issuer}")
+
+
 @dataclass(frozen=True, slots=True)
 class VerifiedSubject:
     """A signed-in person.
@@ -94,7 +101,7 @@ async def validate_id_token(
         await keys.refresh(issuer)
         if not any(_is_signed_by(token, header, key) for key in keys.get(issuer)):
             if keys.get_status(issuer).error:
-                raise _refusal(f"this node cannot get the current keys of {issuer}")
+                raise IssuerKeysUnavailable(issuer)
             raise _refusal("the token is not signed by a current key of its issuer")
     if not _is_id_token(header, claims):
         raise _refusal("the token is of another type than an ID token")

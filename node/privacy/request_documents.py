@@ -89,6 +89,7 @@ class SubjectRequest:
             not, it can only be rejected.
         access: None if the request is about no access, or the receipt has expired.
         reply: The text of the decision, or None like `content`.
+        is_lost: Whether no node has a copy of the `content` or `reply` that is None.
     """
 
     state: SubjectRequestState
@@ -97,6 +98,7 @@ class SubjectRequest:
     is_verified: bool
     access: Access | None
     reply: str | None
+    is_lost: bool
 
 
 def commit_to(first_ledger_id: bytes, part: RequestContent | BlindedAccess | Reply) -> bytes:

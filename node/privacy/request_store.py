@@ -1,8 +1,7 @@
 """Keeps the documents of a request in the vaults of all nodes of its author and its addressee.
 
-One RPC replicates them: the caller sends the parts that it has, and the other node returns its own.
-A node calls it after it records a request or a decision, and whenever the ledger commits to a part
-that it lacks. So a node that was offline, or was restored from a backup, catches up by itself.
+After a node records a request or a decision, it sends the parts that it has to the other nodes,
+which return their own. A node that missed them fetches them later (`document_sync`).
 
 The addressee verifies the ID token as of the block that opened the request. A token therefore stays
 valid for a request that is delivered days later, but a portal cannot use it for a later request.
@@ -10,7 +9,7 @@ valid for a request that is delivered days later, but a portal cannot use it for
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 
@@ -20,7 +19,6 @@ from contracts.calendars import DAY_MS
 from contracts.consortium import is_retired, may_act_for
 from contracts.grants import get_grant
 from contracts.periods import period_of
-from contracts.retention import get_document_retention_ms
 from contracts.state import subject_requests_list
 from contracts.subject_requests import (
     RequestContent,
@@ -28,15 +26,23 @@ from contracts.subject_requests import (
     derive_request_id,
     get_subject_request,
 )
-from ledger import store_keys
 from ledger.codec import Decoder, encode
 from ledger.errors import Malformed
 from ledger.types import NodeId
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.errors import SignInRefused
-from node.exchange.vault import Progress, Scope, Vault
+from node.exchange.vault import Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
-from node.privacy.department_rpc import RPC_TIMEOUT_S, call_department
+from node.privacy.department_rpc import call_department
+from node.privacy.document_sync import (
+    Attempt,
+    Completeness,
+    DocumentSync,
+    Item,
+    RetryLater,
+    has_retention_ended,
+    wait_for_height,
+)
 from node.privacy.id_token import verify_recorded_id_token
 from node.privacy.issuer_keys import IssuerKeys
 from node.privacy.request_documents import (
@@ -48,14 +54,10 @@ from node.privacy.request_documents import (
     commit_to,
 )
 from node.runtime.node import Node
-from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 
 SYNC_METHOD = "subject-request"
 """Name of the RPC that takes and returns `RequestDocuments`."""
-
-SYNC_INTERVAL_S = 30.0
-"""Interval at which a node fetches the parts that it lacks. Reading a request fetches them too."""
 
 UNRECORDED_MS = 2 * DAY_MS
 """How long a request or consent is kept that never reached the ledger, such as during an outage."""
@@ -86,6 +88,16 @@ def find_submitted_ms(vault: Vault, request_id: bytes) -> int | None:
     return None if stored is None else _SUBMISSION.decode(stored).content.created_ms
 
 
+def _list_absent_ids(state: SubjectRequestState, documents: RequestDocuments) -> list[bytes]:
+    """List the document ids of the content and the reply, if they are recorded but absent."""
+    absent_ids: list[bytes] = []
+    if documents.submission is None:
+        absent_ids.append(state.request_id)
+    if state.decision is not None and documents.reply is None:
+        absent_ids.append(state.request_id + state.decision.commitment)
+    return absent_ids
+
+
 class RequestStore:
     """Stores and replicates the documents of one department's requests.
 
@@ -97,9 +109,14 @@ class RequestStore:
         self._department = department
         self._vault = vault
         self._issuer_keys = issuer_keys
-        self._job = b"requests" + node.ledger_id
-        self._seen_count, unsettled = vault.get_progress(self._job)
-        self._unsettled = dict.fromkeys(unsettled)  # ids of the seen requests that need more work
+        self.sync = DocumentSync(
+            node,
+            department,
+            vault,
+            self,
+            kind="request",
+            list_key=subject_requests_list(department),
+        )
 
     def get_own_id(self, content: RequestContent) -> bytes:
         """Return the id that a request has if this department is its author."""
@@ -110,23 +127,15 @@ class RequestStore:
     ) -> Iterator[SubjectRequestState]:
         """Yield the requests from or to the department, oldest or newest first. Blocking."""
         view = self._node.view()
-        prefix = store_keys.LIST_ITEM + store_keys.hash_key(subject_requests_list(self._department))
-        first = prefix + start.to_bytes(8, "big")
-        for _, request_id in view.reader.scan(
-            first, store_keys.prefix_end(prefix), reverse=reverse
-        ):
+        for request_id in self.sync.iter_ids(start, reverse=reverse):
             state = get_subject_request(view, request_id)
             assert state is not None, "a listed request is in the state"
             yield state
 
     def list_unsettled(self) -> list[SubjectRequestState]:
         """List the requests that may be undecided or lack parts, oldest first. Blocking."""
-        start = self._seen_count  # read first: `_catch_up` adds an id before it counts it
-        seen = self._list_seen_unsettled()
-        return list({each.request_id: each for each in (*seen, *self.iter_states(start))}.values())
-
-    def _list_seen_unsettled(self) -> list[SubjectRequestState]:
-        states = map(partial(get_subject_request, self._node.view()), tuple(self._unsettled))
+        ids = self.sync.list_unsettled_ids()
+        states = map(partial(get_subject_request, self._node.view()), ids)
         return list(filter(None, states))
 
     def list_page(self, start: int) -> list[SubjectRequestState]:
@@ -137,9 +146,7 @@ class RequestStore:
         """Return True if a request is destroyed or due for it, even if this node never had it."""
         if self._vault.is_destroyed(Scope(state.request_id, 0)):
             return True
-        retention_ms = get_document_retention_ms(self._node.view())
-        ended_ms = state.ended_ms
-        return ended_ms is not None and ended_ms + retention_ms <= self._node.clock.now_ms()
+        return has_retention_ended(self._node, state.ended_ms)
 
     def find(self, index_value: str) -> list[RequestContent]:
         """Return the requests with an index value, including unrecorded ones. Blocking."""
@@ -191,27 +198,59 @@ class RequestStore:
             _REPLY_KIND, document_id, encoded, scope=Scope(request_id, 0)
         )
 
-    async def run(self) -> None:
-        """Fetch missing parts periodically, until cancelled."""
-        await run_periodically(self._catch_up, interval_s=SYNC_INTERVAL_S)
-
-    async def _catch_up(self) -> float | None:
-        page = await in_thread(self.list_page, self._seen_count)
-        for state in page:
-            self._unsettled[state.request_id] = None
-            self._seen_count += 1
-        for state in await in_thread(self._list_seen_unsettled):
-            is_complete = self._is_complete(state, await self.fetch(state))
-            if is_complete and state.decision is not None:
-                self._unsettled.pop(state.request_id, None)
-        progress = Progress(self._seen_count, tuple(self._unsettled))
-        await in_thread(self._vault.put_progress, self._job, progress)
-        return 0.0 if len(page) == PAGE_REQUESTS else None
-
     async def fetch(self, state: SubjectRequestState) -> RequestDocuments:
         """Return the parts of a request, after asking the other nodes for any that are missing."""
+        await self._vault.ready()
         documents = await in_thread(self.load, state)
-        return documents if self._is_complete(state, documents) else await self.sync(state)
+        if self._is_complete(state, documents):
+            return documents
+        await self._merge(state, documents, is_from_addressee=False)  # retries the verification
+        await self.sync.fetch(state.request_id)
+        return await in_thread(self.load, state)
+
+    def is_lost(self, state: SubjectRequestState, documents: RequestDocuments) -> bool:
+        """Return True if this node lacks the content or the reply, and no node has a copy."""
+        absent_ids = _list_absent_ids(state, documents)
+        return bool(absent_ids) and all(map(self.sync.losses.contains, absent_ids))
+
+    def get_item(self, item_id: bytes) -> Item[SubjectRequestState] | None:
+        """Return a request on the ledger, or None. Blocking."""
+        state = get_subject_request(self._node.view(), item_id)
+        if state is None:
+            return None
+        return Item(item_id, state, state.event.department, state.parties)
+
+    def get_completeness(self, state: SubjectRequestState) -> Completeness:
+        """Return whether a request lacks a part, or may still get a reply. Blocking."""
+        documents = self.load(state)
+        if not self._is_complete(state, documents) and not self.is_lost(state, documents):
+            return "missing"
+        return "open" if state.decision is None else "final"
+
+    def load_copy(self, state: SubjectRequestState) -> bytes | None:
+        """Return the encoded `RequestDocuments`, or None after their retention. Blocking."""
+        return None if self.is_past_retention(state) else encode(self.load(state))
+
+    async def merge_copy(self, state: SubjectRequestState, copy: bytes, party: str) -> bool:
+        """Store the valid parts of a party's copy. Return True if the request is now complete."""
+        is_from_addressee = party == state.body.addressee
+        await self._merge(state, _DOCUMENTS.decode(copy), is_from_addressee=is_from_addressee)
+        return self._is_complete(state, await in_thread(self.load, state))
+
+    async def give_up(self, attempt: Attempt[SubjectRequestState]) -> None:
+        """Mark the parts that no node has as lost. An unverified request is retried later."""
+        state = attempt.item.state
+        absent_ids = _list_absent_ids(state, await in_thread(self.load, state))
+        if absent_ids and attempt.awaited:
+            raise RetryLater
+        is_author = state.event.department == self._department
+        for part_id in absent_ids:
+            is_unlisted = is_author and part_id == state.request_id  # its sender cannot find it
+            await self.sync.losses.add(
+                part_id,
+                scope=Scope(state.request_id, 0),
+                recorded_ms=state.event.time_ms if is_unlisted else None,
+            )
 
     def _is_complete(self, state: SubjectRequestState, documents: RequestDocuments) -> bool:
         """Return True if the other nodes have nothing to add. The access comes with the content."""
@@ -224,7 +263,7 @@ class RequestStore:
             return documents.reply is not None
         return submission.is_verified or state.body.addressee != self._department
 
-    async def sync(self, state: SubjectRequestState) -> RequestDocuments:
+    async def deliver(self, state: SubjectRequestState) -> RequestDocuments:
         """Exchange parts with the reachable nodes of both parties. Return what this node has."""
         documents = await in_thread(self.load, state)
         await self._merge(state, documents, is_from_addressee=False)  # retries the verification
@@ -247,13 +286,10 @@ class RequestStore:
         """Handle the `subject-request` RPC from a node of the request's author or addressee."""
         try:
             received = _DOCUMENTS.decode(body)
-            heights = self._node.events.heights(received.height - 1, certified=False)
-            async with asyncio.timeout(RPC_TIMEOUT_S), aclosing(heights):
-                await anext(heights, None)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        except TimeoutError:
-            raise RpcError("busy", "this node does not have the request's block yet") from None
+        if not await wait_for_height(self._node, received.height):
+            raise RpcError("busy", "this node does not have the request's block yet")
         view = self._node.view()
         state = get_subject_request(view, received.request_id)
         parties = frozenset() if state is None else state.parties
@@ -270,6 +306,8 @@ class RequestStore:
         self, state: SubjectRequestState, received: RequestDocuments, *, is_from_addressee: bool
     ) -> None:
         """Store the received parts that this node lacks, if the ledger commits to them."""
+        if self.is_past_retention(state):
+            return
         own, decision = await in_thread(self.load, state), state.decision
         reply, submission, access = received.reply, received.submission, received.access
         commit = partial(commit_to, self._node.first_ledger_id)

@@ -36,6 +36,7 @@ from contracts.subject_requests import (
 from ledger.codec import Format, encode
 from ledger.store_keys import read_document
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.privacy.document_sync import Gaps
 from node.privacy.id_token import VerifiedSubject
 from node.privacy.lookup_rate_limiter import LookupRateLimiter
 from node.privacy.request_documents import (
@@ -225,7 +226,7 @@ class SubjectRequestService:
         state = self.get_state(request_id)
         if state is None:  # a concurrent duplicate was executed, but is not yet stored
             raise RequestRefused("unknown-outcome", "the record is still pending; send it again")
-        return self._describe(state, await self.store.sync(state))
+        return self._describe(state, await self.store.deliver(state))
 
     def get_state(self, request_id: bytes) -> SubjectRequestState | None:
         """Return the public state of a request from or to this department, or None."""
@@ -263,10 +264,13 @@ class SubjectRequestService:
             return list(islice(states, limit))
         return nsmallest(limit, states, key=lambda state: state.deadline_ms)
 
-    async def list_for_person(self, person: VerifiedSubject) -> list[SubjectRequest]:
+    async def list_for_person(self, person: VerifiedSubject) -> tuple[list[SubjectRequest], Gaps]:
         """List the requests that a person sent through this portal, open ones first, newest first.
 
         A guardian sees those that she sent for a child only while she acts for that child.
+
+        Returns:
+            The requests, and what the list may lack.
         """
 
         def find_states() -> list[SubjectRequestState]:
@@ -282,7 +286,8 @@ class SubjectRequestService:
                 key=lambda state: (state.decision is not None, -state.event.height),
             )
 
-        return await asyncio.gather(*map(self.get, await in_thread(find_states)))
+        gaps = await self.store.sync.find_gaps()
+        return await asyncio.gather(*map(self.get, await in_thread(find_states))), gaps
 
     def _describe(self, state: SubjectRequestState, documents: RequestDocuments) -> SubjectRequest:
         submission, blinded, reply = documents.submission, documents.access, documents.reply
@@ -293,6 +298,7 @@ class SubjectRequestService:
             is_verified=submission is not None and submission.is_verified,
             access=None if blinded is None else blinded.access,
             reply=None if reply is None else reply.text,
+            is_lost=self.store.is_lost(state, documents),
         )
 
 

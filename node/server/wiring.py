@@ -6,6 +6,7 @@ import tempfile
 from collections.abc import AsyncIterator
 from functools import partial
 from itertools import chain
+from pathlib import Path
 
 from node.config import Config, load_hosted_config
 from node.credentials.identity import Identity, load_identity
@@ -38,8 +39,10 @@ from node.privacy.access_history import AccessHistory
 from node.privacy.access_log import DETAILS_METHOD, AccessLogService
 from node.privacy.consent_lookup import ConsentLookup
 from node.privacy.consent_portal import ConsentPortal
+from node.privacy.consent_recovery import ConsentRecovery
 from node.privacy.consent_store import ConsentStore
-from node.privacy.consents import CONSENT_FIND_METHOD, CONSENT_STORE_METHOD
+from node.privacy.consents import CONSENT_STORE_METHOD
+from node.privacy.document_sync import run_document_syncs
 from node.privacy.index_builder import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD
 from node.privacy.issuer_keys import POLL_INTERVAL_S as ISSUER_POLL_INTERVAL_S
 from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
@@ -169,7 +172,7 @@ def _background_workers(
         *(department.notices.run for department in owner.departments),
         *(department.notice_sender.run for department in owner.departments),
         *(department.portals.run for department in owner.departments),
-        *(department.subject_requests.store.run for department in owner.departments),
+        *(partial(run_document_syncs, each.document_syncs) for each in owner.departments),
     ]
     if owner.usage_stats is not None:
         workers.append(owner.usage_stats.run)
@@ -211,7 +214,7 @@ def _department_rpc_handlers(owner: DepartmentContext) -> dict[str, RpcHandler]:
             (OPEN_TAGS_METHOD, department.usage_indexer.serve_tags),
             (INDEX_ENTRY_METHOD, department.usage_indexer.serve_index_entry),
             (CONSENT_STORE_METHOD, department.consent_store.serve_store),
-            (CONSENT_FIND_METHOD, department.consent_store.serve_find),
+            *((sync.method, sync.serve) for sync in department.document_syncs),
             (NOTICE_METHOD, department.notices.serve_notice),
             (CONFIRMED_METHOD, department.notices.serve_confirmed),
             (FIND_METHOD, department.notices.serve_find),
@@ -260,6 +263,9 @@ def _assemble(node: Node, config: Config) -> DepartmentContext:
         ServedDepartment(each.name, each.usage_indexer, each.retention)
         for each in owner.departments
     ]
+    shared.health.document_syncs = [
+        sync for each in owner.departments for sync in each.document_syncs
+    ]
     return owner
 
 
@@ -303,6 +309,14 @@ def _open_vault(node: Node, config: Config, identity: Identity) -> Vault:
     )
 
 
+def _open_idempotent_exchanges(
+    node: Node, spool_dir: Path, identity: Identity, vault: Vault, consumer: Consumer
+) -> IdempotentExchanges:
+    directory = spool_dir / "retained"
+    retained = IdempotencyStore(directory, identity, vault, node.alarms, node.clock.now_ms)
+    return IdempotentExchanges(node, consumer, retained)
+
+
 def _assemble_department(
     shared: SharedComponents, *, hosted_config: Config | None
 ) -> DepartmentContext:
@@ -316,9 +330,7 @@ def _assemble_department(
     journal = BulkJournal(spool_dir / "bulk", node.alarms)
     signer, bulk_signer = _create_signers(node, config, identity)
     consumer = Consumer(node=node, author=signer, vault=vault, **_create_spools(config))
-    retained_dir = spool_dir / "retained"
-    retained = IdempotencyStore(retained_dir, identity, vault, node.alarms, node.clock.now_ms)
-    idempotent_exchanges = IdempotentExchanges(node, consumer, retained)
+    idempotent_exchanges = _open_idempotent_exchanges(node, spool_dir, identity, vault, consumer)
     indexer = UsageIndexer(node=node, author=signer, vault=vault, directory=spool_dir / "uses")
     tag_keys = TagKeys(node=node, author=signer, vault=vault)
     access_log = AccessLogService(
@@ -326,6 +338,7 @@ def _assemble_department(
     )
     history = AccessHistory(node, signer.department, vault, indexer.unindexed, access_log)
     consent_store = ConsentStore(node, signer.department, vault, issuer_keys)
+    consent_sync = ConsentRecovery(node, signer, vault, consent_store).sync
     provider = Provider(
         node=node,
         author=signer,
@@ -333,7 +346,7 @@ def _assemble_department(
         vault=vault,
         tag_keys=tag_keys,
         access_log=access_log,
-        consents=ConsentLookup(node=node, store=consent_store),
+        consents=ConsentLookup(node=node, store=consent_store, sync=consent_sync),
         **_create_spools(config),
     )
     preparer = provider.report_preparer
@@ -364,8 +377,9 @@ def _assemble_department(
         retention=RetentionEnforcer(
             node=node, author=signer, vault=vault, indexer=indexer, clear_caches=clear_caches
         ),
-        consents=ConsentPortal(node=node, author=signer, store=consent_store),
+        consents=ConsentPortal(node=node, author=signer, store=consent_store, sync=consent_sync),
         consent_store=consent_store,
+        consent_sync=consent_sync,
         access_log=access_log,
         access_history=history,
         portals=PortalGrantManager(node=node, author=signer),

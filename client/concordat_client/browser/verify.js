@@ -148,7 +148,7 @@ export const GRANT = fields(
   },
 );
 const CONSENT_TERMS = fields("consent_id grant_id grant_version fields purpose description valid_until_ms blinding");
-const CONSENT = fields("consent_id grant_id terms expires_ms given withdrawn withdrawal_record", {
+const CONSENT = fields("consent_id grant_id terms expires_ms given withdrawn withdrawal_record withdrawal_reason is_replaced", {
   given: EVENT, withdrawn: EVENT,
 });
 

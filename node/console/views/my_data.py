@@ -105,6 +105,7 @@ def _render_access_log(
         period=access_log.period,
         periods=access_log.periods,
         consents=consents.entries,
+        consent_gaps=consents.gaps,
         violations=consents.find_violations(access_log.entries),
         consumers=[
             ConsumerSection(

@@ -34,6 +34,7 @@ from node.console.subject_sessions import (
     HOME,
     SubjectSession,
     citizen_errors,
+    explain_unlisted,
     get_client,
     get_tagged_session,
     has_valid_csrf_token,
@@ -51,6 +52,7 @@ from node.handlers.problems import Problem
 from node.handlers.proofs import wait_until_certified
 from node.handlers.schemas.my_data import AccessLogEntry
 from node.privacy.consents import ConsentEntry
+from node.privacy.document_sync import Gaps
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 
 NEW = f"{HOME}/consents/new"
@@ -80,6 +82,7 @@ class ConsentsSection(NamedTuple):
     """A person's consents at this portal, newest first, each with its terms in words."""
 
     entries: list[tuple[ConsentEntry, TermsView]]
+    gaps: Gaps
 
     def find_violations(self, accesses: Sequence[AccessLogEntry]) -> dict[int, int]:
         """Return the Unix time of the withdrawal that an access violates, by the access's index."""
@@ -95,7 +98,10 @@ class ConsentsSection(NamedTuple):
                 continue
             withdrawn_ms = earlier[0].withdrawn.time_ms
             margin_ms = 0 if access.outcome == "received" else IN_FLIGHT_MS_MAX
-            if access.time_ms > withdrawn_ms + margin_ms:
+            is_after = access.time_ms > withdrawn_ms + margin_ms
+            is_requested = earlier[0].withdrawal_reason == "requested"
+            # She may have agreed again with a consent that this portal lacks.
+            if is_after and is_requested and not self.gaps.overlaps(withdrawn_ms, access.time_ms):
                 violations[number] = withdrawn_ms
         return violations
 
@@ -222,12 +228,14 @@ def _parse_id(text: str) -> bytes:
 
 async def build_consents_section(ctx: PageContext, session: SubjectSession) -> ConsentsSection:
     """Return the signed-in person's consents with their current status. Raises Problem."""
-    entries = await _list_consents(ctx, session)
+    entries, gaps = await _list_consents(ctx, session)
     terms = await in_thread(ctx, _describe_terms, ctx, [each.terms for each in entries])
-    return ConsentsSection(list(zip(entries, terms, strict=True)))
+    return ConsentsSection(list(zip(entries, terms, strict=True)), gaps)
 
 
-async def _list_consents(ctx: PageContext, session: SubjectSession) -> list[ConsentEntry]:
+async def _list_consents(
+    ctx: PageContext, session: SubjectSession
+) -> tuple[list[ConsentEntry], Gaps]:
     person = await authenticate_person(ctx.department, session.id_token)
     return await ctx.department.consents.list_for(person)
 
@@ -274,10 +282,11 @@ async def _download_proof(ctx: PageContext) -> PageResponse:
 async def _get_terms(ctx: PageContext, session: SubjectSession) -> ConsentTerms:
     """Return the terms of the person's consent in the path. Raises Problem."""
     consent_id = _parse_id(ctx.path_params["consent"])
-    for entry in await _list_consents(ctx, session):
+    entries, gaps = await _list_consents(ctx, session)
+    for entry in entries:
         if entry.terms.consent_id == consent_id:
             return entry.terms
-    raise Problem("not-found", LocalizedText("you gave no such consent at this portal"))
+    raise explain_unlisted(gaps, LocalizedText("you gave no such consent at this portal"))
 
 
 PAGES = (

@@ -25,6 +25,7 @@ from node.console.subject_sessions import (
     HOME,
     SubjectSession,
     await_session,
+    explain_unlisted,
     get_tagged_session,
     has_valid_csrf_token,
     in_thread,
@@ -38,6 +39,7 @@ from node.handlers.my_data import authenticate_person
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogEntry
 from node.handlers.subject_requests import submit_for_person
+from node.privacy.document_sync import Gaps
 from node.privacy.request_documents import Access, SubjectRequest
 
 REQUESTS = f"{HOME}/requests"
@@ -165,7 +167,9 @@ def _is_about_people(dataset: Dataset) -> bool:
 # Following requests
 
 
-async def _list_requests(ctx: PageContext, session: SubjectSession) -> Sequence[SubjectRequest]:
+async def _list_requests(
+    ctx: PageContext, session: SubjectSession
+) -> tuple[Sequence[SubjectRequest], Gaps]:
     person = await authenticate_person(ctx.department, session.id_token)
     return await ctx.department.subject_requests.list_for_person(person)
 
@@ -174,8 +178,10 @@ async def _show_requests(ctx: PageContext) -> PageResponse:
     session = await await_session(ctx)
     if session is None:
         return await render_sign_in(ctx, resume=True)
-    requests = await _list_requests(ctx, session)
-    return ctx.render("my_data_requests.html", subject_session=session, requests=requests)
+    requests, gaps = await _list_requests(ctx, session)
+    return ctx.render(
+        "my_data_requests.html", subject_session=session, requests=requests, gaps=gaps
+    )
 
 
 async def _show_request(ctx: PageContext) -> PageResponse:
@@ -183,10 +189,11 @@ async def _show_request(ctx: PageContext) -> PageResponse:
     return_to, session = parse_return_url(ctx), await await_session(ctx)
     if session is None:
         return await render_sign_in(ctx, resume=True)
-    own = {each.state.request_id.hex(): each for each in await _list_requests(ctx, session)}
+    requests, gaps = await _list_requests(ctx, session)
+    own = {each.state.request_id.hex(): each for each in requests}
     request, register = own.get(ctx.path_params["request_id"]), None
     if request is None:
-        raise Problem("not-found", LocalizedText("you sent no such request through this portal"))
+        raise explain_unlisted(gaps, LocalizedText("you sent no such request through this portal"))
     if request.content is not None and (name := request.content.draft.dataset) is not None:
         holder = request.state.body.addressee
         register = await in_thread(ctx, _load_register, ctx, holder, name)

@@ -6,7 +6,7 @@ from pydantic import BaseModel, Field
 
 from contracts.catalogue import FIELDS_MAX
 from node.handlers.schemas.sharing import Hex32, RequestModel
-from node.handlers.schemas.subject_requests import IdTokenBody
+from node.handlers.schemas.subject_requests import IdTokenBody, PersonalList
 from node.privacy.consents import Status
 
 Timestamp = Annotated[int, Field(ge=0, lt=2**53)]
@@ -59,9 +59,10 @@ class ConsentView(ConsentOffer):
     Attributes:
         status: Only `active` allows lookups. `withdrawing` is not certified yet. `outdated`: the
             grant now has further fields or another purpose. `replaced`: she later gave or withdrew
-            another consent to this grant.
+            another consent to this grant. `needs-renewal`: a restored portal or provider could not
+            verify it, and has withdrawn it.
         valid_until_ms: Earlier than in the terms if a representation ends before them.
-        withdrawal_record: The record that proves when she withdrew.
+        withdrawal_record: The record that proves when it was withdrawn.
     """
 
     status: Status
@@ -72,7 +73,7 @@ class ConsentView(ConsentOffer):
     withdrawal_record: str | None
 
 
-class ConsentList(BaseModel):
+class ConsentList(PersonalList):
     """A person's consents at this portal, newest first."""
 
     consents: list[ConsentView]

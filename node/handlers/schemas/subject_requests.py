@@ -1,6 +1,6 @@
 """Schemas of data subjects' requests."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 from pydantic import BaseModel, Field
 
@@ -13,6 +13,7 @@ from contracts.subject_requests import (
     RequestKind,
 )
 from node.handlers.schemas.sharing import FieldName, Hex32, Name, RequestModel
+from node.privacy.document_sync import Gaps
 from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
 from node.privacy.notices import ReceivedNotice
 from node.privacy.request_documents import Status
@@ -142,11 +143,13 @@ class SubjectRequestView(SubjectRequestSummary):
         content, reply: Null until a node that has them is reachable, and once they have expired.
         is_verified: Whether the addressee has verified who made the request. If not, it can only
             be rejected. Null at other departments.
+        is_lost: Whether the `content` or `reply` is null because every copy of it was lost.
     """
 
     content: SubjectRequestContent | None
     is_verified: bool | None
     reply: str | None
+    is_lost: bool
 
 
 class SubjectRequestList(BaseModel):
@@ -155,7 +158,33 @@ class SubjectRequestList(BaseModel):
     items: list[SubjectRequestSummary]
 
 
-class OwnRequestList(BaseModel):
+class LossPeriod(BaseModel):
+    """The Unix times at which the first and the last of the lost items were recorded."""
+
+    from_ms: int
+    until_ms: int
+
+
+class PersonalList(BaseModel):
+    """What a list for a person may lack. A portal must show this with the list.
+
+    Attributes:
+        incomplete: The portal is still recovering items, some of which may be hers.
+        lost: Null unless every copy of some items was lost, so that nobody knows whose they were.
+            Such consents have been withdrawn, and such requests must be sent again.
+    """
+
+    incomplete: bool
+    lost: LossPeriod | None
+
+
+def describe_gaps(gaps: Gaps) -> dict[str, Any]:
+    """Return the attributes of a `PersonalList`."""
+    lost = None if gaps.lost is None else LossPeriod(**gaps.lost._asdict())
+    return {"incomplete": gaps.is_recovering, "lost": lost}
+
+
+class OwnRequestList(PersonalList):
     """A person's requests: open ones first, then newest first."""
 
     items: list[SubjectRequestView]

@@ -24,7 +24,7 @@ from node.handlers.schemas.consents import (
     ConsentView,
 )
 from node.handlers.schemas.sharing import Hex32
-from node.handlers.schemas.subject_requests import IdTokenBody
+from node.handlers.schemas.subject_requests import IdTokenBody, describe_gaps
 from node.http.authorization import DepartmentDep, Portal
 from node.http.routing import StrictRoute
 from node.privacy.consents import TERMS, ConsentEntry
@@ -68,8 +68,9 @@ async def give_consent(department: DepartmentDep, _: Portal, payload: ConsentBod
 async def list_consents(department: DepartmentDep, _: Portal, payload: IdTokenBody) -> ConsentList:
     """List the consents that this portal has recorded for the signed-in person."""
     person = await authenticate_person(department, payload.id_token)
-    entries = await department.consents.list_for(person)
-    return ConsentList(consents=[_describe(department, entry) for entry in entries])
+    entries, gaps = await department.consents.list_for(person)
+    consents = [_describe(department, entry) for entry in entries]
+    return ConsentList(consents=consents, **describe_gaps(gaps))
 
 
 @router.post("/{consent_id}/withdraw")

@@ -21,6 +21,7 @@ from node.handlers.schemas.subject_requests import (
     SubjectRequestList,
     SubjectRequestSummary,
     SubjectRequestView,
+    describe_gaps,
 )
 from node.handlers.subject_requests import (
     decide_request,
@@ -72,8 +73,9 @@ async def list_own_requests(
 ) -> OwnRequestList:
     """List up to 50 requests that the signed-in person sent through this portal, with replies."""
     person = await authenticate_person(department, payload.id_token)
-    requests = await department.subject_requests.list_for_person(person)
-    return OwnRequestList(items=[_to_view(department, request) for request in requests])
+    requests, gaps = await department.subject_requests.list_for_person(person)
+    items = [_to_view(department, request) for request in requests]
+    return OwnRequestList(items=items, **describe_gaps(gaps))
 
 
 @router.get("/subject-requests")
@@ -176,4 +178,5 @@ def _to_view(department: DepartmentContext, request: SubjectRequest) -> SubjectR
         content=content_view,
         is_verified=request.is_verified if is_addressee else None,
         reply=request.reply,
+        is_lost=request.is_lost,
     )

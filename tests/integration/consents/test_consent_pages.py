@@ -1,15 +1,11 @@
 """A person gives and withdraws a consent through the pages, with real nodes and a fake issuer."""
 
-import html
-import re
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qsl
 
 import httpx2
 import pytest
 from concordat_client import AsyncClient
-from support import id_tokens
 from support.console_client import confirm
 from support.node_pair import Pair, create_grant, run
 from support.pair_servers import add_token, serve
@@ -20,55 +16,22 @@ from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
 from contracts.consents import NO_CONSENTS
-from node.console import oidc
+from integration.consents.portal_browser import (
+    APP,
+    PORTAL,
+    callback_url,
+    configure_portal,
+    find,
+    next_url,
+    open_my_data,
+)
 from node.console.app import Console
 from node.privacy.consent_lookup import ConsentLookup
 
-pytestmark = pytest.mark.usefixtures("disable_polling")
+pytestmark = pytest.mark.usefixtures("disable_polling", "fake_issuer")
 
 
-PORTAL, APP = "https://portal.example", "https://apps.example"
 SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}
-
-
-@pytest.fixture(autouse=True)
-def fake_issuer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Replace the issuer with one whose authorization codes are a person's number and the nonce."""
-
-    async def discover(*_: Any) -> dict[str, str]:
-        return dict.fromkeys(("authorization_endpoint", "token_endpoint"), id_tokens.URL)
-
-    async def issue_token(*_: Any, form: str, **__: Any) -> dict[str, str]:
-        number, nonce = dict(parse_qsl(form))["code"].split()
-        return {"id_token": id_tokens.token(number, nonce=nonce)}
-
-    monkeypatch.setattr(oidc, "discover", discover)
-    monkeypatch.setattr(oidc, "request_token", issue_token)
-
-
-def configure_portal(folder: Path) -> None:
-    with (folder / "service-desk" / "node.toml").open("a", encoding="utf-8") as file:
-        file.write(f'\n[console]\npublic_url = "{PORTAL}"\nreturn_origins = "{APP}"\n')
-
-
-def find(pattern: str, page: httpx2.Response) -> str:
-    return html.unescape(re.findall(pattern, page.text)[0])
-
-
-def next_url(page: httpx2.Response) -> str:
-    return page.headers.get("Location") or find('url=([^"]+)"', page)
-
-
-def callback_url(page: httpx2.Response, number: str) -> str:
-    """Return the URL to which the issuer redirects once this person has signed in."""
-    request = httpx2.URL(next_url(page)).params
-    params = {"state": request["state"], "code": f"{number} {request['nonce']}"}
-    return str(httpx2.URL(request["redirect_uri"], params=params))
-
-
-async def open_my_data(browser: httpx2.AsyncClient, number: str) -> httpx2.Response:
-    await browser.get(callback_url(await browser.get("/my-data/sign-in"), number))
-    return await browser.get("/my-data")
 
 
 async def decline_then_agree(browser: httpx2.AsyncClient, url: str) -> None:

@@ -171,7 +171,9 @@ async def check_guardian_and_amendment(pair: Pair, grant_id: bytes) -> None:
     assert await is_released(pair, grant_id, BEN) and not await is_released(pair, grant_id, ADA)
     grant = get_grant(pair.provider.node.view(), grant_id)
     assert grant is not None
-    lookup = ConsentLookup(node=pair.provider.node, store=pair.provider.consent_store)
+    lookup = ConsentLookup(
+        node=pair.provider.node, store=pair.provider.consent_store, sync=pair.provider.consent_sync
+    )
     found = await lookup.find_active(grant, [BEN])
     assert found is not None and found.valid_until_ms == until_s * 1_000
     repurposed = msgspec.structs.replace(grant.request, description="find debtors")
@@ -242,13 +244,18 @@ def test_every_node_enforces_consent_for_service_calls(tmp_path: Path) -> None:
             assert codes == ["consent-not-applicable"] and len(service.received) == 3
             grant = get_grant(one.node.view(), grant_id)
             async with start("registry-2") as other:
-                lookup = ConsentLookup(node=other.node, store=other.consent_store)
-                while (found := await lookup.find_active(grant, ["SYN-0007"])) is None:
+                lookup = ConsentLookup(
+                    node=other.node, store=other.consent_store, sync=other.consent_sync
+                )
+                while await other.node.read_barrier(timeout_s=1) is None:
                     await asyncio.sleep(0.05)  # until it has connected and caught up
-                assert found.ids == (consent_id,)
+                found = await lookup.find_active(grant, ["SYN-0007"])
+                assert found is not None and found.ids == (consent_id,)
         await withdraw(desk, consent_id, "SYN-0007")
         async with start("registry-2") as other:
-            lookup = ConsentLookup(node=other.node, store=other.consent_store)
+            lookup = ConsentLookup(
+                node=other.node, store=other.consent_store, sync=other.consent_sync
+            )
             while await other.node.read_barrier(timeout_s=1) is None:
                 pass
             assert await lookup.find_active(grant, ["SYN-0007"]) is None

@@ -276,7 +276,9 @@ def test_pending_revocation_survives_restart_during_outage(
                 node=department.node, author=department.signer, vault=department.vault
             ),
             access_log=department.access_log,
-            consents=ConsentLookup(node=department.node, store=department.consent_store),
+            consents=ConsentLookup(
+                node=department.node, store=department.consent_store, sync=department.consent_sync
+            ),
         )
         assert again.revocations.pending.is_pending(grant_id)
         again.recover()

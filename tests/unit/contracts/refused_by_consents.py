@@ -69,3 +69,25 @@ def second_withdrawal(governance: GovernanceScenario) -> Submission:
     grant_id = add_consent_grant(governance)
     governance.accept(give_record(governance, grant_id), withdraw_record(governance))
     return withdraw_record(governance)
+
+
+@refused("consent-withdrawn")
+def loss_after_requested_withdrawal(governance: GovernanceScenario) -> Submission:
+    grant_id = add_consent_grant(governance)
+    governance.accept(give_record(governance, grant_id), withdraw_record(governance))
+    return governance.sign(PORTAL, "consent.withdraw", ConsentWithdraw(CONSENT_ID, "lost"))
+
+
+@refused("unknown-consent")
+def replacement_of_unknown_consent(governance: GovernanceScenario) -> Submission:
+    body = ConsentGive(fake_id("new"), add_consent_grant(governance), bytes(32), (CONSENT_ID,))
+    return governance.sign(PORTAL, "consent.give", body)
+
+
+@refused("not-the-portal")
+def replacement_by_another_portal(governance: GovernanceScenario) -> Submission:
+    grant_id = add_consent_grant(governance)
+    governance.accept(give_record(governance, grant_id))
+    governance.pass_proposal(AddIssuer(sign_in_issuer(CONSUMER)))
+    body = ConsentGive(fake_id("new"), grant_id, bytes(32), (CONSENT_ID,))
+    return governance.sign(CONSUMER, "consent.give", body)

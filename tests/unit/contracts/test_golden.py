@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 94, 207
-TREE_ROOT = "ef2cc0c3cef5be0d9b1616e87e3ce6e27cdac8cf19cfb4b853cfbc4d63a9ddcd"
-STATE_ROOT = "78c6943c9eae6a6bbc4ef5fdf00479cd37f207ec82599d75cd80d39e0516ac4f"
-BLOCK_HASH = "8a92e225522e2c0eadb59ef3c04593cf0b2b27e10efd6a8e874c2b0d3f0a6a63"
+TREE_ROOT = "1ec271fb3c3c2241072b6c54986adbeebf38315fd9906342d872afe9838f7b36"
+STATE_ROOT = "3b718206c6a454312d651114e8fdd20c69d8fe5c7cbd68b2422969dc64e62750"
+BLOCK_HASH = "23a9a5ad009ee1958486d6aaeff7461c49f43ecdf3ab285c91ff1ca5ebaede76"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:

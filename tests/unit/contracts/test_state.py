@@ -158,6 +158,7 @@ def test_state_keys_do_not_collide(
         *(state.write_count_key(digest) for digest in digests),
         *(state.subject_request_key(digest) for digest in digests),
         *(state.subject_requests_list(name) for name in names),
+        *(state.consents_list(name) for name in names),
         *(state.inquiry_key(digest) for digest in digests),
         *(state.consent_key(digest) for digest in digests),
         *(state.adopted_document_key(kind) for kind in ("calendar", "vocabulary")),
