@@ -163,7 +163,7 @@ class ImportResult:
 
 
 class ImportInterrupted(Exception):
-    """The outcome of a batch was not known in time. The client may resend the stream."""
+    """An import could not finish for now. The client may resend the stream."""
 
 
 class _Batch:
@@ -447,8 +447,13 @@ class BulkImporter(ABC):
         With a new journal this scans the whole ledger, sleeping half of the time to limit the load.
 
         Raises:
-            ImportInterrupted: The read barrier timed out.
+            ImportInterrupted: The read barrier timed out, or older blocks are missing.
         """
+        if self._node.store.get(store_keys.BACKFILL_MARK) is not None:
+            raise ImportInterrupted(
+                "this node cannot detect duplicates while it is backfilling older blocks; "
+                "resend the stream later"
+            )
         events = self._node.events
         try:
             async with asyncio.timeout(TIMEOUT_S):

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from support.factories import START_MS
@@ -17,7 +18,7 @@ from ledger.types import Height, LeafIndex
 from node.credentials.identity import create_identity
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR
-from node.exchange.reported.bulk import AcknowledgementImporter, ReportImporter
+from node.exchange.reported.bulk import AcknowledgementImporter, ImportInterrupted, ReportImporter
 from node.exchange.reported.bulk_journal import BulkJournal
 from node.runtime.notifier import Notifier
 
@@ -111,4 +112,28 @@ def test_receipts_are_found_immediately_and_indexed_once_certified(
         assert all(bulk.build_acknowledgement(ZERO, exchange(height)) for height in range(1, 4))
         assert bulk.build_acknowledgement(ZERO, exchange(4)) is None
         assert journal.indexed_line_count(ZERO) == certified
+    journal.close()
+
+
+def test_journal_does_not_skip_blocks_that_are_not_backfilled_yet(
+    tmp_path: Path, author: RecordSigner
+) -> None:
+    ledger, journal = FakeLedger(), BulkJournal(tmp_path / "bulk")
+    ledger.add(author, 2, "sidecar")
+    ledger[store_keys.BACKFILL_MARK] = b"the tip of the snapshot"
+    journal.load()
+
+    async def scenario() -> None:
+        events = Notifier(height=2, certified_height=2)
+        barrier = AsyncMock(return_value=2)
+        node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=barrier)
+        bulk = ReportImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
+        with pytest.raises(ImportInterrupted, match="backfilling"):
+            await bulk._sync_journal()
+        ledger.add(author, 1, "sidecar")
+        del ledger[store_keys.BACKFILL_MARK]
+        await bulk._sync_journal()
+
+    asyncio.run(scenario())
+    assert journal.find_recorded("r", [exchange(1), exchange(2)]) == {exchange(1), exchange(2)}
     journal.close()
