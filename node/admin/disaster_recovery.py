@@ -17,6 +17,7 @@ from audit.evidence.forks import KeyValueReader
 from audit.sources.loader import open_ledger
 from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import parse_verified_leaves
+from audit.verify.successor_ledger import OrphanedRecord, find_orphaned_records
 from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import LocalWorkerPool
 from common.files import sync_directory
@@ -236,7 +237,7 @@ def migrate(
         *(load_hosted_config(config, name) for name in config.hosted_departments),
         config,
     ]
-    staging, suffix = _staging_path(data), f"before-{genesis.ledger_id.hex()[:16]}"
+    staging, suffix = _staging_path(data), _get_suffix(genesis)
     set_aside: tuple[Path, ...] = ()
     if not _contains_ledger(data, genesis):
         if not _contains_ledger(staging, genesis):
@@ -264,6 +265,17 @@ def migrate(
     for department_config in configs:
         write_atomically(department_config.path(department_config.node.genesis), genesis.to_json())
     return set_aside
+
+
+def list_orphaned_records(config: Config, genesis: GenesisFile) -> tuple[OrphanedRecord, ...]:
+    """List the certified records in a migrated node's old store that the successor lacks."""
+    data = config.path(config.node.data)
+    old = data.with_name(f"{data.name}.{_get_suffix(genesis)}")
+    if not old.exists():
+        return ()
+    with closing(LedgerStore(old)) as store:
+        newest = newest_certificate(store)
+        return () if newest is None else find_orphaned_records(store, genesis, newest.checkpoint)
 
 
 def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFile] | None:
@@ -346,6 +358,11 @@ def newest_certificate(source: KeyValueReader) -> Certificate | None:
     ):
         newest = value
     return None if newest is None else parse_certificate(newest)
+
+
+def _get_suffix(genesis: GenesisFile) -> str:
+    """Return the suffix of the files that a migration to this ledger sets aside."""
+    return f"before-{genesis.ledger_id.hex()[:16]}"
 
 
 def _staging_path(data: Path) -> Path:

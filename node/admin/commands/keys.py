@@ -88,7 +88,8 @@ def record_key_new(
                 f"or stolen, {name} must run `concordat-node enrol` with --recover."
             ),
         )
-    genesis = load_genesis(key_config.path(key_config.node.genesis))
+    # A hosted department's own copy may come from a backup that predates a successor ledger.
+    genesis = load_genesis(config.path(config.node.genesis))
     keys = key_config.path(key_config.node.keys)
     content = generate_record_key(
         keys,

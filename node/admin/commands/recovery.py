@@ -1,5 +1,6 @@
 """`replace-identity` and `recover-ledger`: recover from lost keys or a lost quorum."""
 
+from collections import Counter
 from pathlib import Path
 
 import click
@@ -16,7 +17,7 @@ from node.admin.commands.prompts import (
     read_recovery_key,
 )
 from node.admin.recovery_key import RecoveryKey
-from node.config import load_config
+from node.config import Config, load_config
 from node.credentials.identity import enrolment_path
 from node.errors import ConfigInvalid
 
@@ -137,6 +138,7 @@ def recover_ledger(
         click.echo(f"migrated:    this node continues from height {file.genesis.height}: start it")
         for old in set_aside:
             click.echo(f"set aside:   {old}  (keep it: it belongs to the old ledger)")
+        _print_orphaned_records(config, file)
         enrolled = disaster_recovery.enrol_again(config, file)
         if enrolled is not None:
             proposal, enrolment = enrolled
@@ -147,6 +149,18 @@ def recover_ledger(
             print_revocation_steps(enrolment)
             return
     click.echo("next:        enough have signed. Send the file to all, who run the same command")
+
+
+def _print_orphaned_records(config: Config, genesis: GenesisFile) -> None:
+    from node.admin.disaster_recovery import list_orphaned_records
+
+    records = list_orphaned_records(config, genesis)
+    counts = Counter((each.kind, each.department) for each in records)
+    for (kind, department), count in sorted(counts.items()):
+        click.echo(f"left behind: {kind} by {department}: {count}")
+    if counts:
+        click.echo("             These records were certified, but the successor lacks them.")
+        click.echo("             Tell their departments: see step 5 of the disaster recovery guide")
 
 
 def _confirm_fingerprint(file: GenesisFile, expected: str | None) -> None:

@@ -13,13 +13,15 @@ from demo.cluster import Cluster
 from support import event_loop
 from support.factories import Consortium
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node, get_recovery_key
+from support.services import publish_service
 
 from cli.main import main as concordat
 from contracts.consortium import genesis_state
 from contracts.state_machine import parse_tip
-from ledger import store_keys
+from ledger import signatures, store_keys
 from ledger.errors import ConflictingGenesis
 from ledger.genesis import parse_enrolment_file, parse_genesis_file
+from ledger.statements import record_key_statement
 from node.admin import disaster_recovery
 from node.admin.commands import main
 from node.admin.init import enrol_without_node, init_hosted_department
@@ -238,3 +240,46 @@ def test_returning_voter_leaves_old_ledger_even_if_saving_new_genesis_fails(
     assert parse_genesis_file(saved_path.read_bytes()).ledger_id == file.ledger_id
     saved_path.unlink()
     event_loop.run(together(has_left, saved_path.exists))
+
+
+@pytest.mark.slow
+def test_migration_lists_certified_records_that_are_left_behind(tmp_path: Path) -> None:
+    folder = bootstrap_single_node(tmp_path / "city")
+    certify_next_block(folder)
+    shutil.copytree(folder, tmp_path / "earlier")
+    assert "left behind" not in recover_ledger(tmp_path / "earlier")
+
+    async def publish() -> None:
+        async with run_node(load_config(folder / "node.toml")) as department:
+            await publish_service(department)
+
+    asyncio.run(publish())
+    output = recover_ledger(folder, str(tmp_path / "earlier" / "genesis.json"))
+    assert "left behind: dataset.publish by housing: 1" in output
+
+
+@pytest.mark.slow
+def test_hosted_department_with_predecessors_genesis_gets_valid_key(tmp_path: Path) -> None:
+    folder = bootstrap_single_node(tmp_path / "city")
+    certify_next_block(folder)
+    config_file, genesis_file = folder / "node.toml", folder / "genesis.json"
+    first = parse_genesis_file(genesis_file.read_bytes())
+    enrolment = enrol_without_node(
+        tmp_path / "own",
+        join=first,
+        department="parks",
+        title="Parks",
+        recovery=get_recovery_key("parks"),
+    )
+    init_hosted_department(folder / "parks", enrolment, host=load_config(config_file))
+    recover_ledger(folder)  # like a backup, the department's directory is not migrated
+    config_file.write_text(config_file.read_text() + '\n[hosted_departments]\nparks = "parks"\n')
+
+    command = ["record-key", "new", f"--config={config_file}", "--hosted-department=parks"]
+    assert CliRunner().invoke(main, command).exit_code == 0
+
+    fields = json.loads((folder / "parks" / "record-key.json").read_text())
+    key = bytes.fromhex(fields["key"])
+    ledger_id = parse_genesis_file(genesis_file.read_bytes()).ledger_id
+    statement = record_key_statement(ledger_id, department="parks", key=key)
+    assert signatures.verify(key, statement, bytes.fromhex(fields["signature"]))
