@@ -154,11 +154,12 @@ def load_exchange(
     if entry is None and department.vault.has_expired(bytes.fromhex(exchange_id)):
         raise Problem("retention-ended", f"the retention of exchange {exchange_id} has ended")
     if not isinstance(entry, ConsumerEntry) or not _may_see(token, entry):
-        detail = f"there is no exchange {exchange_id} that {token.name} may see"
+        # The ledger has no index by exchange id, so a lost exchange looks like an unknown one.
+        detail = f"this node has no exchange {exchange_id} that {token.name} may see"
         for gap in department.vault.list_gaps():
             start, end = format_time(gap.from_ms), format_time(gap.until_ms)
             detail += f"; a restore has lost this node's exchanges from {start} to {end}"
-        raise Problem("not-found", detail)
+        raise Problem("no-openings", detail)
     with open_snapshot(department) as view:
         summary = _summarize(view, bytes.fromhex(exchange_id), entry)
     check_scope(token, summary.dataset)

@@ -83,6 +83,12 @@ PROBLEMS: dict[str, ProblemType] = {
         "Ask for a token whose scope includes this dataset.",
     ),
     "not-found": ProblemType(404, "The requested resource does not exist.", "Check the URL or ID."),
+    "no-openings": ProblemType(
+        404,
+        "This node has no openings for this exchange.",
+        "Check the ID, and ask the node that sent the request. If the openings are lost, an "
+        "auditor can still prove the receipt with `concordat audit prove bundle`.",
+    ),
     "retention-ended": ProblemType(
         410,
         "The retention period has ended, and the openings were destroyed.",

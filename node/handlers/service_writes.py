@@ -50,9 +50,9 @@ async def find_filing(
         raise Problem("retention-ended", "the retention of this write has ended")
     if call is None:
         raise Problem(
-            "not-found",
-            "this node has not seen the write's request; send it here with the same key, which "
-            "does not call the service again",
+            "no-openings",
+            "the write is completed, but its request went to another node or was lost in a "
+            "restore; send it here with the same key, which does not call the service again",
         )
     receipt_record = await run_sync(_find_receipt_record, department, write)
     openings = BundleOpenings(call=OpenedText(call.decode(), blinding))

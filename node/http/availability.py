@@ -12,7 +12,7 @@ STATIC_PREFIX = "/console/static/"
 """The console's style sheets and fonts, which its error pages need."""
 
 NEEDS_BACKFILL = re.compile(
-    r"/v1/(records|blocks|ledger|exchanges|reports|openings|subject-accesses)(/.*)?|/tile/.*"
+    r"/v1/(records|blocks|ledger|exchanges|filings|reports|openings|subject-accesses)(/.*)?|/tile/.*"
     r"|/v1/grants/[^/]+/(receipts|history|proof)|/v1/policies/[^/]+/[^/]+"
     r"|/v1/datasets/[^/]+/[^/]+/description|/catalogue"
     r"|/verify(/.*)?|/my-data(/.*)?|/console/(?!node|role|sign|static/).+"

@@ -97,7 +97,7 @@ async def _look_up(
     try:
         return [await get_exchange(department, token, search, reason)], False
     except Problem as problem:
-        if problem.kind != "not-found":
+        if problem.kind != "no-openings":
             raise
         return [], False
 

@@ -16,8 +16,10 @@ from hashlib import sha256
 import structlog
 
 from contracts.catalogue import QueryRefused
+from contracts.consortium import may_act_for
 from contracts.grants import Grant, get_grant
 from ledger.codec import encode
+from ledger.types import NodeId
 from node.errors import Unavailable
 from node.exchange.consumer.client import Consumer, DataRequest, DataResponse, encode_query
 from node.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyEntry, IdempotencyStore
@@ -114,12 +116,21 @@ class IdempotentExchanges:
                 response = await self.replay(name, previous, timeout_s)
                 if response is not None:
                     return response
+        if previous is not None and self._can_resend(previous.attempt):
             try:
                 return await self._run(name, previous, data_request, timeout_s)
             except ExchangeRefused as error:
                 if error.code != "repeated-exchange":
                     raise
         return await self._run(name, digest, data_request, timeout_s)
+
+    def _can_resend(self, attempt: Attempt) -> bool:
+        """Return False if the attempt's ledger or its provider's node has been replaced since."""
+        request, node_id = attempt.request, attempt.node_id
+        if request.ledger_id != self._node.ledger_id:
+            return False
+        provider = self._get_grant(request.grant_id).request.provider
+        return node_id is None or may_act_for(self._node.view(), NodeId(node_id), provider)
 
     async def _run(
         self,

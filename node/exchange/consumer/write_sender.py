@@ -27,7 +27,6 @@ from node.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyEnt
 from node.exchange.consumer.release_fetcher import Attempt
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated
 from node.exchange.messages import RESPONSE_HEAD
-from node.exchange.receipt_lookup import wait_until_certified
 from node.exchange.vault import Scope, Vault
 from node.runtime.node import Node
 
@@ -92,9 +91,7 @@ class WriteSender:
         timeout_s = self._timeout_s
         if await self._node.read_barrier(timeout_s=timeout_s) is not None:
             write = self._get_local(blinding)
-            if write is None or await wait_until_certified(
-                self._node, write.outcome_record or write.request_record, timeout_s=timeout_s
-            ):
+            if write is None or await self._node.certified_barrier(timeout_s=timeout_s):
                 return write
         raise ExchangeRefused("no-leader", "no majority confirmed the state of the write")
 

@@ -112,11 +112,19 @@ async def get_bundle(
     It has the openings of request, case and official, so access is limited and logged as for the
     exchange itself. The acknowledgement follows an exchange within seconds.
     """
-    await exchange_history.get_exchange(department, token, exchange_id, reason)
+    summary = await exchange_history.get_exchange(department, token, exchange_id, reason)
     exchange = bytes.fromhex(exchange_id)
     entry = await run_sync(department.vault.get, exchange)
     if not isinstance(entry, ConsumerEntry) or entry.receipt_record is None:
+        if summary.failure is None:
+            raise Problem("no-openings", "the exchange is in progress, or its result was lost")
         raise Problem("not-found", f"exchange {exchange_id} has no receipt")
+    if not summary.height and department.node.genesis.predecessor is not None:
+        raise Problem(
+            "not-found",
+            f"the receipt of exchange {exchange_id} is not in this node's ledger; it may have been "
+            "left behind on a predecessor ledger",
+        )
     openings = build_bundle_openings(entry)
     return await build_bundle_response(
         department, request, exchange, entry.receipt_record, openings

@@ -89,14 +89,16 @@ def exchange(cluster: Cluster, grant_id: str) -> None:
     assert len(cluster["housing"].client("app").post("/v1/exchanges", asked)["rows"]) == 1
 
 
-def verified_exchange(cluster: Cluster, genesis: Path, grant_id: str) -> ExchangeResult:
-    """Run an exchange under a fixed idempotency key, with the client verifying its receipt."""
+def verified_exchange(
+    cluster: Cluster, genesis: Path, grant_id: str, key: str = "k"
+) -> ExchangeResult:
+    """Run an exchange under an idempotency key, with the client verifying its receipt."""
     node = cluster["housing"]
     with Client(
         node.url, node.tokens["app"], genesis=genesis, checkpoint_file=node.folder / "seen"
     ) as app:
         return app.exchange(
-            grant_id, purpose=PURPOSE, case="A-18", query={"all": True}, idempotency_key="k"
+            grant_id, purpose=PURPOSE, case="A-18", query={"all": True}, idempotency_key=key
         )
 
 
@@ -170,7 +172,7 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
         cluster[name].start()
     for name in REMAINING:
         cluster.wait_ready(cluster[name])
-    exchange(cluster, grant_id)
+    verified_exchange(cluster, complete, grant_id, "new")
     again = verified_exchange(cluster, complete, grant_id)
     assert again == before and again.receipt == before.receipt
     transport.client("steward").post("/v1/datasets", offer("roads"))

@@ -1,0 +1,284 @@
+"""What people and applications did on one ledger remains valid on each of its successors."""
+
+import asyncio
+import shutil
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import httpx2
+import pytest
+from concordat_client import TrustRoot
+from demo.cluster import free_ports
+from support import consents, event_loop, id_tokens, services, write_cluster
+from support.api_caller import Caller
+from support.browser_verifier import verify_in_browser
+from support.corrections import correct_name, fetch_proof, record_root
+from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case
+from support.residents import ADA, BEN
+from support.subject_portal import enable_portal, fetch_access_log
+from support.usage_indexes import EVERY_SECOND
+
+from audit.proofs.verify import check_proof
+from contracts.access_modes import ALL_MODES
+from node.admin import disaster_recovery
+from node.admin.dev import _create_consortium, _set_up_sample_grant
+from node.config import load_config
+from node.credentials.tokens import Token
+from node.exchange.consumer.client import DataRequest
+from node.exchange.consumer.release_fetcher import ReleaseFetcher
+from node.exchange.errors import ExchangeRefused
+from node.http.routes import notices
+from node.privacy import notice_sender, portal_grants, usage_index
+from node.server.wiring import run_node
+
+pytestmark = pytest.mark.slow
+
+BROWSER = Path(__file__).resolve().parents[3] / "client" / "concordat_client" / "browser"
+STEWARD = Token("steward", "steward", "", 2**62)
+
+Step = Callable[[Pair], Awaitable[None]]
+
+
+@dataclass
+class Consortium:
+    """A provider with a service, and a consumer that is also the portal."""
+
+    config_files: list[Path]
+    service: services.RegistryService
+
+    def run(self, step: Step) -> None:
+        """Start the nodes, run a step, and stop them."""
+
+        async def main() -> None:
+            async with asyncio.timeout(60), AsyncExitStack() as stack:
+                configs = map(load_config, self.config_files)
+                nodes = [await stack.enter_async_context(run_node(each)) for each in configs]
+                for each in nodes:
+                    while not await each.node.certified_barrier(timeout_s=1):
+                        await asyncio.sleep(0.01)
+                grant_id = await _set_up_sample_grant(nodes, modes=ALL_MODES)
+                try:
+                    await step(Pair(nodes[0], nodes[1], bytes.fromhex(grant_id)))
+                finally:  # while pending records can still be certified
+                    sides = [side for each in nodes for side in (each.consumer, each.provider)]
+                    await asyncio.gather(*(each.stop() for each in sides))
+
+        event_loop.run(main())
+
+    def start_successor(self, *, left_behind: Step | None = None) -> None:
+        """Migrate both nodes. `left_behind` runs on the predecessor after the genesis is signed."""
+        configs = [load_config(each) for each in self.config_files]
+        genesis = disaster_recovery.draft_genesis(configs[0], suspended=())
+        for config in configs:
+            genesis = disaster_recovery.sign(config, genesis)
+        if left_behind is not None:
+            self.run(left_behind)
+        for config in configs:
+            disaster_recovery.migrate(config, genesis)
+
+    def run_on_three_ledgers(self, step: Step) -> None:
+        self.run(step)
+        for _ in range(2):
+            self.start_successor()
+            self.run(step)
+
+
+@pytest.fixture
+def consortium(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Consortium]:
+    for module in (usage_index, portal_grants, notice_sender):
+        monkeypatch.setattr(module, "POLL_INTERVAL_S", 3_600.0)  # the tests trigger the polls
+    monkeypatch.setattr(notice_sender, "RETRY_MS_MAX", 0)
+    names = ("registry", "service-desk")
+    _create_consortium(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=EVERY_SECOND)
+    with services.registry_service() as service:
+        service.respond = lambda _: services.Reply({"id": "SYN-0007"}, 201)
+        service.configure(tmp_path / "registry")
+        yield Consortium([tmp_path / name / "node.toml" for name in names], service)
+
+
+def verify(pair: Pair, proof: bytes, module: str) -> dict[str, Any]:
+    """Return the facts of a proof, which the browser must accept too."""
+    genesis = pair.consumer.node.genesis
+    assert TrustRoot(genesis.to_json()).ledger_ids[-1] == genesis.lineage[0].ledger_id
+    files = {"proof": proof.decode(), "genesis": genesis.to_json().decode(), "voters": None}
+    assert isinstance(verify_in_browser(BROWSER / module, [files])[0], dict)
+    return dict(check_proof(proof, genesis).facts)
+
+
+async def offer_service(pair: Pair) -> None:
+    await services.publish_service(pair.provider, write_cluster.DESCRIPTION)
+    await services.grant_service(pair.provider, pair.consumer, write_cluster.NAMES)
+
+
+async def get(pair: Pair, path: str) -> httpx2.Response:
+    return await Caller(pair.consumer, "app", application=services.APPLICATION).send("GET", path)
+
+
+async def write(pair: Pair, key: str) -> httpx2.Response:
+    caller = Caller(pair.consumer, "app", application=services.APPLICATION)
+    path = f"/v1/services/registry/{services.DATASET}{write_cluster.NOTICES}"
+    headers = {"Idempotency-Key": key, "Concordat-Case": "A-1"}
+    return await caller.send("POST", path, json={"key": key}, headers=headers)
+
+
+async def get_bundle(pair: Pair, response: httpx2.Response) -> httpx2.Response:
+    return await get(pair, f"/v1/exchanges/{response.headers['Concordat-Exchange']}/bundle")
+
+
+def test_writes_run_once_and_keep_their_proofs(consortium: Consortium) -> None:
+    responses: dict[str, httpx2.Response] = {}
+
+    async def step(pair: Pair) -> None:
+        if not responses:
+            await offer_service(pair)
+        new_key = f"key-{len(responses)}"
+        responses[new_key] = await write(pair, new_key)
+        for key, response in responses.items():
+            assert (await write(pair, key)).status_code == 201
+            assert (await get(pair, f"/v1/writes/{key}")).json()["state"] == "completed"
+            filing = await get(pair, f"/v1/filings/{key}")
+            assert verify(pair, filing.content, "bundle.js")["write"]["status"] == 201
+            bundle = await get_bundle(pair, response)
+            assert verify(pair, bundle.content, "bundle.js")["case"] == "A-1"
+        assert len(consortium.service.received) == len(responses)
+
+    consortium.run_on_three_ledgers(step)
+
+
+@pytest.mark.extended
+def test_consent_can_be_used_and_withdrawn_on_successors(consortium: Consortium) -> None:
+    given: list[tuple[bytes, bytes]] = []
+
+    async def step(pair: Pair) -> None:
+        if given:
+            grant_id, consent_id = given[-1]
+            await exchange_for_case(pair, BEN, case="B-1", by=grant_id)
+            await consents.withdraw(pair.consumer, consent_id, BEN)
+        else:
+            await enable_portal(pair)
+        for grant_id, _ in given:
+            with pytest.raises(ExchangeRefused, match="consent"):
+                await exchange_for_case(pair, BEN, case="B-1", by=grant_id)
+        grant_id = await create_grant(pair, **consents.BY_CONSENT)
+        given.append((grant_id, await consents.give(pair.consumer, grant_id, BEN)))
+
+    consortium.run_on_three_ledgers(step)
+
+
+def test_notices_and_access_logs_continue_on_successors(consortium: Consortium) -> None:
+    request_ids: list[str] = []
+
+    async def step(pair: Pair) -> None:
+        if not request_ids:
+            await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        await record_root(pair)
+        log = await fetch_access_log(pair, id_tokens.token(ADA))
+        assert sum(entry.kind == "exchange" for entry in log.entries) == len(request_ids) + 1
+        for request_id in request_ids:
+            facts = verify(pair, await fetch_proof(pair, request_id), "notices.js")
+            assert [each["state"] for each in facts["recipients"]] == ["confirmed"]
+
+        # The provider collects this confirmation only on the next ledger.
+        request_ids.append(await correct_name(pair))
+        await pair.provider.notice_sender.poll()
+        [notice] = pair.consumer.notices.iter_received(unconfirmed=True)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(pair.provider.notice_sender, "_list_unconfirmed", lambda _: [])
+            await notices.confirm_notice(pair.consumer, STEWARD, notice.notice_id)
+        assert len((await notices.list_notices(pair.consumer, STEWARD)).items) == len(request_ids)
+
+    consortium.run_on_three_ledgers(step)
+
+
+async def look_up_with_key(pair: Pair) -> None:
+    query = {"where": {"id_number": ADA}}
+    request = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
+    response = await pair.consumer.idempotent_exchanges.exchange(request, "key", timeout_s=10)
+    assert response.rows == 1
+    response.close()
+
+
+async def interrupt_lookup(pair: Pair) -> None:
+    lost = ExchangeRefused("release-interrupted", "the connection was lost")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ReleaseFetcher, "_fetch_from", Mock(side_effect=lost))
+        with pytest.raises(ExchangeRefused, match="the connection was lost"):
+            await look_up_with_key(pair)
+
+
+def test_interrupted_exchange_can_be_retried_on_successor(consortium: Consortium) -> None:
+    consortium.run(interrupt_lookup)
+    consortium.start_successor()
+    consortium.run(look_up_with_key)
+
+
+def test_interrupted_exchange_can_be_retried_at_replacement_node(consortium: Consortium) -> None:
+    async def step(pair: Pair) -> None:
+        await interrupt_lookup(pair)
+        store = pair.consumer.idempotent_exchanges.store
+        name = store.derive_name("token tester", "key")
+        entry = await store.find(name)
+        assert entry is not None
+        entry.attempt.node_id = bytes(32)  # not among the provider's nodes
+        await store.begin(name, entry)
+        await look_up_with_key(pair)
+
+    consortium.run(step)
+
+
+@pytest.mark.extended
+def test_bundle_says_that_receipt_was_left_behind(consortium: Consortium) -> None:
+    responses = []
+
+    async def send(pair: Pair) -> None:
+        responses.append(await write(pair, "key"))
+
+    async def check(pair: Pair) -> None:
+        assert "predecessor" in (await get_bundle(pair, responses[0])).json()["detail"]
+
+    consortium.run(offer_service)
+    consortium.start_successor(left_behind=send)
+    consortium.run(check)
+
+
+def test_lost_openings_are_reported_and_retry_recovers_filing(consortium: Consortium) -> None:
+    responses = []
+
+    async def send(pair: Pair) -> None:
+        await offer_service(pair)
+        responses.append(await write(pair, "key"))
+
+    async def check(pair: Pair) -> None:
+        for lost in (await get_bundle(pair, responses[0]), await get(pair, "/v1/filings/key")):
+            assert lost.json()["type"].endswith("no-openings") and "lost" in lost.text
+        assert (await write(pair, "key")).headers["Concordat-Error"] == "write-completed"
+        filing = await get(pair, "/v1/filings/key")
+        assert verify(pair, filing.content, "bundle.js")["write"]["status"] == 201
+
+    consortium.run(send)
+    for config in map(load_config, consortium.config_files):
+        spool = config.path(config.node.spool)
+        shutil.rmtree(spool)
+        (spool / "vault").mkdir(parents=True)
+    consortium.run(check)
+    assert len(consortium.service.received) == 1
+
+
+def test_write_is_found_while_its_blocks_are_not_backfilled(
+    consortium: Consortium, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def step(pair: Pair) -> None:
+        await offer_service(pair)
+        await write(pair, "key")
+        with monkeypatch.context() as patch:
+            patch.setattr("node.exchange.receipt_lookup.find_record", lambda *_: None)
+            assert (await get(pair, "/v1/writes/key")).json()["state"] == "completed"
+            patch.setattr(type(pair.consumer.node.replica), "blocks_missing", 1)
+            assert (await get(pair, "/v1/filings/key")).status_code == 503
+
+    consortium.run(step)
