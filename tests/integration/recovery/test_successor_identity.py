@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -100,12 +101,13 @@ def consortium(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cons
         yield Consortium([tmp_path / name / "node.toml" for name in names], service)
 
 
-def verify(pair: Pair, proof: bytes, module: str) -> dict[str, Any]:
+async def verify(pair: Pair, proof: bytes, module: str) -> dict[str, Any]:
     """Return the facts of a proof, which the browser must accept too."""
     genesis = pair.consumer.node.genesis
     assert TrustRoot(genesis.to_json()).ledger_ids[-1] == genesis.lineage[0].ledger_id
     files = {"proof": proof.decode(), "genesis": genesis.to_json().decode(), "voters": None}
-    assert isinstance(verify_in_browser(BROWSER / module, [files])[0], dict)
+    [shown] = await asyncio.to_thread(verify_in_browser, BROWSER / module, [files])
+    assert isinstance(shown, dict)
     return dict(check_proof(proof, genesis).facts)
 
 
@@ -114,15 +116,28 @@ async def offer_service(pair: Pair) -> None:
     await services.grant_service(pair.provider, pair.consumer, write_cluster.NAMES)
 
 
+@lru_cache(maxsize=1)
+def get_caller(pair: Pair) -> Caller:
+    return Caller(pair.consumer, "app", application=services.APPLICATION)
+
+
+async def call(pair: Pair, method: str, path: str, **options: Any) -> httpx2.Response:
+    """Send a request as the application. Retry it during an election, as the client does."""
+    while True:
+        response = await get_caller(pair).send(method, path, **options)
+        if "problem:no-leader" not in response.text:
+            return response
+        await asyncio.sleep(0.05)
+
+
 async def get(pair: Pair, path: str) -> httpx2.Response:
-    return await Caller(pair.consumer, "app", application=services.APPLICATION).send("GET", path)
+    return await call(pair, "GET", path)
 
 
 async def write(pair: Pair, key: str) -> httpx2.Response:
-    caller = Caller(pair.consumer, "app", application=services.APPLICATION)
     path = f"/v1/services/registry/{services.DATASET}{write_cluster.NOTICES}"
     headers = {"Idempotency-Key": key, "Concordat-Case": "A-1"}
-    return await caller.send("POST", path, json={"key": key}, headers=headers)
+    return await call(pair, "POST", path, json={"key": key}, headers=headers)
 
 
 async def get_bundle(pair: Pair, response: httpx2.Response) -> httpx2.Response:
@@ -138,12 +153,13 @@ def test_writes_run_once_and_keep_their_proofs(consortium: Consortium) -> None:
         new_key = f"key-{len(responses)}"
         responses[new_key] = await write(pair, new_key)
         for key, response in responses.items():
-            assert (await write(pair, key)).status_code == 201
+            retry = await write(pair, key)
+            assert (response.status_code, retry.status_code) == (201, 201), retry.text
             assert (await get(pair, f"/v1/writes/{key}")).json()["state"] == "completed"
             filing = await get(pair, f"/v1/filings/{key}")
-            assert verify(pair, filing.content, "bundle.js")["write"]["status"] == 201
+            assert (await verify(pair, filing.content, "bundle.js"))["write"]["status"] == 201
             bundle = await get_bundle(pair, response)
-            assert verify(pair, bundle.content, "bundle.js")["case"] == "A-1"
+            assert (await verify(pair, bundle.content, "bundle.js"))["case"] == "A-1"
         assert len(consortium.service.received) == len(responses)
 
     consortium.run_on_three_ledgers(step)
@@ -180,7 +196,7 @@ def test_notices_and_access_logs_continue_on_successors(consortium: Consortium) 
         log = await fetch_access_log(pair, id_tokens.token(ADA))
         assert sum(entry.kind == "exchange" for entry in log.entries) == len(request_ids) + 1
         for request_id in request_ids:
-            facts = verify(pair, await fetch_proof(pair, request_id), "notices.js")
+            facts = await verify(pair, await fetch_proof(pair, request_id), "notices.js")
             assert [each["state"] for each in facts["recipients"]] == ["confirmed"]
 
         # The provider collects this confirmation only on the next ledger.
@@ -258,7 +274,7 @@ def test_lost_openings_are_reported_and_retry_recovers_filing(consortium: Consor
             assert lost.json()["type"].endswith("no-openings") and "lost" in lost.text
         assert (await write(pair, "key")).headers["Concordat-Error"] == "write-completed"
         filing = await get(pair, "/v1/filings/key")
-        assert verify(pair, filing.content, "bundle.js")["write"]["status"] == 201
+        assert (await verify(pair, filing.content, "bundle.js"))["write"]["status"] == 201
 
     consortium.run(send)
     for config in map(load_config, consortium.config_files):
