@@ -19,6 +19,7 @@ from cli.output import CommandError
 from contracts.governance import Ballot, Propose, Withdraw
 from contracts.keys import KeyAdd, KeyRevoke
 from contracts.membership import action_from_json
+from contracts.periods import CLOCK_JUMP_MS_MAX
 from ledger.codec import Format, encode
 from ledger.errors import LedgerError
 from ledger.genesis import RecordKey
@@ -71,7 +72,10 @@ def sign_record(
             "consortium status`. If it is a member, pass the key directory that it enrolled with.",
         )
     kind, content = _request_to_record(path, body or {})
-    now_ms, window_ms = time.time_ns() // 1_000_000, consortium["settings"]["record-window-ms"]
+    clock_ms = time.time_ns() // 1_000_000
+    # Ledger time can be ahead. The cap keeps a node from obtaining a record for much later use.
+    now_ms = min(max(clock_ms, consortium["time_ms"]), clock_ms + CLOCK_JUMP_MS_MAX)
+    window_ms = consortium["settings"]["record-window-ms"]
     nonce = (
         secrets.token_bytes(16)
         if idempotency_key is None

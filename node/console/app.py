@@ -58,6 +58,7 @@ from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import PROBLEMS, Problem
 from node.privacy.grant_descriptions import get_department_title, load_field_titles
+from node.runtime.ledger_time import get_standstill_end_ms
 from node.storage.leveldb import StateView
 
 PACKAGE_DIR = Path(__file__).parent
@@ -354,6 +355,7 @@ class Console:
             "has_oidc": self.authenticator.provider is not None,
             "current_path": next((page.path for page in ctx.menu if _is_under_page(ctx, page)), ""),
             "now_ms": local_node.clock.now_ms(),
+            "standstill_end_ms": get_standstill_end_ms(local_node),
             "own_department": ctx.department.name,
             "department": department_title,
             "departments": lambda names: ctx._(", ").join(map(department_title, names)),

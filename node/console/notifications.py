@@ -10,6 +10,7 @@ track what it has announced, and take over a few minutes after it disappears.
 import asyncio
 import json
 import re
+import time
 from collections.abc import Iterator, Sequence
 from email.message import EmailMessage
 from email.utils import localtime, make_msgid
@@ -299,6 +300,7 @@ class Notifier:
             for key, stage in stages.items()
             if key in self._announced
         }
+        monotonic_ms = time.monotonic_ns() // 1_000_000  # ledger time can stand still
         failure: NodeError | None = None
         try:
             for role, page in ROLE_PAGES.items():
@@ -308,7 +310,8 @@ class Notifier:
                     for notification in pending
                     if notification.role == role
                     and announced.get(notification.key, 0) < stages[notification.key]
-                    and now_ms - self._last_sent_ms.get((role, notification.origin), -COOLDOWN_MS)
+                    and monotonic_ms
+                    - self._last_sent_ms.get((role, notification.origin), -COOLDOWN_MS)
                     >= COOLDOWN_MS
                 ]
                 if recipients and unannounced:
@@ -321,7 +324,7 @@ class Notifier:
                             failure = error
                             continue
                     self._last_sent_ms |= {
-                        (role, notification.origin): now_ms for notification in unannounced
+                        (role, notification.origin): monotonic_ms for notification in unannounced
                     }
                     announced |= {
                         notification.key: stages[notification.key] for notification in unannounced

@@ -56,6 +56,7 @@ def get_consortium(department: DepartmentContext) -> models.Consortium:
             },
             next_rules=_next_rules(view),
             issuers=[models.IssuerJson(**issuer_to_json(issuer)) for issuer in get_issuers(view)],
+            time_ms=local_node.tip().time_ms,
         )
 
 

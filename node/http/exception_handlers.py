@@ -14,14 +14,38 @@ from fastapi.routing import iter_route_contexts
 from starlette.exceptions import HTTPException
 from starlette.routing import compile_path
 
+from ledger.timestamps import format_time
 from node.errors import describe_unavailable
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import PATTERN_DESCRIPTIONS
+from node.http.authorization import get_department
+from node.runtime.ledger_time import get_standstill_end_ms
+
+TIME_DEPENDENT_CODES = (
+    "emergency-expired",
+    "expired",
+    "grant-expired",
+    "grant-not-started",
+    "invalid-disclosure",
+    "invalid-validity",
+    "origin-grant-invalid",
+    "outside-hours",
+    "rate-exceeded",
+    "review-missing",
+)
+"""The refusals that ledger time can cause by being ahead of the clocks."""
 
 
-async def handle_problem(_: Request, error: Exception) -> JSONResponse:
-    """Handle a `Problem`."""
+async def handle_problem(request: Request, error: Exception) -> JSONResponse:
+    """Handle a `Problem`, and say so if ledger time may have caused it."""
     assert isinstance(error, Problem)
+    if error.code in TIME_DEPENDENT_CODES:
+        until_ms = get_standstill_end_ms(get_department(request).node)
+        if until_ms is not None:
+            error.detail += (
+                "; this may be because ledger time is ahead of this node's clock and stands "
+                f"still until {format_time(until_ms)}"
+            )
     return error.response()
 
 

@@ -16,6 +16,7 @@ side. These rules keep the notices complete after a restore or the loss of a nod
 """
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -90,7 +91,7 @@ log = structlog.get_logger("concordat.exchange")
 class _Progress:
     """An unfinished request. Its exchange ids, by grant, must not be stored in its scope."""
 
-    retry_ms: int = 0
+    retry_s: float = 0.0  # on the monotonic clock
     is_searched: bool = False
     exchange_ids: dict[bytes, tuple[bytes, ...]] = field(default_factory=dict)
 
@@ -136,8 +137,9 @@ class NoticeSender:
             if new.body.addressee == self._author.department:
                 self._unfinished[new.request_id] = _Progress()
         for request in await in_thread(self._list_due, dict(self._unfinished)):
-            progress, now_ms = self._unfinished[request.request_id], self._node.clock.now_ms()
-            progress.retry_ms = now_ms + min(RETRY_MS_MAX, (now_ms - (request.ended_ms or 0)) // 10)
+            progress = self._unfinished[request.request_id]
+            age_ms = self._node.ledger_clock.now_ms() - (request.ended_ms or 0)
+            progress.retry_s = time.monotonic() + min(RETRY_MS_MAX, age_ms // 10) / 1_000
             try:
                 if not request.requires_notices or await self._advance(request, progress):
                     del self._unfinished[request.request_id]
@@ -147,8 +149,8 @@ class NoticeSender:
         await in_thread(self._vault.put_progress, self._job, position)
 
     def _list_due(self, unfinished: dict[bytes, _Progress]) -> list[SubjectRequestState]:
-        view, now_ms = self._node.view(), self._node.clock.now_ms()
-        due = (get_subject_request(view, k) for k, v in unfinished.items() if v.retry_ms <= now_ms)
+        view, now_s = self._node.view(), time.monotonic()
+        due = (get_subject_request(view, k) for k, v in unfinished.items() if v.retry_s <= now_s)
         return [request for request in due if request and request.decision]
 
     async def _advance(self, request: SubjectRequestState, progress: _Progress) -> bool:
@@ -215,8 +217,9 @@ class NoticeSender:
         request_id, dataset = request.request_id, content.draft.dataset or ""
         found = await self._history.find(content.identifiers, dataset)
         grants = await in_thread(self._list_grants, request, dataset)
+        cutoff_ms = until_ms or self._node.ledger_clock.now_ms() + 1
         subjects, progress.exchange_ids = await in_thread(
-            self._list_subjects, grants, content, found, until_ms or self._node.clock.now_ms()
+            self._list_subjects, grants, content, found, cutoff_ms
         )
         if outbox.until_ms:
             progress.is_searched = not found.unsearched

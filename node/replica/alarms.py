@@ -88,7 +88,8 @@ ALARMS: dict[str, Explanation] = {
     "ledger-ahead": Explanation(
         "The latest block has a timestamp in the future, because most clocks were wrong. The "
         "ledger keeps running, but ledger time does not advance until the clocks have caught up.",
-        "No action is needed if this node's clock is correct.",
+        "Check that this node's clock is correct, and do not set it ahead. Ask the stewards to "
+        "amend any grant that is blocked by its end date, rate limit or permitted hours.",
     ),
     "source-incompatible": Explanation(
         "A source cannot serve its dataset: it cannot be opened, or its rows do not match the "

@@ -4,13 +4,26 @@ After all clocks were ahead and have been corrected, every block repeats the las
 until the clocks reach it (docs/internals/decisions/0017).
 """
 
+from contextlib import closing
+from itertools import islice
+
 from ledger.blocks import parse_block_header
-from ledger.store_keys import Get, find_header, read_leaf
+from ledger.checkpoints import parse_certificate
+from ledger.store_keys import CERTIFICATE, Get, find_header, prefix_end, read_leaf
 from node.runtime.node import Node
 from node.runtime.peer_monitor import LEDGER_AHEAD_TOLERANCE_MS
 
 STANDSTILL_BLOCKS_MIN = 10
 """Number of blocks with one timestamp that show a standstill. A busy leader can produce a few."""
+
+RECENT_CERTIFICATES = 4
+"""A node keeps one certificate per day, so these cover a standstill and the day after it."""
+
+
+def get_standstill_end_ms(node: Node) -> int | None:
+    """Return the Unix time at which this node's clock reaches ledger time, or None if it has."""
+    clock = node.ledger_clock
+    return clock.now_ms() if clock.ahead_ms > LEDGER_AHEAD_TOLERANCE_MS else None
 
 
 def get_block_time_ms(get: Get, height: int) -> int:
@@ -26,3 +39,18 @@ def is_postdated(node: Node, *, height: int, time_ms: int) -> bool:
     nearby = range(max(0, height - STANDSTILL_BLOCKS_MIN), height + STANDSTILL_BLOCKS_MIN)
     times_ms = [get_block_time_ms(node.store.get, each) for each in nearby]
     return times_ms.count(time_ms) >= STANDSTILL_BLOCKS_MIN
+
+
+def was_reached_early(node: Node, time_ms: int) -> bool:
+    """Return True if ledger time has recently passed a Unix time before the voters' clocks did.
+
+    Whatever happened in between is dated after that time, although it happened before.
+    """
+    with closing(node.store.snapshot()) as store:
+        stored = store.scan(CERTIFICATE, prefix_end(CERTIFICATE), reverse=True)
+        for _, value in islice(stored, RECENT_CERTIFICATES):
+            certificate = parse_certificate(value)
+            clocks_ms = 1_000 * certificate.median_s + LEDGER_AHEAD_TOLERANCE_MS
+            if clocks_ms < time_ms <= get_block_time_ms(store.get, certificate.height):
+                return True
+    return False

@@ -193,12 +193,13 @@ class PeerMonitor:
         if own_skew_ms or self._clock.is_on_hold or ahead_ms <= LEDGER_AHEAD_TOLERANCE_MS:
             self._alarms.clear("ledger-ahead")
             return
-        until = format_time(self._replica.chain.tip.time_ms)
-        detail = (
-            f"the newest block is dated {until}, {format_skew(ahead_ms)} this "
-            "node's clock, because most clocks were wrong when it was created. Records are still "
-            "accepted. Until then ledger time is frozen, which affects the permitted hours, rate "
-            "limits and expiry of grants. No action is needed if this node's clock is correct"
+        detail = LocalizedText(
+            "ledger time is %(skew)s this node's clock, and stands still until %(time)s. Records "
+            "are still accepted, and carry that time. Until then, grants, consents and deadlines "
+            "that end earlier count as ended, rate limits do not reset, permitted hours must also "
+            "include that time, and access logs do not show new accesses",
+            skew=format_skew(ahead_ms),
+            time=format_time(self._replica.chain.tip.time_ms),
         )
         self._alarms.activate(Alarm("ledger-ahead", detail))
 

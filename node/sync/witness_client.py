@@ -89,7 +89,7 @@ class WitnessClient:
         cosigned = self._newest
         if cosigned is not None and cosigned.tree_size >= self._published_size:
             age_max_ms = COSIGNED_AGE_MAX_INTERVALS * self._node.config.witness.interval_ms
-            fresh = self._node.clock.now_ms() - cosigned.received_ms <= age_max_ms
+            fresh = 0 <= self._node.clock.now_ms() - cosigned.received_ms <= age_max_ms
             if fresh or cosigned.tree_size == certificate.tree_size:
                 self._published_size = cosigned.tree_size
                 return cosigned.note

@@ -14,6 +14,7 @@ from contracts.reports import REPORTED_ID_SUFFIX
 from ledger.errors import Malformed
 from ledger.signatures import verify
 from ledger.statements import exchange_request_statement
+from ledger.timestamps import format_time
 from ledger.types import NodeId
 from node.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
 from node.exchange.provider.response_builder import Denied
@@ -24,6 +25,9 @@ from node.system import tracing
 
 REQUEST_AGE_MS_MAX = 300_000
 """Maximum difference between a request's timestamp and this node's clock."""
+
+IMMEDIATE_START_MS_MAX = 300_000
+"""A grant that starts this close to the block of its request was meant to start at once."""
 
 SEEN_IDS_MAX = 100_000
 """Maximum number of exchange ids that are kept in memory to detect replays."""
@@ -140,13 +144,26 @@ class RequestAuthorizer:
             return Refusal("unknown-grant", request.grant_id.hex())
         if self._revocations.is_pending(request.grant_id):
             return REVOCATION_PENDING
-        times_ms = [self._node.ledger_clock.now_ms()]
-        if self._node.ledger_clock.ahead_ms:  # the grant must be valid by the local clock too
-            times_ms.append(self._node.clock.now_ms())
-        for time_ms in times_ms:
-            refusal = find_request_refusal(
-                view, grant, request, provider=self._department, time_ms=time_ms
-            )
-            if refusal is not None:
-                return refusal
-        return grant
+        ledger_clock = self._node.ledger_clock
+        refusal = find_request_refusal(
+            view, grant, request, provider=self._department, time_ms=ledger_clock.now_ms()
+        )
+        if refusal is None and ledger_clock.ahead_ms:
+            refusal = find_local_clock_refusal(grant, now_ms=self._node.clock.now_ms())
+        return refusal or grant
+
+
+def find_local_clock_refusal(grant: Grant, *, now_ms: int) -> Refusal | None:
+    """Return a refusal if only a postdated block has brought a grant's scheduled start or hours.
+
+    A grant that was requested to start at once is dated by the ledger, and so is every amendment.
+    Those are valid from their approval, whatever the local clock `now_ms` says.
+    """
+    start_ms, hours = grant.request.valid_from_ms, grant.request.limits.hours
+    name = f"grant {grant.grant_id.hex()[:16]}…"
+    is_immediate = abs(start_ms - grant.requested.time_ms) <= IMMEDIATE_START_MS_MAX
+    if now_ms < start_ms and grant.version == 1 and not is_immediate:
+        return Refusal("grant-not-started", f"{name} starts at {format_time(start_ms)}")
+    if hours is not None and not hours.contains(now_ms):
+        return Refusal("outside-hours", f"{name} allows exchanges {hours}")
+    return None

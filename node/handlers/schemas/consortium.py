@@ -332,6 +332,8 @@ class Consortium(BaseModel):
         incoming: The second voter set during joint consensus, otherwise empty.
         target_voters: The voter set that was approved.
         issuers: In the same format as in proposals.
+        time_ms: The newest block's Unix time. A client that signs its own records dates them no
+            earlier than this.
     """
 
     ledger_id: Hex32
@@ -345,3 +347,4 @@ class Consortium(BaseModel):
     settings: dict[str, int]
     next_rules: NextRulesView | None
     issuers: list[IssuerJson]
+    time_ms: int
