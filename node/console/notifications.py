@@ -368,6 +368,7 @@ class Notifier:
             node_id
             for node_id in consortium.get_active_nodes(view)
             if node_id < own_id
+            and not node.peer_monitor.is_on_hold(node_id)
             and (peer := consortium.get_node(view, node_id)) is not None
             and peer.department == node.department
         ]
