@@ -74,6 +74,7 @@ class GuardedClock:
     def __init__(self, trusted_ms: int, *, trust_system_clock: bool = False) -> None:
         self._lock = threading.RLock()
         self._trust_system_clock = trust_system_clock
+        self._trusted_ms = self._read_at_ms = 0
         self.reset(trusted_ms)
 
     def now_ms(self) -> int:
