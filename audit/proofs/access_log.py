@@ -29,6 +29,9 @@ from ledger.timestamps import format_time
 from ledger.tree import matches_head
 from ledger.types import HASH_BYTES
 
+SIGNER_SKEW_MS_MAX = 10_000
+"""How far an index may reach beyond the signers' clocks. More shows that ledger time is ahead."""
+
 _Facts = dict[str, Any]
 
 Logs = dict[tuple[str, int], VerifiableAccessLog]
@@ -150,12 +153,15 @@ def _describe_index(
     cutoff_ms = period.indexed_until_ms if log is None else log.until_ms
     state = None if log is None else get_index(certified, provider, period.number, cutoff_ms)
     unopened_ids = [] if log is None else log.unopened_grant_ids
+    until_ms = min(cutoff_ms, period.end_ms)
+    is_premature = until_ms > certified.signed_ms + SIGNER_SKEW_MS_MAX
     return {
         "provider": provider,
         "period": period.number,
-        "until_ms": min(cutoff_ms, period.end_ms),
+        "until_ms": until_ms,
         "is_newest": cutoff_ms == period.indexed_until_ms,
-        "is_current": period.is_covered_by(cutoff_ms, certified.header.time_ms),
+        "is_current": period.is_covered_by(cutoff_ms, certified.header.time_ms)
+        and not is_premature,
         "unopened": state.index.unopened if state else 0,
         "unopened_grants": [_describe_parties(_require_grant(certified, x)) for x in unopened_ids],
         "confirmed": list(state.confirmed) if state else [],

@@ -29,15 +29,22 @@ class CertifiedView:
 
     Attributes:
         ledger_ids: The ids of the ledger and its predecessors, oldest first.
+        signed_ms: The median of the signers' clocks when they certified the block, in Unix time.
     """
 
     def __init__(
-        self, checkpoint: Checkpoint, header: BlockHeader, ledger_ids: Sequence[bytes]
+        self,
+        checkpoint: Checkpoint,
+        header: BlockHeader,
+        ledger_ids: Sequence[bytes],
+        *,
+        signed_ms: int,
     ) -> None:
         self.checkpoint = checkpoint
         self.ledger_ids = ledger_ids
         self.first_ledger_id = ledger_ids[0]
         self.header = header
+        self.signed_ms = signed_ms
         self._values: dict[bytes, bytes | None] = {}
 
     def get(self, key: bytes) -> bytes | None:

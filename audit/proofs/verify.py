@@ -175,7 +175,12 @@ def _verify_proof(proof: Proof, trust: TrustRoot, content: ContentReader | None)
         )
     block = trust.verify_block(proof.certificate, proof.block)
     certificate = block.certificate
-    certified = CertifiedView(certificate.checkpoint, block.header, trust.genesis.ledger_ids)
+    certified = CertifiedView(
+        certificate.checkpoint,
+        block.header,
+        trust.genesis.ledger_ids,
+        signed_ms=1_000 * certificate.median_s,
+    )
     if isinstance(proof.statement, BundleStatement):
         sentences, facts = verify_bundle(proof.statement, certified, content)
     else:

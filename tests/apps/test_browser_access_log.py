@@ -217,6 +217,17 @@ def test_outdated_index_is_never_complete(project: Path, ended: str) -> None:
         assert facts["providers"][0]["is_current"] == facts["is_complete"] == is_current
 
 
+def test_index_that_reaches_beyond_the_signers_clocks_is_not_complete(project: Path) -> None:
+    register = PatientRegister()
+    register.exchange(register.add_grant(), {"ADA": ("name",)})
+    register.publish_index()
+    for behind_ms, is_complete in ((10_000, True), (11_000, False)):
+        voters = register.branch.consortium.departments
+        register.branch.certify(voters, clock_ms=UNTIL_MS - behind_ms)
+        facts = show_in_both(project, register, register.prove(register.build_log("ADA")))
+        assert facts["is_complete"] == is_complete
+
+
 def test_period_with_only_deferred_accesses_is_listed_once_they_are_due(project: Path) -> None:
     register = PatientRegister()
     deferred = register.add_grant(disclosure="deferred", deferred_until_ms=UNTIL_MS)

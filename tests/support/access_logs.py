@@ -113,7 +113,9 @@ class PatientRegister:
         """Certify a block with this time, which later records have too."""
         self._time_ms = time_ms
         self.branch.block(time_ms=time_ms)
-        self.branch.certify(self.branch.consortium.departments)
+        self.branch.certify(
+            self.branch.consortium.departments, clock_ms=self.branch.replay.tip.time_ms
+        )
 
     def start_next_period(self) -> None:
         """Move on to the start of the next period, with an empty index."""
@@ -160,7 +162,9 @@ class PatientRegister:
             "housing", "retention.expire", body, created_ms=time_ms
         )
         self.branch.block(record, time_ms=time_ms)
-        self.branch.certify(self.branch.consortium.departments)
+        self.branch.certify(
+            self.branch.consortium.departments, clock_ms=self.branch.replay.tip.time_ms
+        )
         return body.until_ms
 
     def publish_index(self, until_ms: int = UNTIL_MS, *, confirmed: bool = True) -> None:
@@ -181,7 +185,7 @@ class PatientRegister:
             recount = SubjectsRecount("health", self.period, until_ms, index.root, index.unopened)
             record = sign("housing", "subjects.recount", recount, created_ms=until_ms)
             branch.block(record, time_ms=until_ms)
-        branch.certify(branch.consortium.departments)
+        branch.certify(branch.consortium.departments, clock_ms=branch.replay.tip.time_ms)
 
     def build_log(self, *identifiers: str, until_ms: int = UNTIL_MS) -> VerifiableAccessLog:
         """Return a person's log as the provider would."""
@@ -250,7 +254,7 @@ def record_correction(
     leaves = notice.notice_id + bytes(32)
     root = SubjectRequestNotify(request_id, until_ms, compute_notices_root(leaves))
     write("subject-request.notify", root, until_ms + 1)
-    branch.certify(consortium.departments)
+    branch.certify(consortium.departments, clock_ms=until_ms)
 
     signer = consortium.record_signer("housing")
     signed = notice_confirmation_statement(consortium.ledger_id, notice.notice_id, until_ms)

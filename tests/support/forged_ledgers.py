@@ -27,10 +27,12 @@ from ledger.types import Height
 from support.factories import START_MS, Consortium
 
 
-def cosign(consortium: Consortium, department: str, checkpoint: Checkpoint) -> Cosignature:
+def cosign(
+    consortium: Consortium, department: str, checkpoint: Checkpoint, clock_ms: int = 0
+) -> Cosignature:
     """Sign any checkpoint as the department's node."""
     signer = consortium.checkpoint_signer(department)
-    timestamp_s = START_MS // 1000 + checkpoint.height
+    timestamp_s = clock_ms // 1000 or START_MS // 1000 + checkpoint.height
     message = cosignature_message(checkpoint, timestamp_s)
     return Cosignature(signer.public_key, timestamp_s, signer.sign(message))
 
@@ -189,11 +191,16 @@ class Branch:
         assert step is not None
         self.block(step=step)
 
-    def certify(self, departments: Sequence[str]) -> Certificate:
-        """Certify the last block with these departments' nodes, even if they are not a quorum."""
+    def certify(self, departments: Sequence[str], *, clock_ms: int = 0) -> Certificate:
+        """Certify the last block with these departments' nodes, even if they are not a quorum.
+
+        Args:
+            clock_ms: The signers' Unix time. By default, one second passes per block.
+        """
         checkpoint = self.checkpoint
         certificate = Certificate.of(
-            checkpoint, [cosign(self.consortium, name, checkpoint) for name in departments]
+            checkpoint,
+            [cosign(self.consortium, name, checkpoint, clock_ms) for name in departments],
         )
         key = store_keys.certificate_key(Height(checkpoint.height))
         self.values[key] = certificate.to_bytes()

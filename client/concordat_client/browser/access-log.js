@@ -208,19 +208,29 @@ function listRequiredParts(parts) {
   return parts.filter((part) => part.indexed_until_ms || part.unused_until_ms < end);
 }
 
+/** How far an index may reach beyond the signers' clocks. More shows that ledger time is ahead. */
+const SIGNER_SKEW_MS_MAX = 10_000;
+
+/** Returns the upper median of the signers' clocks, in Unix milliseconds. */
+function medianTime({ signers }) {
+  const seconds = signers.map((signer) => Number(signer.timestamp_s)).sort((a, b) => a - b);
+  return 1000 * seconds[Math.floor(seconds.length / 2)];
+}
+
 /** Describes a provider's part of a period. `verified` is undefined if the file has no log for it. */
-function describePart(part, verified, now) {
+function describePart(part, verified, now, signedAt) {
   const { cutoff = part.indexed_until_ms, unopened = 0, confirmed = [], differing = [], isWhole = false } = verified ?? {};
   const isNewest = cutoff === part.indexed_until_ms;
   const hasEndedSince = cutoff < part.end_ms && part.end_ms <= now;
   const hasExpirySince = part.expired_ms > 0 && part.expired_ms >= cutoff; // nobody can dispute it any more
+  const isPremature = Math.min(cutoff, part.end_ms) > signedAt + SIGNER_SKEW_MS_MAX;
   return {
     provider: part.provider,
     period: part.number,
     until_ms: Math.min(cutoff, part.end_ms),
     is_newest: isNewest, unopened, confirmed, differing,
     unopened_grants: verified?.unopenedGrants ?? [],
-    is_current: !hasEndedSince && !hasExpirySince && !hasDisclosureBetween(part, cutoff, now),
+    is_current: !isPremature && !hasEndedSince && !hasExpirySince && !hasDisclosureBetween(part, cutoff, now),
     is_whole: isWhole,
   };
 }
@@ -280,7 +290,7 @@ async function verifyCoveredGrants(root, listed, logs) {
 
 // `options` are for a statement that contains an access log: `unfolded` collects every single access,
 // and with `dataset` the logs may omit the grants on other datasets.
-CHECKS["access-log"] = async (_, { statement }, { state_root: root, time_ms: now }, options = { unfolded: [] }) => {
+CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root, time_ms: now }, options = { unfolded: [] }) => {
   const expiredUntil = await verifyPeriods(root, statement);
   const logs = statement.providers.flatMap(({ indexes }) => indexes.map(({ log }) => log));
   const grants = await verifyCoveredGrants(root, statement.grants, logs);
@@ -298,7 +308,7 @@ CHECKS["access-log"] = async (_, { statement }, { state_root: root, time_ms: now
   const providers = periods
     .filter((period) => [null, period.number].includes(statement.period))
     .flatMap((period) => listRequiredParts(parts.filter((part) => part.number === period.number)))
-    .map((part) => describePart(part, verified.get(`${part.provider} ${part.number}`), now));
+    .map((part) => describePart(part, verified.get(`${part.provider} ${part.number}`), now, medianTime(certificate)));
   const isWhole = providers.every((each) => each.is_whole && each.is_current && !each.differing.length && !each.unopened);
   const isConfirmed = providers.every((each) => each.is_newest && each.confirmed.length);
   return {
@@ -322,7 +332,8 @@ CHECKS["access-log"] = async (_, { statement }, { state_root: root, time_ms: now
  * - `providers`: for each covered period and each department whose data was used in it, the end of its
  *   index (0 if it has none), whether that is the newest, which departments confirmed or disputed it,
  *   and the number of accesses that it cannot attribute (`unopened`), with their `unopened_grants`.
- *   `is_current` is false if the period or a deferral has ended since, or receipts have expired.
+ *   `is_current` is false if the period or a deferral has ended since, if receipts have expired,
+ *   or if the signers' clocks had not reached the end of the index.
  *   `is_whole` is false if the log is absent or a tag key was lost.
  * - `accesses`: the person's accesses, newest first. Each has the IDs of its `records`.
  * - `notices`: the lifetime totals of searches and exports under each grant, which are reported to everybody.

@@ -93,7 +93,7 @@ function isWholeForDataset(index, dataset) {
   return index.is_whole && !index.differing.length && !hasUnopened;
 }
 
-CHECKS.notices = async (trust, { statement }, header) => {
+CHECKS.notices = async (trust, { certificate, statement }, header) => {
   const root = header.state_root;
   const { body, decision, notices } = SUBJECT_REQUEST(await stateValue(root, "subject-request/", statement.request_id, statement.request));
   const content = REQUEST_CONTENT(unpack(statement.content));
@@ -104,7 +104,7 @@ CHECKS.notices = async (trust, { statement }, header) => {
   require(notices.until_ms >= decision.event.time_ms, "early-index");
   const accesses = [];
   const options = { dataset: draft.dataset, unfolded: accesses };
-  const log = await CHECKS["access-log"](trust, { statement: statement.access_log }, header, options);
+  const log = await CHECKS["access-log"](trust, { certificate, statement: statement.access_log }, header, options);
   const logs = selectLogs(statement.access_log.providers.find(({ provider }) => provider === holder), notices.until_ms, header.time_ms);
   const proven = log.identifiers.length ? log.identifiers : identifiers;
   require(!identifiers.length || identifiers.some((each) => proven.includes(each)), "wrong-subject");

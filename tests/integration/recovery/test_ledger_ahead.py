@@ -59,7 +59,7 @@ async def check_access_log_is_incomplete(pair: Pair) -> None:
     [provider] = log.providers
     assert provider.missing is not None and provider.missing.code == "ledger-ahead"
     assert log.proof is not None
-    assert not check_proof(log.proof.encode(), pair.consumer.node.genesis).facts["is_complete"]
+    assert not check_proof(log.proof.encode(), pair.consumer.node.genesis).facts["is_whole"]
 
 
 def test_sharing_continues_while_ledger_time_is_ahead(tmp_path: Path) -> None:
