@@ -27,7 +27,6 @@ import json
 import os
 import shutil
 import tarfile
-import time
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -415,7 +414,7 @@ def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> 
     opened = Vault(vault, identity)
     try:
         opened.check_secret()
-        now_ms = time.time_ns() // 1_000_000
+        now_ms = system_time_ms()
         if is_copy:
             opened.mark_as_copy(now_ms)
         else:
