@@ -238,10 +238,11 @@ class NoticeSender:
         # A list that was recorded before the loss is complete without the anonymous notices.
         listed = _build_list(outbox, grants, notices, until_ms)
         if not listed.is_recorded(request):
-            listed = _build_list(outbox, grants, anonymous | notices, until_ms)
-        may_recover = request.notices and None in held and not listed.is_recorded(request)
-        if not until_ms or found.unsearched or may_recover:
-            listed = replace(listed, until_ms=0, leaves=b"")
+            may_recover = request.notices is not None and (found.unsearched or None in held)
+            if not may_recover:
+                listed = _build_list(outbox, grants, anonymous | notices, until_ms)
+            if not until_ms or found.unsearched or may_recover:
+                listed = replace(listed, until_ms=0, leaves=b"")
         listed = replace(listed, incomplete=incomplete)
         outbox = await self.outboxes.update(request_id, partial(_keep_responses, listed))
         progress.is_searched = not found.unsearched

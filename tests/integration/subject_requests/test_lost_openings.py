@@ -210,7 +210,7 @@ def test_notices_survive_a_restore_of_either_party(tmp_path: Path) -> None:
         [sent] = city.nodes[DESK].notices.iter_received()
         confirmed_ms = await city.nodes[DESK].notices.confirm(bytes.fromhex(sent.notice_id))
 
-        await city.restore(REGISTRY)
+        await (await city.restore(REGISTRY)).notice_sender.poll()  # before it has an index
         await city.publish_index()
         await city.record_notices(request_id)
         proof = await fetch_proof(city.pair, request_id)
