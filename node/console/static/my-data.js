@@ -64,8 +64,7 @@ async function check() {
     // The page of a new period says that there is no log yet.
     const isNew = facts.providers.every((provider) => !provider.until_ms && provider.is_current);
     if (!facts.is_whole && !isNew && !("incomplete" in status.dataset)) {
-      const headline = [document.getElementById("incomplete").content, document.getElementById("complete")];
-      document.getElementById("headline").replaceChildren(...headline);
+      document.querySelector("h1").textContent = status.dataset.gapHeadline;
     }
     return showState((facts.is_whole || isNew) && !isPartial ? "valid" : "partial");
   } catch (error) {
