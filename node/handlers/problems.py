@@ -87,7 +87,7 @@ PROBLEMS: dict[str, ProblemType] = {
         404,
         "This node has no openings for this exchange.",
         "Check the ID, and ask the node that sent the request. If the openings are lost, an "
-        "auditor can still prove the receipt with `concordat audit prove bundle`.",
+        "auditor can still prove the receipt with `concordat audit prove`.",
     ),
     "retention-ended": ProblemType(
         410,
