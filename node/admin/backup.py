@@ -176,7 +176,9 @@ def create_backup(config_path: Path, target: Path) -> Backup:
     with _locked_staging_directory(spool) as directory:
         files = _read_config_files(config_path)
         for _ in range(ATTEMPTS_MAX):
-            vault = _snapshot_vault(spool / "vault", directory, identity)
+            vault = _snapshot_vault(
+                spool / "vault", directory, identity, read_guarded_time_ms(config)
+            )
             previous, files = files, _read_config_files(config_path)
             if files == previous:
                 break
@@ -341,7 +343,7 @@ def _locked_staging_directory(spool: Path) -> Iterator[Path]:
         raise unavailable(error, directory) from None
 
 
-def _snapshot_vault(vault: Path, directory: Path, identity: Identity) -> list[Path]:
+def _snapshot_vault(vault: Path, directory: Path, identity: Identity, now_ms: int) -> list[Path]:
     """Take a snapshot of the vault, verify it, and return its files.
 
     Raises:
@@ -356,7 +358,7 @@ def _snapshot_vault(vault: Path, directory: Path, identity: Identity) -> list[Pa
         try:
             _copy_files(vault, copy)
             truncate_torn_writes(copy)  # a write may have been in progress
-            _verify_vault(copy, identity, is_copy=True)
+            _verify_vault(copy, identity, now_ms, is_copy=True)
         except (FileNotFoundError, StoreCorrupt):
             if not remaining:
                 raise
@@ -404,7 +406,7 @@ def _link_tables(vault: Path, copy: Path) -> None:
                 shutil.copyfile(path, linked)
 
 
-def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> None:
+def _verify_vault(vault: Path, identity: Identity, now_ms: int, *, is_copy: bool = False) -> None:
     """Verify a vault that no process has open, and the secret that encrypts it.
 
     Raises:
@@ -414,7 +416,6 @@ def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> 
     opened = Vault(vault, identity)
     try:
         opened.check_secret()
-        now_ms = system_time_ms()
         if is_copy:
             opened.mark_as_copy(now_ms)
         else:
@@ -628,7 +629,7 @@ def restore(
         if not is_hosted(config):  # otherwise `key` is the host's
             BackupKey.derive(key).save(keys)
         if backup.vault_bytes:
-            _verify_vault(spool / "vault", identity)
+            _verify_vault(spool / "vault", identity, system_time_ms())
         genesis = load_genesis(config.path(config.node.genesis))
         old_node_id = bytes.fromhex(backup.node_id)
         proposal = admission_proposal(config, genesis_state(genesis.genesis), old_node_id)
@@ -721,7 +722,7 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
     with _creating_paths(missing, keys if keys.exists() else config.base):
         if not vault.exists():
             _extract_vault(authenticated, spool)
-        _verify_vault(vault, identity)
+        _verify_vault(vault, identity, system_time_ms())
         if not secret.exists():
             make_private_directory(keys)
             write_key_file(secret, backup.secret)

@@ -571,10 +571,10 @@ def test_password_changed_during_backup_is_stored_consistently(
     copy = backup._snapshot_vault
     changes = ["a new pass", "a new password"]
 
-    def changing(vault: Path, folder: Path, identity: Identity) -> Any:
+    def changing(vault: Path, folder: Path, identity: Identity, now_ms: int) -> Any:
         if changes:
             (node_dir / "residents.password").write_text(changes.pop(0))
-        return copy(vault, folder, identity)
+        return copy(vault, folder, identity, now_ms)
 
     monkeypatch.setattr(backup, "_snapshot_vault", changing)
     run_ok("restore", make_backup(node_dir), tmp_path / "new")
