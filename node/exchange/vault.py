@@ -33,7 +33,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `j` job               | plaintext: the `Progress` of a background job                 |
 | `v`                   | empty: verifies the node's secret                             |
 | `r`                   | plaintext: the time of a copy, whose scopes may have expired  |
-| `g`                   | plaintext: each restore's `VaultGap`                          |
+| `i`                   | plaintext: each restore's `VaultGap`                          |
 """
 
 import asyncio
@@ -530,11 +530,11 @@ class Vault:
         if copied := self._store.get(b"r"):
             gap = VaultGap(int.from_bytes(copied, "big"), now_ms)
             earlier = [each for each in self.list_gaps() if each.from_ms != gap.from_ms]
-            self._store.write({b"g": msgspec.msgpack.encode([*earlier, gap])})
+            self._store.write({b"i": msgspec.msgpack.encode([*earlier, gap])})
 
     def list_gaps(self) -> list[VaultGap]:
         """Return what each restore has lost, oldest first. Blocking."""
-        stored = self._store.get(b"g")
+        stored = self._store.get(b"i")
         return [] if stored is None else msgspec.msgpack.decode(stored, type=list[VaultGap])
 
     def erase_orphans(self) -> None:

@@ -194,6 +194,7 @@ def test_loss_is_stated_before_the_next_index(
         await registry.health.lateness.poll()
         [check] = (x for x in registry.health.lateness.report.checks if x.name == "openings")
         assert check.state == "warning" and check.text.startswith("1 of the receipts")
+        assert registry.retention.find_overdue_since_ms() is None
 
     Consortium(tmp_path).run(scenario)
 
