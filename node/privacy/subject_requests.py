@@ -122,6 +122,7 @@ class SubjectRequestService:
             created_ms=now_ms,
             blinding=secrets.token_bytes(32),
         )
+        await self.store.sync.catch_up()  # a restored node may lack an equal request
         async with self._submit_lock:
             content = await in_thread(self._deduplicate, new, access)
             request_id = self.store.get_own_id(content)

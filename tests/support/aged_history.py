@@ -42,7 +42,15 @@ from ledger.records import parse_record
 from ledger.vrf import VrfKey
 from node.credentials.identity import load_genesis, load_identity
 from node.exchange.access_table import AccessCursor, AccessRow
-from node.exchange.vault import ConsumerEntry, PendingEntry, ProviderEntry, Scope, TagKey, Vault
+from node.exchange.vault import (
+    ConsumerEntry,
+    PendingEntry,
+    Progress,
+    ProviderEntry,
+    Scope,
+    TagKey,
+    Vault,
+)
 from node.privacy import access_log, consent_store
 from node.privacy.consents import SignedConsent, StoredConsent
 from node.storage.leveldb import StateView
@@ -327,6 +335,8 @@ class HistoryWriter:
             if len(self._records) >= BLOCK_RECORDS:
                 self._commit()
         self._commit()
+        for name in (PROVIDER, CONSUMER):  # a running node would have seen each one
+            self._vaults[name].put_progress(b"consent" + self._ledger_id, Progress(len(consents)))
 
     def add_hold(self, grant_id: bytes) -> None:
         """Place a grant under a legal hold."""

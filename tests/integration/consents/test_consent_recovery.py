@@ -122,6 +122,18 @@ def test_what_both_parties_lost_is_withdrawn_and_stated(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.extended
+def test_provider_that_is_its_own_portal_has_no_second_copy(tmp_path: Path) -> None:
+    async def scenario(cluster: RestorableCluster) -> None:
+        consent_id = await give(cluster[REGISTRY], cluster.grant_id, ADA, aud=REGISTRY)
+        await cluster.restore(REGISTRY)
+        gaps = await cluster[REGISTRY].consent_sync.find_gaps()
+        assert gaps.lost is not None and not gaps.is_recovering
+        assert await get_withdrawal_reason(cluster, consent_id) == "lost"
+
+    run(tmp_path, scenario)
+
+
 @pytest.mark.parametrize("restored", [REGISTRY, pytest.param(DESK, marks=pytest.mark.extended)])
 def test_consent_under_a_rotated_key_needs_renewal(
     tmp_path: Path, published_keys: list[Any], restored: str
