@@ -20,7 +20,7 @@ from support.usage_indexes import publish_index
 
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantDecision
-from contracts.periods import period_of
+from contracts.periods import get_provider_periods, period_of
 from contracts.retention import list_unconfirmed_custodians
 from integration.data_protection.retention_settings import SETTINGS
 from ledger.genesis import Setting
@@ -110,8 +110,9 @@ def test_no_file_links_an_expired_receipt_to_a_person(
         held.update(await exchange_secrets(pair, held_id, BEN, HELD_CASE))
         expiring.update(await exchange_secrets(pair, pair.grant_id, ADA, CASE))
         exchange_ids.extend(each.exchange_id for each in pair.receipts())
+        period = max(get_provider_periods(provider.node.view(), "registry").retained)
         await publish_index(pair)
-        assert (await fetch_access_log(pair, id_tokens.token(ADA))).entries
+        assert (await fetch_access_log(pair, id_tokens.token(ADA), period=period)).entries
         await advance(pair, held_id)
         assert search(provider, expiring) | search(consumer, expiring) == expiring
         BackupKey.derive(recovery_key).save(provider.config.base / "keys")
