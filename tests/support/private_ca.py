@@ -41,7 +41,7 @@ def issue_certificates(folder: Path, days: tuple[int, int] = (-1, 30)) -> None:
         )
 
     root = (
-        certificate(city, ca_key)
+        certificate(city, ca_key, (-1, max(30, days[1])))
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), True)
         .add_extension(x509.KeyUsage(key_cert_sign=True, **usage), True)
     )
