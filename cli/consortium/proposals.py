@@ -9,7 +9,15 @@ import click
 from audit.id_prefix import PREFIX_LENGTH_MIN, normalize_id
 from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.consortium.genesis import describe_fault_tolerance
-from cli.output import CommandError, Output, console, output_options, print_fields, print_table
+from cli.output import (
+    CommandError,
+    Output,
+    console,
+    error_console,
+    output_options,
+    print_fields,
+    print_table,
+)
 from cli.write_options import Writer, governance_command, write_command
 from common.click_types import ExistingFile
 from common.text_files import read_text_file
@@ -109,6 +117,10 @@ def admit_node(writer: Writer, enrolment: Path, reason: str) -> None:
 def retire_node(writer: Writer, node: str, reason: str) -> None:
     """Permanently retire NODE (an id, an id prefix, or a department with one node)."""
     _propose(writer, reason, "retire-node", node_id=_resolve_node_id(writer.client, node))
+    error_console.print(
+        "note: other nodes do not take over this node's counts towards limits on rows, bytes and "
+        "data subjects. Ask its department's stewards to review grants with such limits."
+    )
 
 
 @propose.command("replace-node")

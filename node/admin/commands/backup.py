@@ -135,3 +135,4 @@ def restore_vault(config_path: Path, file: Path) -> None:
 def _print_backup_time(contents: "Backup") -> None:
     click.echo(f"restored:    {contents.department}'s node, as of {contents.created_at}")
     click.echo("             later exchanges have no openings")
+    click.echo("limits:      rows, bytes and data subjects are counted on from that time")

@@ -238,8 +238,8 @@ class Consortium:
         path = "/v1/datasets?consistent=true"
         wait_for(lambda: all(self.get(x, "steward", path).is_success for x in running), "a leader")
 
-    def pass_proposal(self, command: Sequence[str]) -> None:
-        """Run a `propose` command, and cast ballots until the proposal is approved."""
+    def pass_proposal(self, command: Sequence[str]) -> str:
+        """Run a `propose` command, have the others approve, and return the command's output."""
         running = [name for name in (*BYSTANDERS, *PARTIES) if self.nodes[name].process]
         output = self.run_as(running[0], "delegate", [*command, "--format=json"])
         proposal, _ = json.JSONDecoder().raw_decode(output)
@@ -248,6 +248,7 @@ class Consortium:
             self.catch_up()
             if ok(self.get(name, "delegate", path))["status"] == "open":
                 ok(self.post(name, "delegate", f"{path}/ballot", {"approves": True}))
+        return output
 
     def sync_mirror(self, *options: str, exit_codes: Container[int] = (0,)) -> str:
         """Create or update the auditor's mirror from the provider's node."""

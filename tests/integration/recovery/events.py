@@ -66,7 +66,7 @@ def restore(scenario: Scenario, name: str, backup: str = "nightly") -> str:
     return output
 
 
-def lose_one_of_two_nodes(scenario: Scenario, name: str) -> None:
+def lose_one_of_two_nodes(scenario: Scenario, name: str) -> str:
     """A department loses the node that it has used so far, and goes on with its second one."""
     consortium = scenario.consortium
     consortium.start()
@@ -77,7 +77,8 @@ def lose_one_of_two_nodes(scenario: Scenario, name: str) -> None:
     consortium.catch_up()
     if name in VOTERS:
         _change_voters(consortium, join=[consortium.get_status(name)["node_id"]], leave=[node_id])
-    consortium.pass_proposal(_propose("retire-node", node_id))
+    retire = page_command("concordat consortium propose retire-node", {"NODE": node_id})
+    return consortium.pass_proposal(retire)
 
 
 def replace_most_voters(scenario: Scenario) -> None:
@@ -164,10 +165,6 @@ EVENTS: dict[str, Callable[[Scenario], str | None]] = {
 }
 
 
-def _propose(*arguments: str) -> list[str]:
-    return build_command("concordat", "consortium", "propose", *arguments, "--reason=a recovery")
-
-
 def _get_member(consortium: Consortium, name: str) -> dict[str, list[str]]:
     members = ok(consortium.get(BYSTANDERS[0], "operator", "/v1/consortium"))["departments"]
     return next(each for each in members if each["department"] == name)
@@ -176,7 +173,8 @@ def _get_member(consortium: Consortium, name: str) -> dict[str, list[str]]:
 def _change_voters(consortium: Consortium, *, join: list[str], leave: list[str]) -> None:
     previous = ok(consortium.get(PROVIDER, "operator", "/v1/consortium"))["voters"]
     options = [f"--join={each}" for each in join] + [f"--leave={each}" for each in leave]
-    consortium.pass_proposal(_propose("change-voters", *options))
+    propose = build_command("concordat", "consortium", "propose", "change-voters")
+    consortium.pass_proposal([*propose, *options, "--reason=a recovery"])
 
     def is_complete() -> bool:
         current = ok(consortium.get(PROVIDER, "operator", "/v1/consortium"))

@@ -50,7 +50,7 @@ LOSSES = {
     "provider-restored": {"accesses", "rows limit", "subjects limit", "token revocations"},
     "provider-restored-from-recent-backup": {"accesses"},
     "consumer-restored": {"exchange records", "confirmations"},
-    "provider-node-lost": {"accesses"},
+    "provider-node-lost": {"accesses", "rows limit", "subjects limit"},
     "consumer-node-lost": {"exchange records"},
     "successor-ledger": {"mirror"},
     "day-ahead-at-start": {"ledger time"},
@@ -370,23 +370,27 @@ def test_new_access_is_listed(scenario: Scenario, recovery: Recovery) -> None:
         assert listed == [scenario.general_grant]
 
 
-def are_accesses_lost(scenario: Scenario) -> bool:
+def are_accesses_missing(recovery: Recovery) -> bool:
+    scenario = recovery.scenario
     accesses = [each for played in scenario.rounds for each in (*played.lookups, played.reported)]
-    return not all(scenario.list_accesses(each.person) for each in accesses)
+    people = [recovery.first_person, *(each.person for each in accesses)]
+    return not all(map(scenario.list_accesses, people))
 
 
 @pytest.mark.usefixtures("new_index")
 def test_everybody_is_warned_if_and_only_if_accesses_are_missing(
     scenario: Scenario, recovery: Recovery
 ) -> None:
-    is_missing = are_accesses_lost(scenario) or not scenario.list_accesses(recovery.first_person)
+    is_missing = are_accesses_missing(recovery)
     for person in (scenario.before.lookups[0].person, scenario.pick_person()):
         headline = get_headline(scenario.consortium.open_my_data(person))
         assert ("incomplete" in headline) == is_missing, headline
 
 
 @pytest.mark.usefixtures("new_index")
-def test_proof_of_an_access_log_is_valid_or_says_that_it_is_incomplete(scenario: Scenario) -> None:
+def test_proof_of_an_access_log_is_valid_or_says_that_it_is_incomplete(
+    scenario: Scenario, recovery: Recovery
+) -> None:
     consortium = scenario.consortium
     pages = scenario.read_access_log(scenario.before.lookups[0].person)
     oldest = min(pages, key=lambda page: page["period"]["number"])
@@ -398,12 +402,14 @@ def test_proof_of_an_access_log_is_valid_or_says_that_it_is_incomplete(scenario:
         {"bundle.json": "log.json"},
         guide="auditing.md",
     )
-    is_lost = are_accesses_lost(scenario)
-    output = consortium.run(command, exit_codes=[UNCONFIRMED] if is_lost else [VALID, UNCONFIRMED])
+    is_missing = are_accesses_missing(recovery)
+    output = consortium.run(
+        command, exit_codes=[UNCONFIRMED] if is_missing else [VALID, UNCONFIRMED]
+    )
     assert f"lookup by {CONSUMER}" in output
     awaits_recount = "confirmed by nobody yet" in output
-    assert is_lost or awaits_recount or "the log is complete up to" in output, output
-    assert ("incomplete" in output.lower()) == is_lost, output
+    assert is_missing or awaits_recount or "the log is complete up to" in output, output
+    assert ("incomplete" in output.lower()) == is_missing, output
 
 
 @pytest.mark.usefixtures("new_index")
