@@ -3,9 +3,9 @@
 import os
 import re
 import secrets
-import warnings
 import ssl
 import time
+import warnings
 from threading import Lock
 from time import sleep
 from collections.abc import Generator, Iterator, Callable, Mapping, Sequence

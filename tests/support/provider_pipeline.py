@@ -113,7 +113,7 @@ class Pipeline:
             ledger_clock=SimpleNamespace(now_ms=lambda: 0),
             metrics=Mock(),
             events=SimpleNamespace(height=1),
-            ledger_id=bytes(32),
+            first_ledger_id=bytes(32),
         )
         self._builder = ResponseBuilder(
             node=cast("Any", node),

@@ -90,7 +90,8 @@ def test_exchange_search_scans_bounded_entries_per_page(monkeypatch: pytest.Monk
         return ExchangeSummary.model_construct(exchange_id=exchange_id.hex(), dataset="a/b")
 
     monkeypatch.setattr(exchange_history, "_summarize", shown)
-    service: Any = SimpleNamespace(vault=SimpleNamespace(find_requests=entries), node=MagicMock())
+    vault = SimpleNamespace(find_requests=entries, list_gaps=list)
+    service: Any = SimpleNamespace(vault=vault, node=MagicMock())
     after, pages, found = b"", 0, []
     while pages == 0 or after:
         read.clear()
