@@ -1,6 +1,6 @@
 """Helpers for building proofs from a running node's ledger."""
 
-import time
+import threading
 from contextlib import ExitStack, closing
 
 from audit.evidence.forks import KeyValueReader
@@ -43,7 +43,8 @@ class CertifiedSnapshot:
                 return reader
             self._stack.close()
             self._node.certify_eagerly()
-            time.sleep(CERTIFICATION_POLL_INTERVAL_S)
+            # `time.sleep` fails under libfaketime, which is used to rehearse clock faults.
+            threading.Event().wait(CERTIFICATION_POLL_INTERVAL_S)
         raise NotCertified("the newest block is not certified")
 
     def __exit__(self, *_: object) -> None:
