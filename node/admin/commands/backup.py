@@ -15,7 +15,7 @@ from node.admin.commands.prompts import (
     read_recovery_key,
 )
 from node.config import Config, load_config
-from node.credentials.identity import enrolment_path
+from node.credentials.identity import enrolment_path, load_genesis
 
 if TYPE_CHECKING:
     from node.admin.backup import Backup
@@ -91,15 +91,20 @@ def restore(
         result = restore_node(
             stream, key, directory, rpc_address=rpc_address, outside=outside, pkcs11=pkcs11
         )
-    _print_backup_time(result.backup)
+    _print_losses(result.backup)
+    click.echo("tokens:      those added since are gone, and those revoked since are valid again.")
+    click.echo("             Check `concordat-node token list` before you start the node")
+    click.echo(f"settings:    repeat any later changes to {result.config.file}")
     print_key_storage(result.config)
-    click.echo("tokens:      those revoked since are valid again: `concordat-node token list`")
     if result.enrolment is None:
         _print_rehosting_steps(result.config)
         return
     path = enrolment_path(result.config.base, result.config.node.department)
     click.echo(f"enrolment:   {path}")
     click.echo(f"fingerprint: {result.enrolment.fingerprint}")
+    if load_genesis(result.config.path(result.config.node.genesis)).predecessor is not None:
+        click.echo("first:       this is a successor ledger, so download its predecessor:")
+        click.echo("             concordat-node recover-ledger genesis.json --from URL --token …")
     print_admission_steps(result.proposal, path)
     print_revocation_steps(result.enrolment)
 
@@ -128,11 +133,25 @@ def restore_vault(config_path: Path, file: Path) -> None:
     from node.admin.backup import restore_vault as restore_only_vault
 
     key = read_recovery_key()
+    config = load_config(config_path)
+    has_vault = (config.path(config.node.spool) / "vault" / "CURRENT").exists()
     with file.open("rb") as stream:
-        _print_backup_time(restore_only_vault(stream, key, load_config(config_path)))
+        contents = restore_only_vault(stream, key, config)
+    if has_vault:
+        click.echo("restored:    the vault's secret. The vault was kept, so none of it is lost")
+    else:
+        _print_losses(contents)
 
 
-def _print_backup_time(contents: "Backup") -> None:
+def _print_losses(contents: "Backup") -> None:
+    """Print what a vault from this backup lacks. Only the ledger can tell how much that is."""
     click.echo(f"restored:    {contents.department}'s node, as of {contents.created_at}")
-    click.echo("             later exchanges have no openings")
-    click.echo("limits:      rows, bytes and data subjects are counted on from that time")
+    click.echo("lost:        what only this node has recorded since then:")
+    click.echo("             - whose data it released. Access logs will say that they are")
+    click.echo("               incomplete, and the recipients get anonymous notices")
+    click.echo("             - what it requested, for which case, and the evidence bundles")
+    click.echo("             - the rows, bytes and data subjects that it counted towards limits")
+    click.echo("consents:    later consents and requests are fetched from the other party.")
+    click.echo("             A consent of which no copy is left is withdrawn")
+    click.echo("check:       once the node has caught up, `concordat-node doctor` counts the")
+    click.echo("             receipts that it cannot open. Tell your data protection officer")

@@ -125,6 +125,7 @@ def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path
     shown = run_ok("restore", file, new)
     assert "propose replace-node housing housing.enrolment.json --votes" in shown
     assert "revoked since are valid again" in shown
+    assert f"as of {contents.created_at}\nlost:" in shown and "recover-ledger" not in shown
     before, after = load_identity(node_dir / "keys"), load_identity(new / "keys")
     assert after.node_id != before.node_id and after.record_key != before.record_key
     assert f"Keep {after.record_key.hex()[:16]}, which is the new one" in shown
@@ -468,12 +469,12 @@ def test_restore_vault_recovers_lost_vault_with_existing_keys(
     config = ("--config", node_dir / "node.toml")
     assert "already exists" in run_failing("restore-vault", file, *config)
     (node_dir / "spool" / "vault").rename(tmp_path / "lost")
-    run_ok("restore-vault", file, *config)
+    assert "lost:" in run_ok("restore-vault", file, *config)
     vault = open_node_vault(node_dir)
     assert vault.get(entry(1)) is not None
     vault.close()
     (node_dir / "keys" / "secret.key").unlink()
-    run_ok("restore-vault", file, *config)
+    assert "lost:" not in run_ok("restore-vault", file, *config)
     vault = open_node_vault(node_dir)
     assert vault.get(entry(1)) is not None
     vault.close()
