@@ -31,7 +31,7 @@ from node.handlers.context import DepartmentContext, SharedComponents
 from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
-from node.privacy.document_sync import Gaps
+from node.privacy.document_sync import DocumentGaps
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 
 HOME = "/my-data"
@@ -325,7 +325,7 @@ async def render_sign_in(
     )
 
 
-def explain_unlisted(gaps: Gaps, unknown: LocalizedText) -> Problem:
+def explain_unlisted(gaps: DocumentGaps, unknown: LocalizedText) -> Problem:
     """Return why a consent or request is not in a person's list: `unknown`, if that is complete."""
     if gaps.is_recovering:
         detail = LocalizedText("this portal is still recovering its records; try again later")

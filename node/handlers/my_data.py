@@ -78,7 +78,7 @@ from node.privacy.department_rpc import call_department
 from node.privacy.id_token import VerifiedSubject, verify_id_token
 from node.privacy.portal_grants import latest_portal_grant
 from node.privacy.request_documents import Access
-from node.runtime.ledger_time import was_reached_early
+from node.runtime.ledger_time import was_skipped_by_clock_jump
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.leveldb import StateView
 from node.system.threads import CancellationToken
@@ -521,7 +521,7 @@ def _find_gap(
         detail = f"{provider} has omitted the accesses under a tag key that has not expired"
         remedy = "Ask the provider's operator whether the key can be restored from a backup."
         return MissingView(code="log-incomplete", detail=detail, remedy=remedy)
-    if was_reached_early(department.node, min(until_ms, period.end_ms)):
+    if was_skipped_by_clock_jump(department.node, min(until_ms, period.end_ms)):
         detail = f"the clocks were ahead, so the usage index of {provider} lacks recent accesses"
         remedy = "They are recorded with a later date. Try again in three days."
         return MissingView(code="ledger-ahead", detail=detail, remedy=remedy)

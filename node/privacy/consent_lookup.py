@@ -7,7 +7,7 @@ from contracts.consents import Consent, ConsentSet
 from contracts.grants import Grant
 from contracts.issuers import get_portal_departments
 from node.peers.rpc import RpcError
-from node.privacy.consent_store import ConsentStore, index_by_grant, may_replace_unlisted
+from node.privacy.consent_store import ConsentStore, index_by_grant, may_replace_across_portals
 from node.privacy.consents import ConsentEntry
 from node.privacy.document_sync import DocumentSync
 from node.runtime.node import Node
@@ -35,7 +35,7 @@ class ConsentLookup:
         values = {index_by_grant(grant, identifier) for identifier in named}
         active = await self._read_current(grant, values)
         if active is None or len(active) < len(values):  # this node may have missed some, or lag
-            is_exhaustive = await self._sync.catch_up()
+            is_exhaustive = await self._sync.sync_now()
             active = await self._read_current(grant, values)
             if active is None or (len(active) < len(values) and not is_exhaustive):
                 raise RpcError("busy", "the provider's node is still recovering consents")
@@ -54,7 +54,7 @@ class ConsentLookup:
         missing = self._sync.list_missing()  # first, or one that arrives now would be in neither
         active = await self._read_active(grant, values)
         for entry in active.values():
-            if any(may_replace_unlisted(item.state, entry.state) for item in missing):
+            if any(may_replace_across_portals(item.state, entry.state) for item in missing):
                 return None
             own_portal = {entry.state.given.department}
             if not is_exhaustive and get_portal_departments(self._node.view()) != own_portal:

@@ -21,7 +21,7 @@ from node.privacy.consent_store import ConsentStore, index_by_person
 from node.privacy.consent_terms import compute_nonce, derive_terms, require_consent_grant
 from node.privacy.consents import CONSENT_STORE_METHOD, ConsentEntry, SignedConsent, StoredConsent
 from node.privacy.department_rpc import call_department
-from node.privacy.document_sync import DocumentSync, Gaps
+from node.privacy.document_sync import DocumentGaps, DocumentSync
 from node.privacy.id_token import VerifiedSubject
 from node.replica import ports
 from node.runtime.node import Node
@@ -62,7 +62,7 @@ class ConsentPortal:
         Args:
             id_token: The person's ID token, with the nonce from `compute_nonce`.
         """
-        await self._sync.catch_up()  # to know which consents this one replaces
+        await self._sync.sync_now()  # to know which consents this one replaces
         signed = SignedConsent(self._author.department, id_token, terms)
         stored, grant = await self._store.verify(signed)
         for department in dict.fromkeys((grant.request.provider, signed.portal)):
@@ -90,7 +90,7 @@ class ConsentPortal:
             raise ExchangeRefused("consent-exists", "these terms cannot be used again")
         return entries[0]
 
-    async def list_for(self, person: VerifiedSubject) -> tuple[list[ConsentEntry], Gaps]:
+    async def list_for(self, person: VerifiedSubject) -> tuple[list[ConsentEntry], DocumentGaps]:
         """Return a data subject's consents at this portal, newest first, and what they may lack."""
         gaps = await self._sync.find_gaps()
         return await self._list_stored(person.identifiers), gaps
@@ -111,7 +111,7 @@ class ConsentPortal:
         The person's other unexpired consents to the same grant are withdrawn first, because a node
         of the provider may know only one of those.
         """
-        is_exhaustive = await self._sync.catch_up()
+        is_exhaustive = await self._sync.sync_now()
         await self._require_copy(consent_id)
         listed = await self._list_stored(person.identifiers)
         entries = {entry.terms.consent_id: entry for entry in listed}

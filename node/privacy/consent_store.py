@@ -242,7 +242,7 @@ def names_other_scope(view: View, consent_id: bytes) -> bool:
     return bool(get_grant(view, consent_id) or get_subject_request(view, consent_id))
 
 
-def may_replace_unlisted(later: Consent, earlier: Consent) -> bool:
+def may_replace_across_portals(later: Consent, earlier: Consent) -> bool:
     """Return True if a consent of an unknown person may replace one without the ledger saying so.
 
     A portal records which of its own consents are replaced, but does not know other portals'.
@@ -257,7 +257,7 @@ def may_replace_unlisted(later: Consent, earlier: Consent) -> bool:
 def _replaces(stored: StoredConsent, state: Consent, earlier: Consent) -> bool:
     if stored.is_verified:
         return _rank(state) > _rank(earlier)
-    return may_replace_unlisted(state, earlier)
+    return may_replace_across_portals(state, earlier)
 
 
 def _rank(state: Consent) -> tuple[int, bool, bytes]:

@@ -101,7 +101,7 @@ class Item(Generic[State]):
     parties: frozenset[str]
 
 
-class Holder(NamedTuple):
+class PartyNode(NamedTuple):
     """A node that may have a party's copy. A host has a separate vault for each department."""
 
     party: str
@@ -113,16 +113,16 @@ class Attempt(Generic[State]):
     """One attempt to fetch an item.
 
     Attributes:
-        awaited: The holders that have not stated what they have.
+        awaited: The peers that have not stated what they have.
         rejected: The copies that did not complete the item.
     """
 
     item: Item[State]
-    awaited: set[Holder]
+    awaited: set[PartyNode]
     rejected: list[bytes] = field(default_factory=list)
 
 
-class Gaps(NamedTuple):
+class DocumentGaps(NamedTuple):
     """What a list for a person may lack. Nobody knows whose a missing or lost document is.
 
     Attributes:
@@ -154,7 +154,7 @@ class DocumentStore(Protocol[State]):
         """Compare the vault with an item's state. Blocking."""
 
     def load_copy(self, state: State) -> bytes | None:
-        """Return this node's copy for another holder, or None. Blocking."""
+        """Return this node's copy for another peer, or None. Blocking."""
 
     async def merge_copy(self, state: State, copy: bytes, party: str) -> bool:
         """Store what is valid of a party's copy, and return True if nothing is missing any more.
@@ -288,7 +288,7 @@ class DocumentSync(Generic[State]):
             return 0.0
         return SYNC_INTERVAL_S if is_exhaustive and not self._missing else RETRY_INTERVAL_S
 
-    async def catch_up(self) -> bool:
+    async def sync_now(self) -> bool:
         """Fetch documents for up to `WAIT_S`. Return True if `list_missing` is exhaustive."""
         is_exhaustive = False
         with suppress(TimeoutError):
@@ -299,11 +299,11 @@ class DocumentSync(Generic[State]):
                     await self._fetch_missing()
         return is_exhaustive
 
-    async def find_gaps(self) -> Gaps:
-        """Catch up, and return what the vault still lacks of the items that the portal recorded."""
-        is_exhaustive = await self.catch_up()
+    async def find_gaps(self) -> DocumentGaps:
+        """Sync, and return what the vault still lacks of the items that the portal recorded."""
+        is_exhaustive = await self.sync_now()
         lacks_own = any(item.author == self.department for item in self.list_missing())
-        return Gaps(lacks_own or not is_exhaustive, await in_thread(self.losses.find_range))
+        return DocumentGaps(lacks_own or not is_exhaustive, await in_thread(self.losses.find_range))
 
     async def fetch(self, item_id: bytes) -> None:
         """Make one attempt to fetch an item that the vault lacks, ahead of any backlog."""
@@ -312,31 +312,31 @@ class DocumentSync(Generic[State]):
 
     async def _fetch_missing(self) -> None:
         async with self._fetch_lock:
-            unreachable: set[Holder] = set()  # each costs one timeout, not one per batch
+            unreachable: set[PartyNode] = set()  # each costs one timeout, not one per batch
             newest_first = reversed(self.list_missing())
             while batch := list(islice(newest_first, BATCH_ITEMS)):
                 await self._fetch_batch(batch, unreachable)
 
-    async def _fetch_batch(self, items: Sequence[Item[State]], unreachable: set[Holder]) -> None:
-        attempts = {item.item_id: Attempt(item, self._list_holders(item)) for item in items}
-        ids_by_holder: dict[Holder, list[bytes]] = {}
+    async def _fetch_batch(self, items: Sequence[Item[State]], unreachable: set[PartyNode]) -> None:
+        attempts = {item.item_id: Attempt(item, self._list_peers(item)) for item in items}
+        ids_by_peer: dict[PartyNode, list[bytes]] = {}
         for item_id, attempt in attempts.items():
-            for holder in attempt.awaited - unreachable:
-                ids_by_holder.setdefault(holder, []).append(item_id)
+            for peer in attempt.awaited - unreachable:
+                ids_by_peer.setdefault(peer, []).append(item_id)
 
-        async def merge(holder: Holder, item_id: bytes, copy: bytes | None) -> None:
-            if await self._merge(attempts[item_id], holder, copy):
+        async def merge(peer: PartyNode, item_id: bytes, copy: bytes | None) -> None:
+            if await self._merge(attempts[item_id], peer, copy):
                 del attempts[item_id]
                 self._missing.pop(item_id, None)
 
-        calls = [asyncio.create_task(self._request(*each)) for each in ids_by_holder.items()]
+        calls = [asyncio.create_task(self._request(*each)) for each in ids_by_peer.items()]
         try:
             for call in asyncio.as_completed(calls):
-                holder, copies = await call
+                peer, copies = await call
                 if not copies:
-                    unreachable.add(holder)
-                wanted = attempts.keys() & copies.keys() & set(ids_by_holder[holder])
-                await asyncio.gather(*(merge(holder, each, copies[each]) for each in wanted))
+                    unreachable.add(peer)
+                wanted = attempts.keys() & copies.keys() & set(ids_by_peer[peer])
+                await asyncio.gather(*(merge(peer, each, copies[each]) for each in wanted))
                 if not attempts:
                     break
         finally:
@@ -345,46 +345,46 @@ class DocumentSync(Generic[State]):
         await self._check([item.item_id for item in items])
         failed = [each for each in attempts.values() if each.item.item_id in self._missing]
         if failed:
-            await self._give_up(failed, known_holders=ids_by_holder.keys() | unreachable)
+            await self._give_up(failed, known_peers=ids_by_peer.keys() | unreachable)
 
-    def _list_holders(self, item: Item[State]) -> set[Holder]:
+    def _list_peers(self, item: Item[State]) -> set[PartyNode]:
         view = self._node.view()
-        holders: set[Holder] = set()
+        peers: set[PartyNode] = set()
         for party in item.parties:
             for operator in (party, get_serving_department(view, party)):
                 member = get_member(view, operator)
                 if member is not None and not is_retired(view, party):
-                    holders.update(Holder(party, node_id) for node_id in member.nodes)
-        return holders - {Holder(self.department, self._node.identity.node_id)}
+                    peers.update(PartyNode(party, node_id) for node_id in member.nodes)
+        return peers - {PartyNode(self.department, self._node.identity.node_id)}
 
     async def _request(
-        self, holder: Holder, ids: Sequence[bytes]
-    ) -> tuple[Holder, dict[bytes, bytes | None]]:
+        self, peer: PartyNode, ids: Sequence[bytes]
+    ) -> tuple[PartyNode, dict[bytes, bytes | None]]:
         body = encode(FetchRequest(self._node.events.height, tuple(ids)))
-        response = await call_node(self._node, holder.node_id, holder.party, self.method, body)
+        response = await call_node(self._node, peer.node_id, peer.party, self.method, body)
         if isinstance(response, bytes):
             with suppress(Malformed):
-                return holder, {each.item_id: each.content for each in _COPIES.decode(response)}
-        return holder, {}
+                return peer, {each.item_id: each.content for each in _COPIES.decode(response)}
+        return peer, {}
 
-    async def _merge(self, attempt: Attempt[State], holder: Holder, copy: bytes | None) -> bool:
+    async def _merge(self, attempt: Attempt[State], peer: PartyNode, copy: bytes | None) -> bool:
         try:
             if copy is not None:
-                if await self._store.merge_copy(attempt.item.state, copy, holder.party):
+                if await self._store.merge_copy(attempt.item.state, copy, peer.party):
                     return True
                 attempt.rejected.append(copy)
         except RetryLater:
             return False
         except Malformed:
             pass  # it counts as no copy
-        attempt.awaited.discard(holder)
+        attempt.awaited.discard(peer)
         return False
 
     async def _give_up(
-        self, attempts: Sequence[Attempt[State]], *, known_holders: Collection[Holder]
+        self, attempts: Sequence[Attempt[State]], *, known_peers: Collection[PartyNode]
     ) -> None:
         async def give_up(attempt: Attempt[State]) -> None:
-            attempt.awaited |= self._list_holders(attempt.item).difference(known_holders)
+            attempt.awaited |= self._list_peers(attempt.item).difference(known_peers)
             with suppress(RetryLater, SigningUnavailable):
                 await self._store.give_up(attempt)
                 self._missing.pop(attempt.item.item_id, None)

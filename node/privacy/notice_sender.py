@@ -230,7 +230,7 @@ class NoticeSender:
             for key in sorted(found.unopened.intersection(grants))
         }
         incomplete = tuple(sorted(found.unopened | found.unsearched))
-        held = await asyncio.gather(*(self._fetch_held(x, outbox) for x in anonymous.values()))
+        held = await asyncio.gather(*(self._fetch_delivered(x, outbox) for x in anonymous.values()))
         earlier = [each.notice for each in outbox.openings if each.notice.grant_id in incomplete]
         for notice in (*earlier, *(notice for each in held for notice in each or ())):
             if _covers(notice, notices.get(notice.grant_id)):
@@ -281,7 +281,7 @@ class NoticeSender:
             exchange_ids[grant_id] = tuple(known)[-EXCHANGES_MAX:]
         return subjects, exchange_ids
 
-    async def _fetch_held(self, notice: Notice, outbox: Outbox) -> list[Notice] | None:
+    async def _fetch_delivered(self, notice: Notice, outbox: Outbox) -> list[Notice] | None:
         """Return the recipient's notices for the same request and grant. None if it is down."""
         consumer, ids = self._get_grant(notice).consumer, (notice.request_id, notice.grant_id)
         if is_retired(self._node.view(), consumer):

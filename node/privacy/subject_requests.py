@@ -36,7 +36,7 @@ from contracts.subject_requests import (
 from ledger.codec import Format, encode
 from ledger.store_keys import read_document
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.privacy.document_sync import Gaps
+from node.privacy.document_sync import DocumentGaps
 from node.privacy.id_token import VerifiedSubject
 from node.privacy.lookup_rate_limiter import LookupRateLimiter
 from node.privacy.request_documents import (
@@ -122,7 +122,7 @@ class SubjectRequestService:
             created_ms=now_ms,
             blinding=secrets.token_bytes(32),
         )
-        await self.store.sync.catch_up()  # a restored node may lack an equal request
+        await self.store.sync.sync_now()  # a restored node may lack an equal request
         async with self._submit_lock:
             content = await in_thread(self._deduplicate, new, access)
             request_id = self.store.get_own_id(content)
@@ -265,7 +265,9 @@ class SubjectRequestService:
             return list(islice(states, limit))
         return nsmallest(limit, states, key=lambda state: state.deadline_ms)
 
-    async def list_for_person(self, person: VerifiedSubject) -> tuple[list[SubjectRequest], Gaps]:
+    async def list_for_person(
+        self, person: VerifiedSubject
+    ) -> tuple[list[SubjectRequest], DocumentGaps]:
         """List the requests that a person sent through this portal, open ones first, newest first.
 
         A guardian sees those that she sent for a child only while she acts for that child.

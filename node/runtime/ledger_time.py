@@ -41,7 +41,7 @@ def is_postdated(node: Node, *, height: int, time_ms: int) -> bool:
     return times_ms.count(time_ms) >= STANDSTILL_BLOCKS_MIN
 
 
-def was_reached_early(node: Node, time_ms: int) -> bool:
+def was_skipped_by_clock_jump(node: Node, time_ms: int) -> bool:
     """Return True if ledger time has recently passed a Unix time before the voters' clocks did.
 
     Whatever happened in between is dated after that time, although it happened before.

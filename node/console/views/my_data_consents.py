@@ -52,7 +52,7 @@ from node.handlers.problems import Problem
 from node.handlers.proofs import wait_until_certified
 from node.handlers.schemas.my_data import AccessLogEntry
 from node.privacy.consents import ConsentEntry
-from node.privacy.document_sync import Gaps
+from node.privacy.document_sync import DocumentGaps
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 
 NEW = f"{HOME}/consents/new"
@@ -82,7 +82,7 @@ class ConsentsSection(NamedTuple):
     """A person's consents at this portal, newest first, each with its terms in words."""
 
     entries: list[tuple[ConsentEntry, TermsView]]
-    gaps: Gaps
+    gaps: DocumentGaps
 
     def find_violations(self, accesses: Sequence[AccessLogEntry]) -> dict[int, int]:
         """Return the Unix time of the withdrawal that an access violates, by the access's index."""
@@ -235,7 +235,7 @@ async def build_consents_section(ctx: PageContext, session: SubjectSession) -> C
 
 async def _list_consents(
     ctx: PageContext, session: SubjectSession
-) -> tuple[list[ConsentEntry], Gaps]:
+) -> tuple[list[ConsentEntry], DocumentGaps]:
     person = await authenticate_person(ctx.department, session.id_token)
     return await ctx.department.consents.list_for(person)
 

@@ -39,7 +39,7 @@ from node.handlers.my_data import authenticate_person
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogEntry
 from node.handlers.subject_requests import submit_for_person
-from node.privacy.document_sync import Gaps
+from node.privacy.document_sync import DocumentGaps
 from node.privacy.request_documents import Access, SubjectRequest
 
 REQUESTS = f"{HOME}/requests"
@@ -169,7 +169,7 @@ def _is_about_people(dataset: Dataset) -> bool:
 
 async def _list_requests(
     ctx: PageContext, session: SubjectSession
-) -> tuple[Sequence[SubjectRequest], Gaps]:
+) -> tuple[Sequence[SubjectRequest], DocumentGaps]:
     person = await authenticate_person(ctx.department, session.id_token)
     return await ctx.department.subject_requests.list_for_person(person)
 

@@ -13,7 +13,7 @@ from contracts.subject_requests import (
     RequestKind,
 )
 from node.handlers.schemas.sharing import FieldName, Hex32, Name, RequestModel
-from node.privacy.document_sync import Gaps
+from node.privacy.document_sync import DocumentGaps
 from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
 from node.privacy.notices import ReceivedNotice
 from node.privacy.request_documents import Status
@@ -178,7 +178,7 @@ class PersonalList(BaseModel):
     lost: LossPeriod | None
 
 
-def describe_gaps(gaps: Gaps) -> dict[str, Any]:
+def describe_gaps(gaps: DocumentGaps) -> dict[str, Any]:
     """Return the attributes of a `PersonalList`."""
     lost = None if gaps.lost is None else LossPeriod(**gaps.lost._asdict())
     return {"incomplete": gaps.is_recovering, "lost": lost}
