@@ -5,7 +5,9 @@ follow from it. From then on the node updates the file whenever the voters chang
 that replaces it one day does not have to trust the founding voters.
 """
 
-from contextlib import closing, suppress
+from contextlib import closing
+
+import structlog
 
 from audit.proofs.build import Unprovable
 from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
@@ -22,9 +24,13 @@ from node.runtime.prover import create_prover
 from node.system.files import write_atomically
 from node.system.threads import in_thread
 
+log = structlog.get_logger("concordat")
+
 
 def load_anchor(config: Config, genesis: GenesisFile) -> Anchor | None:
     """Return this node's trust anchor, or None if it has none. Blocking.
+
+    The anchor of a predecessor ledger counts as none, because the successor's genesis is newer.
 
     Raises:
         ConfigInvalid: The voter chain file is unreadable or invalid.
@@ -35,6 +41,9 @@ def load_anchor(config: Config, genesis: GenesisFile) -> Anchor | None:
     except FileNotFoundError:
         return None
     except (OSError, LedgerError) as error:
+        if genesis.predecessor is not None:
+            load_anchor(config, genesis.predecessor)
+            return None
         raise ConfigInvalid(
             f"{path} is not a voter chain of this ledger: {error}",
             remedy="Download /verify/voters.json again from a member's node.",
@@ -47,6 +56,7 @@ class AnchorUpdater:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._saved_voters: VoterSets | None = None
+        self._last_error = ""
 
     async def update(self) -> None:
         """Save a new anchor if the voters have changed and this node has the whole ledger.
@@ -67,7 +77,11 @@ class AnchorUpdater:
                 f"voters of its trust anchor ({describe_anchor(error.anchor)}) or their successors"
             )
             node.alarms.activate(Alarm("anchor-mismatch", detail))
-        except (Unavailable, Unprovable):
+        except (ConfigInvalid, Unavailable) as error:
+            if str(error) != self._last_error:
+                self._last_error = str(error)
+                log.warning("trust anchor not updated", error=str(error), remedy=error.remedy)
+        except Unprovable:
             pass  # the next update tries again
         else:
             node.alarms.clear("anchor-mismatch")
@@ -75,9 +89,7 @@ class AnchorUpdater:
     def _save(self, certificate: Certificate, voters: VoterSets) -> VoterSets | None:
         """Replace the file unless it has `voters`, and return the voters that it has then."""
         node = self._node
-        saved = None
-        with suppress(ConfigInvalid):  # it is damaged, or that of a predecessor ledger
-            saved = load_anchor(node.config, node.genesis)
+        saved = load_anchor(node.config, node.genesis)
         if saved is not None and saved.voters == voters:
             return voters
         with closing(node.store.snapshot()) as snapshot:

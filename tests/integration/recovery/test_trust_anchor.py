@@ -22,6 +22,7 @@ from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity
 from node.server.wiring import run_node
 from node.sync import block_sync, state_sync
+from node.sync.trust_anchor import AnchorUpdater
 
 pytestmark = pytest.mark.slow
 
@@ -81,6 +82,11 @@ async def join_with_restored_anchor(folder: Path) -> None:
 
     async with run_voters(genuine) as pair:
         assert await accepts_snapshot(genuine / "tourism", pair)
+        damaged = genuine / "health/voters.json"
+        damaged.write_text("{")
+        await write_records(pair.consumer, 1)
+        await AnchorUpdater(pair.provider.node).update()
+        assert damaged.read_text() == "{", "only the operator can say which voters to trust"
 
     # Copies of the founders' keys certify a ledger in which the voters never changed.
     async with run_voters(forged) as pair:
