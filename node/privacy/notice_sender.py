@@ -156,9 +156,11 @@ class NoticeSender:
     async def _advance(self, request: SubjectRequestState, progress: _Progress) -> bool:
         """Make one attempt, and return True if this node has nothing left to do for a request."""
         request_id = request.request_id
-        documents = await self._requests.store.fetch(request)
-        if documents.submission is None or documents.reply is None:
-            return self._requests.store.is_past_retention(request)
+        store = self._requests.store
+        documents = await store.fetch(request)
+        reply, is_lost = documents.reply, await in_thread(store.is_lost, request, documents)
+        if documents.submission is None or (reply is None and not is_lost):
+            return is_lost or store.is_past_retention(request)
         outbox = await self.outboxes.load(request_id)
         if outbox.is_recorded(request) and not self._list_unconfirmed(outbox):
             return True
@@ -166,7 +168,7 @@ class NoticeSender:
         outbox = await self.outboxes.load(request_id)
         if request.notices and outbox.until_ms and not self._list_unconfirmed(outbox):
             return True
-        if not self._requests.is_own_reply(request_id, documents.reply):
+        if reply is None or not self._requests.is_own_reply(request_id, reply):
             waited_ms = self._node.clock.now_ms() - (request.ended_ms or 0)
             if is_decider_up or waited_ms < get_outage_wait_ms(self._node.view()):
                 return False

@@ -250,6 +250,8 @@ class NoticeService:
                 has_cases = await self._store_cases(delivery)
                 await self._put_new(notice, is_incomplete=delivery.is_incomplete or not has_cases)
                 self.received_count += 1
+            elif stored.is_incomplete and not delivery.is_incomplete:
+                await self._complete(delivery)
         except Unavailable as error:
             raise RpcError(*describe_unavailable(error)) from None
         yield encode(NoticeOpening(notice, None if stored is None else self._sign(stored)))
@@ -360,9 +362,18 @@ class NoticeService:
                 has_all = False
         return has_all
 
+    async def _complete(self, delivery: NoticeDelivery) -> None:
+        """Add the cases that the holder had not found yet when it first sent a notice."""
+        is_listed = bool(delivery.exchange_ids) or delivery.notice.subject is None
+        if is_listed and await self._store_cases(delivery):
+            async with self._store_lock:
+                if stored := await in_thread(self._get_stored, delivery.notice.notice_id):
+                    await self._put(replace(stored, is_incomplete=False))
+
     async def _mark_confirmed(self, stored: _StoredNotice) -> int:
         confirmed_ms = stored.confirmed_ms or self._node.clock.now_ms()
-        await self._put(replace(stored, confirmed_ms=confirmed_ms))
+        async with self._store_lock:
+            await self._put(replace(stored, confirmed_ms=confirmed_ms))
         return confirmed_ms
 
     async def _put_new(self, notice: Notice, *, is_incomplete: bool) -> None:

@@ -1,11 +1,13 @@
 """Access logs, reports and notices after a vault is restored or a node is lost."""
 
 import asyncio
+import dataclasses
 import shutil
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from demo.cluster import Cluster
@@ -19,6 +21,7 @@ from support.usage_indexes import EVERY_SECOND, add_block, get_index
 
 from audit.proofs.verify import check_proof
 from common.i18n import Language
+from contracts.subject_requests import RequestDraft
 from node.admin.dev import _set_up_sample_grant
 from node.config import load_config
 from node.credentials.identity import load_identity
@@ -27,6 +30,7 @@ from node.exchange.vault import Vault
 from node.handlers.context import DepartmentContext
 from node.handlers.exchange_history import list_exchanges
 from node.handlers.notices import get_my_notices
+from node.handlers.subject_requests import submit_for_person
 from node.privacy import department_rpc, notice_sender, usage_index
 from node.privacy.access_report import build_access_report
 from node.privacy.notices import NoticeStatus
@@ -103,7 +107,8 @@ class Consortium:
             vault.mark_as_copy(time.time_ns() // 1_000_000)
 
     async def restore(self, name: str) -> DepartmentContext:
-        await self.stop(name)
+        if name in self.nodes:
+            await self.stop(name)
         folder = self.cluster[name].folder
         with closing(Vault(folder / "backup", load_identity(folder / "keys"))) as vault:
             vault.record_gap(time.time_ns() // 1_000_000)
@@ -227,6 +232,33 @@ def test_notices_survive_a_restore_of_either_party(tmp_path: Path) -> None:
         page = await list_exchanges(desk, STEWARD, case="A-17", reason="a complaint")
         [gap] = page.gaps
         assert not page.items and gap.from_ms < sent.received_ms < gap.until_ms
+
+    Consortium(tmp_path).run(scenario)
+
+
+def test_notice_is_sent_without_the_lost_reply_and_completed_later(tmp_path: Path) -> None:
+    async def scenario(city: Consortium) -> None:
+        await city.look_up(ADA)
+        draft = RequestDraft("rectification", REGISTRY, "It is Adah.", "residents", ("name",))
+        request = await submit_for_person(city.nodes[DESK], id_tokens.token(ADA), draft)
+        await catch_up(city.pair)
+        requests = city.nodes[REGISTRY].subject_requests
+        await requests.store.fetch(request.state)
+        city.back_up(REGISTRY)
+        city.back_up(DESK)
+        await requests.decide(request.state, "fulfilled", "Done.", actor="dpo")
+        await city.stop(REGISTRY)
+        desk, registry = await city.restore(DESK), await city.restore(REGISTRY)
+
+        found = await registry.access_history.find([ADA], "residents")
+        unfinished = dataclasses.replace(found, unsearched=frozenset([city.grant_id]))
+        with patch.object(registry.access_history, "find", return_value=unfinished):
+            while not (received := list(desk.notices.iter_received())):
+                await registry.notice_sender.poll()
+        assert [each.is_incomplete for each in received] == [True]
+        await registry.notice_sender.poll()
+        [notice] = desk.notices.iter_received()
+        assert (notice.is_incomplete, notice.cases) == (False, ("A-17",))
 
     Consortium(tmp_path).run(scenario)
 
