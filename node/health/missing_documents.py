@@ -5,7 +5,7 @@ from typing import Any
 
 from node.errors import LocalizedText
 from node.health.checks import HealthCheck, format_names
-from node.privacy.document_sync import PAGE_ITEMS, DocumentSync
+from node.privacy.document_sync import DocumentSync
 
 _KINDS = {"consent": LocalizedText("consents"), "request": LocalizedText("data subjects' requests")}
 
@@ -28,11 +28,11 @@ def check_missing_documents(syncs: Sequence[DocumentSync[Any]]) -> Iterator[Heal
                 names=format_names(sorted(parties)),
             )
             yield HealthCheck("documents", "warning", text, _REMEDY)
-        if (unread_count := sync.count_unread()) > PAGE_ITEMS:
+        if sync.has_backlog():
             text = LocalizedText(
-                "%(who)s has yet to look for %(count)s of its %(kind)s",
+                "%(who)s has yet to check %(count)s of its %(kind)s",
                 who=sync.department,
-                count=unread_count,
+                count=sync.count_unread(),
                 kind=_KINDS[sync.kind],
             )
             yield HealthCheck("documents", "warning", text, _REMEDY)

@@ -35,9 +35,9 @@ class ConsentLookup:
         values = {index_by_grant(grant, identifier) for identifier in named}
         active = await self._read_current(grant, values)
         if active is None or len(active) < len(values):  # this node may have missed some, or lag
-            is_exhaustive = await self._sync.sync_now()
+            has_all = await self._sync.sync_now() and not self._lacks_consent_to(grant)
             active = await self._read_current(grant, values)
-            if active is None or (len(active) < len(values) and not is_exhaustive):
+            if active is None or (len(active) < len(values) and not has_all):
                 raise RpcError("busy", "the provider's node is still recovering consents")
         if not active or len(active) < len(values):
             return None
@@ -45,6 +45,15 @@ class ConsentLookup:
         ends_ms = [entry.stored.valid_until_ms for entry in active.values()]
         until_ms = min(self._node.ledger_clock.now_ms() + DAY_MS, *ends_ms)
         return ConsentSet(tuple(entry.terms.consent_id for entry in active.values()), until_ms)
+
+    def _lacks_consent_to(self, grant: Grant) -> bool:
+        """Return True if a consent that may be active has yet to be fetched."""
+        return any(
+            item.state.grant_id == grant.grant_id
+            and item.state.withdrawn is None
+            and not item.state.is_replaced
+            for item in self._sync.list_missing()
+        )
 
     async def _read_current(
         self, grant: Grant, values: Collection[str]

@@ -198,6 +198,7 @@ class DocumentSync(Generic[State]):
         self._missing: dict[bytes, Item[State]] = {}  # a subset of them
         self._has_read_ledger = False
         self._rechecked_s = -math.inf
+        self._is_fetch_slow = False
         self._read_lock = asyncio.Lock()
         self._fetch_lock = asyncio.Lock()
 
@@ -223,6 +224,10 @@ class DocumentSync(Generic[State]):
         """Return the number of items that have not been compared with the vault yet."""
         head = self._node.view().get(self._list_key)
         return 0 if head is None else max(0, parse_list_head(head).count - self._seen_count)
+
+    def has_backlog(self) -> bool:
+        """Return True if more items are unread than arrive between two polls of a healthy node."""
+        return self.count_unread() > (PAGE_ITEMS if self._has_read_ledger else 0)
 
     async def read_ledger(self) -> bool:
         """Compare a page of new items with the vault. Return True if `list_missing` is exhaustive.
@@ -289,13 +294,17 @@ class DocumentSync(Generic[State]):
         return SYNC_INTERVAL_S if is_exhaustive and not self._missing else RETRY_INTERVAL_S
 
     async def sync_now(self) -> bool:
-        """Fetch documents for up to `WAIT_S`. Return True if `list_missing` is exhaustive."""
+        """Fetch documents for up to `WAIT_S`. Return True if `list_missing` is exhaustive.
+
+        After a slow attempt, as when a peer hangs, it leaves the fetching to `poll`.
+        """
         is_exhaustive = False
         with suppress(TimeoutError):
             async with asyncio.timeout(WAIT_S):
                 await self._wait_for_ledger()
                 is_exhaustive = await self.read_ledger()
-                if is_exhaustive and 0 < len(self._missing) <= PAGE_ITEMS:
+                is_quick = len(self._missing) <= PAGE_ITEMS and not self._is_fetch_slow
+                if is_exhaustive and self._missing and is_quick:
                     await self._fetch_missing()
         return is_exhaustive
 
@@ -314,8 +323,11 @@ class DocumentSync(Generic[State]):
         async with self._fetch_lock:
             unreachable: set[PartyNode] = set()  # each costs one timeout, not one per batch
             newest_first = reversed(self.list_missing())
+            started_s = time.monotonic()
             while batch := list(islice(newest_first, BATCH_ITEMS)):
                 await self._fetch_batch(batch, unreachable)
+            took_long = time.monotonic() - started_s > RPC_TIMEOUT_S / 2
+            self._is_fetch_slow = took_long and bool(self._missing)
 
     async def _fetch_batch(self, items: Sequence[Item[State]], unreachable: set[PartyNode]) -> None:
         attempts = {item.item_id: Attempt(item, self._list_peers(item)) for item in items}

@@ -221,6 +221,23 @@ def test_consent_does_not_count_while_a_later_one_from_another_portal_is_missing
     run(tmp_path, scenario)
 
 
+def test_provider_does_not_deny_a_consent_that_it_has_yet_to_fetch(tmp_path: Path) -> None:
+    async def scenario(cluster: RestorableCluster) -> None:
+        await give(cluster[DESK], cluster.grant_id, BEN)
+        await cluster.back_up(REGISTRY)
+        await give(cluster[DESK], cluster.grant_id, ADA)
+        await cluster.stop(DESK)
+        await cluster.restore(REGISTRY)
+        assert list(check_missing_documents(cluster[REGISTRY].document_syncs))
+        with pytest.raises(RpcError, match="still recovering"):
+            await cluster.would_release(ADA)
+        assert await cluster.would_release(BEN)
+        await cluster.start(DESK)
+        assert await cluster.would_release(ADA) and not await cluster.would_release(CLEO)
+
+    run(tmp_path, scenario)
+
+
 def test_empty_vault_is_filled_in_pages_and_a_restart_reads_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
