@@ -152,7 +152,7 @@ def _check_keys(config: Config, _: int) -> HealthCheck:
                 )
             return HealthCheck("keys", "ok", text)
     not_in_genesis = LocalizedText(
-        "%(node)s; not in the genesis, so it must be admitted by a governance vote", node=text
+        "%(node)s; not a founding node, so the ledger decides whether it is a member", node=text
     )
     return HealthCheck("keys", "ok", not_in_genesis)
 
@@ -241,6 +241,9 @@ def _check_tokens(config: Config, now_ms: int) -> HealthCheck:
 
 
 # Backups.
+
+REPORTED_JUMP_MS_MIN = 600_000
+"""The smallest lead of the system clock over the trusted time that causes a warning."""
 
 BACKUP_FILE = "last-backup"
 """A file in the `node.spool` directory with the Unix time of the last backup, in milliseconds."""
@@ -358,6 +361,22 @@ def check_trusted_time(reading: ClockReading) -> HealthCheck | None:
         "so that the node notices forward jumps again."
     )
     return HealthCheck("clocks", "failed", text, remedy)
+
+
+def check_clock_jump(reading: ClockReading) -> HealthCheck | None:
+    """Report a forward jump that a running node has followed, or return None."""
+    if reading.system_ms - reading.trusted_ms < REPORTED_JUMP_MS_MIN:
+        return None
+    text = LocalizedText(
+        "this machine's clock has jumped ahead, or the machine was suspended. It now shows "
+        "%(clock)s",
+        clock=format_time(reading.system_ms),
+    )
+    remedy = LocalizedText(
+        "If that time is wrong, correct the clock and its time server at once. Otherwise this "
+        "warning ends by itself within nine hours."
+    )
+    return HealthCheck("clocks", "warning", text, remedy)
 
 
 def check_clocks(peers: Sequence[PeerState], *, own_skew_ms: int, tolerance_ms: int) -> HealthCheck:

@@ -33,6 +33,9 @@ from node.system.threads import in_thread
 INTERVAL_S = 60.0
 """Time between measurements. Each reads one state value per period and a few per grant."""
 
+RECOVERY_INTERVAL_S = 5.0
+"""Time between measurements while a restored node counts what it has lost."""
+
 MARGIN_MS = 60_000
 """Allows for the jobs' polling, which matters only if the index interval is very short."""
 
@@ -105,13 +108,17 @@ class LatenessMonitor:
         await run_periodically(self.poll, interval_s=INTERVAL_S)
 
     async def poll(self) -> float | None:
-        """Update `report`. Returns the seconds until a retry if there is no certified block."""
+        """Update `report`. Returns the seconds until the next poll if that is due early."""
         if self._node.certificate is None:
             return 1.0
-        self.report = await in_thread(self._measure)
-        return None
+        counting = await in_thread(self._list_counting_departments)
+        self.report = await in_thread(self._measure, counting)
+        return RECOVERY_INTERVAL_S if counting else None
 
-    def _measure(self) -> LatenessReport:
+    def _list_counting_departments(self) -> list[str]:
+        return [x.name for x in self.departments if x.indexer.unindexed.is_counting_losses()]
+
+    def _measure(self, counting: Sequence[str]) -> LatenessReport:
         report = LatenessReport(get_setting(self._node.view(), "index-interval-ms") + MARGIN_MS)
         for name, iter_delays in (
             ("usage-index", self._iter_index_delays),
@@ -130,13 +137,22 @@ class LatenessMonitor:
         with catch_as_failed_check("usage-index", report.checks):
             report.checks.extend(self._check_missing_indexes())
         with catch_as_failed_check("openings", report.checks):
-            report.checks.extend(self._check_openings())
+            report.checks.extend(self._check_openings(counting))
         return report
 
-    def _check_openings(self) -> Iterator[HealthCheck]:
+    def _check_openings(self, counting: Sequence[str]) -> Iterator[HealthCheck]:
         """State the number of unopened receipts. It is a warning until the ledger states it too."""
         view = self._node.view()
         for name, indexer, _ in self.departments:
+            if name in counting:
+                text = LocalizedText(
+                    "the receipts of %(name)s that cannot be opened since its restore are still "
+                    "being counted",
+                    name=name,
+                )
+                remedy = LocalizedText("Wait until the node has caught up and built its indexes.")
+                yield HealthCheck("openings", "warning", text, remedy)
+                continue
             count = published = 0
             for number in get_provider_periods(view, name).retained:
                 latest = get_latest_index(view, name, number)

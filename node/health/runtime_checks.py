@@ -24,6 +24,7 @@ from node.health.checks import (
     LocalStats,
     PeerState,
     State,
+    check_clock_jump,
     check_clocks,
     check_issuers,
     check_peers,
@@ -123,6 +124,7 @@ class Health:
         self.document_syncs: Sequence[DocumentSync[Any]] = ()
         self._installed = VERSION
         self._peer_syncs_ms: dict[str, int] = {}
+        self._unresponsive_voters: set[NodeId] = set()
         self._is_healthy = False
         self._cache_expires_s = 0.0
 
@@ -176,7 +178,8 @@ class Health:
         """Query the other voters' disks while elections repeat or one is slow, until cancelled."""
 
         async def query_if_needed() -> None:
-            if self._peer_syncs_ms or self._check_elections(has_slow_disk=False).state != "ok":
+            has_findings = self._peer_syncs_ms or self._unresponsive_voters
+            if has_findings or self._check_elections(has_slow_disk=False).state != "ok":
                 await self._query_peer_disks()
 
         await run_periodically(query_if_needed, interval_s=PEER_POLL_INTERVAL_S)
@@ -184,6 +187,7 @@ class Health:
     async def _query_peer_disks(self) -> None:
         network = self._node.network
         assert network is not None, "the node has been started"
+        unresponsive = set()
 
         async def query(peer: NodeId) -> int:
             try:
@@ -191,12 +195,16 @@ class Health:
                     chunks = network.call(peer, HEALTH_METHOD, b"", timeout_s=PEER_TIMEOUT_S)
                     data = await read_response(chunks, PEER_RESPONSE_BYTES_MAX)
                 return msgspec.json.decode(data, type=HealthResponse).slow_sync_ms
-            except (PeerUnavailable, RpcError, TimeoutError, msgspec.DecodeError, RecursionError):
+            except (PeerUnavailable, TimeoutError):
+                unresponsive.add(peer)
+                return 0
+            except (RpcError, msgspec.DecodeError, RecursionError):
                 return 0
 
         voters = [voter for voter in self._node.tip().voters.voters if voter in network.connected]
         results = zip(voters, await asyncio.gather(*map(query, voters)), strict=True)
         self._peer_syncs_ms = {self.describe_node(voter): ms for voter, ms in results if ms}
+        self._unresponsive_voters = unresponsive
 
     def live_checks(self) -> list[HealthCheck]:
         """Check the latency, ledger, peers, clocks, version, issuers, alarms and late work."""
@@ -302,6 +310,8 @@ class Health:
         ahead = node.alarms.get_details("ledger-ahead")
         if ahead and check.state == "ok":
             return HealthCheck("clocks", "warning", ahead[-1], ALARMS["ledger-ahead"].remedy)
+        if check.state == "ok":
+            return check_clock_jump(node.clock.read()) or check
         return check
 
     def _check_version(self) -> HealthCheck:
@@ -486,6 +496,8 @@ class Health:
         node = self._node
         connected = frozenset() if node.network is None else node.network.connected
         reached = connected | {node.identity.node_id}
+        if node.replica.raft.leader is None:
+            reached -= self._unresponsive_voters  # a hung node's connection stays open for a while
         for voters in node.tip().voters.sets():
             byzantine_voters = node.genesis.genesis.byzantine_voters
             needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)

@@ -93,6 +93,7 @@ class AccessTableUpdater:
         self._settled_ms = settled_ms
         self._finished_periods: set[int] = set()
         self._lost: dict[int, dict[bytes, AccessCursor]] = {}  # cursors with unopened receipts
+        self._has_counted = False
         self._update_lock = asyncio.Lock()
 
     async def run(self) -> None:
@@ -114,7 +115,12 @@ class AccessTableUpdater:
                 await self.update(period)
             except Unavailable:  # the indexer and the stores report their own faults
                 pause_s = RETRY_S
+        self._has_counted |= pause_s is None
         return pause_s
+
+    def is_counting_losses(self) -> bool:
+        """Return True if the vault was restored, and `count_unopened` may be too low. Blocking."""
+        return not self._has_counted and bool(self._vault.list_gaps())
 
     def count_unopened(self, number: int) -> dict[bytes, int]:
         """Count a period's unopened receipts that no index covers yet, by grant id. Blocking.

@@ -511,9 +511,9 @@ class Node:
             )
         if member is None:
             log.warning(
-                "this node is not a member yet",
+                "this node has not been admitted, or has not learned of it yet",
                 node=self.identity.node_id.hex(),
-                remedy="ask a member to propose its enrolment with `concordat consortium propose`",
+                remedy="unless the members have voted, ask one of them to propose its enrolment",
             )
 
     def _list_peers(self) -> list[Peer]:

@@ -115,6 +115,18 @@ def test_jump_while_running_reaches_no_block(tmp_path: Path, clock: SystemClock)
     event_loop.run(scenario())
 
 
+def test_jump_below_the_limit_is_reported_at_once(tmp_path: Path, clock: SystemClock) -> None:
+    async def scenario() -> None:
+        async with running(create_configs(tmp_path, "housing")) as (department,):
+            await write(department)
+            for days in (0, 1):
+                clock.days_ahead = days
+                [check] = (x for x in department.health.live_checks() if x.name == "clocks")
+                assert ("has jumped ahead" in check.text) == bool(days)
+
+    event_loop.run(scenario())
+
+
 def test_leader_on_hold_follows_others_without_signing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

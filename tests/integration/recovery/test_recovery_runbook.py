@@ -7,21 +7,26 @@ the node accepts writes again.
 import os
 import shlex
 import shutil
+import signal
 import sqlite3
 import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 
 import httpx2
 import pytest
 from demo.cluster import Cluster, build_command
 from faults.load import has_converged, offer, verify, wait_for
+from support import event_loop
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.runbook_commands import page_section
 
 from cli.output import CommandError
+from node.admin.doctor.running_node import check_running_node
+from node.config import load_config
 
 pytestmark = pytest.mark.slow
 
@@ -248,7 +253,15 @@ def test_lost_quorum(city: City) -> None:
     """The voters' disks are intact, so restarting them is enough."""
     tourism = city.cluster["tourism"]
     for each in (city.health, tourism):
+        assert each.process is not None
+        each.process.send_signal(signal.SIGSTOP)  # its connections stay open
+    status = partial(city.housing.client("operator").get, "/v1/status")
+    wait_for(lambda: status()["leader"] is None, "the loss of the leader")
+    checks = event_loop.run(check_running_node(load_config(city.housing.folder / "node.toml")))
+    [ledger] = (check for check in checks if check.name == "ledger")
+    for each in (city.health, tourism):
         each.kill()
+    assert "health at" in ledger.text and "tourism at" in ledger.text
     with pytest.raises(CommandError, match=r"no-leader|unknown-outcome|busy"):
         city.housing.client("steward").post("/v1/datasets", offer("alone"))
     with pytest.raises(CommandError, match="access-not-logged: No data is shown"):

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, closing
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from demo.cluster import Cluster
@@ -34,6 +34,7 @@ from node.handlers.subject_requests import submit_for_person
 from node.privacy import department_rpc, notice_sender, usage_index
 from node.privacy.access_report import build_access_report
 from node.privacy.notices import NoticeStatus
+from node.privacy.unindexed_accesses import AccessTableUpdater
 from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow
@@ -177,6 +178,8 @@ def test_restored_provider_states_its_loss(tmp_path: Path) -> None:
 def test_loss_is_stated_before_the_next_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(AccessTableUpdater, "run", AsyncMock(return_value=None))
+
     async def scenario(city: Consortium) -> None:
         await city.look_up(BEN)
         await city.publish_index()
@@ -186,6 +189,8 @@ def test_loss_is_stated_before_the_next_index(
         registry = await city.restore(REGISTRY)
         state = get_index(registry)
         assert state is not None
+        await registry.health.lateness.poll()
+        assert any("still being counted" in x.text for x in registry.health.lateness.report.checks)
         monkeypatch.setattr(registry.usage_indexer, "settled_ms", lambda: state.index.until_ms)
         await registry.usage_indexer.poll()
 
@@ -196,6 +201,7 @@ def test_loss_is_stated_before_the_next_index(
         assert "incomplete" in report.notes[0] and "cannot be attributed" in str(report.rows[0])
         [provider] = (await fetch_access_log(city.pair, id_tokens.token(ADA))).providers
         assert provider.missing and provider.missing.code == "receipts-unopened"
+        await registry.usage_indexer.unindexed.poll()
         await registry.health.lateness.poll()
         [check] = (x for x in registry.health.lateness.report.checks if x.name == "openings")
         assert check.state == "warning" and check.text.startswith("1 of the receipts")
