@@ -152,7 +152,7 @@ def _check_keys(config: Config, _: int) -> HealthCheck:
                 )
             return HealthCheck("keys", "ok", text)
     not_in_genesis = LocalizedText(
-        "%(node)s; not a founding node, so the ledger decides whether it is a member", node=text
+        "%(node)s; not in the genesis; it is a member if admitted by a governance vote", node=text
     )
     return HealthCheck("keys", "ok", not_in_genesis)
 
