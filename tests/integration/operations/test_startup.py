@@ -141,6 +141,8 @@ def test_data_directory_of_another_ledger_is_refused(tmp_path: Path) -> None:
         said = (other["housing"].folder / "node.log").read_text().splitlines()
         assert sum(line.startswith("ready ") for line in said) == 1
         events = [json.loads(line)["event"] for line in said if not line.startswith("ready ")]
+        if events[1] == "election campaign started":  # a sole voter often wins before it is logged
+            del events[1]
         assert events == ["node started", "leader elected", "leader lost", "node stopped"]
         third = Cluster(tmp_path / "third", {"housing": "A third Housing Bureau"})
         third.folder.mkdir()
