@@ -13,6 +13,9 @@ CHROMIUM = "/usr/bin/chromium"
 
 PAGE_BYTES_MAX = 150_000
 
+EXPECT_TIMEOUT_MS = 60_000
+"""Ends an assertion that never becomes true. Playwright's 5 s would test the machine's speed."""
+
 
 def needs_browser() -> None:
     """Skip the test if no browser is installed, or fail if CI=true."""
@@ -38,6 +41,7 @@ def expect(locator: "Locator") -> "LocatorAssertions":
     """Playwright's `expect`, imported lazily because the package is optional."""
     from playwright.sync_api import expect as expected
 
+    expected.set_options(timeout=EXPECT_TIMEOUT_MS)
     return expected(locator)
 
 
