@@ -42,7 +42,7 @@ def find_ids(source: KeyValueReader, hex_prefix: str, *, kind: str) -> list[str]
         return _find_exchange_ids(source, hex_prefix)
     prefix, padding = KEY_PREFIXES[kind], len(hex_prefix) % 2
     first, last = (prefix + bytes.fromhex(hex_prefix + padding * digit) for digit in "0f")
-    entries = source.scan(first, last + b"\xff" * 32)
+    entries = source.scan(first, store_keys.prefix_end(last))
     return [key[len(prefix) :].hex() for key, _ in islice(entries, 2)]
 
 
@@ -50,7 +50,7 @@ def _find_exchange_ids(source: KeyValueReader, hex_prefix: str) -> list[str]:
     start = bytes.fromhex(hex_prefix[: len(hex_prefix) // 2 * 2])
     found = {
         item[EXCHANGE_ID].hex()
-        for _, data in source.scan(store_keys.ATTACHED, store_keys.ATTACHED + b"\xff" * 9)
+        for _, data in source.scan(store_keys.ATTACHED, store_keys.prefix_end(store_keys.ATTACHED))
         if start in data
         for item in _read_items(data)
     }

@@ -450,7 +450,7 @@ def _find_valid_grant(desk: DepartmentContext, request: GrantRequest) -> bytes |
     """Return the id of the service desk's valid grant for the same data, or None."""
     view, now_ms = desk.node.view(), desk.node.ledger_clock.now_ms()
     prefix = store_keys.STATE_VALUE + b"grant/"
-    for _, value in view.reader.scan(prefix, prefix + b"\xff"):
+    for _, value in view.reader.scan(prefix, store_keys.prefix_end(prefix)):
         grant = parse_grant(value)
         has_same_scope = _request_scope(grant.request) == _request_scope(request)
         if grant.consumer == desk.node.department and has_same_scope:

@@ -175,7 +175,7 @@ class GrantCache:
         tree_size = 0 if encoded_tip is None else parse_tip(encoded_tip).tree_size
         if self._tree_size is None or tree_size - self._tree_size > INCREMENTAL_LEAVES_MAX:
             self._summaries = {}
-            for _, value in view.reader.scan(_PREFIX, _PREFIX[:-1] + b"0"):  # "0" follows "/"
+            for _, value in view.reader.scan(_PREFIX, store_keys.prefix_end(_PREFIX)):
                 self._index(view, parse_grant(value))
         else:
             for grant_id in self._changed_grant_ids(view, self._tree_size, tree_size):

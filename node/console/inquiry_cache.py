@@ -78,7 +78,7 @@ class InquiryCache:
 
     def _new_inquiries(self, view: StateView) -> Iterator[InquiryState]:
         start = _LIST_PREFIX + self._indexed_count.to_bytes(8, "big")
-        for _, inquiry_id in view.reader.scan(start, _LIST_PREFIX + b"\xff" * 8):
+        for _, inquiry_id in view.reader.scan(start, store_keys.prefix_end(_LIST_PREFIX)):
             inquiry = get_inquiry(view, inquiry_id)
             assert inquiry is not None, "a listed inquiry is in the state"
             yield inquiry

@@ -48,7 +48,7 @@ def iter_offered_datasets(view: StateView, *, after: str = "") -> Iterator[Datas
 def iter_latest_items(reader: StoreReader, list_key: bytes, count: int) -> Iterator[bytes]:
     """Iterate over the last `count` items of an append-only list, newest first."""
     prefix = store_keys.LIST_ITEM + store_keys.hash_key(list_key)
-    rows = reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
+    rows = reader.scan(prefix, store_keys.prefix_end(prefix), reverse=True)
     return (item for _, item in islice(rows, count))
 
 

@@ -145,7 +145,7 @@ class AutoApprover:
     def _datasets_with_policy(self) -> Iterator[str]:
         """Yield the names of this department's datasets that have or had a policy."""
         prefix = store_keys.state_key(policy_key(self._author.department, ""))
-        for key, _ in self._node.store.scan(prefix, prefix + b"\xff"):
+        for key, _ in self._node.store.scan(prefix, store_keys.prefix_end(prefix)):
             yield key.removeprefix(prefix).decode("ascii")
 
     def _has_policy(self) -> bool:

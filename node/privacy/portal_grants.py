@@ -20,7 +20,7 @@ from contracts.limits import Limits
 from contracts.state import View, consumer_grants_list, dataset_key
 from contracts.vocabularies import SUBJECT_ACCESS_TERMS
 from ledger.codec import Format, encode
-from ledger.store_keys import LIST_ITEM, hash_key, state_key
+from ledger.store_keys import LIST_ITEM, hash_key, prefix_end, state_key
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import TIMEOUT_S
 from node.privacy.access_log import DESCRIPTION
@@ -86,7 +86,7 @@ class PortalGrantManager:
     def _has_personal_data(self) -> bool:
         """Return True if this department has published a dataset with a subject field."""
         prefix = state_key(dataset_key(self._author.department, ""))
-        entries = self._node.store.scan(prefix, prefix + b"\xff")
+        entries = self._node.store.scan(prefix, prefix_end(prefix))
         return any(parse_dataset(value).subject_field is not None for _, value in entries)
 
     def _needs_grant(self, provider: str) -> bool:
@@ -137,7 +137,7 @@ def latest_portal_grant(node: Node, portal: str, provider: str) -> Grant | None:
 def iter_grants(node: Node, list_key: bytes) -> Iterator[Grant]:
     """Yield the grants in a list on the ledger, newest first."""
     view, prefix = node.view(), LIST_ITEM + hash_key(list_key)
-    for _, grant_id in node.store.scan(prefix, prefix + b"\xff" * 8, reverse=True):
+    for _, grant_id in node.store.scan(prefix, prefix_end(prefix), reverse=True):
         grant = get_grant(view, grant_id)
         assert grant is not None, "a listed grant is in the state"
         yield grant

@@ -250,7 +250,7 @@ class SnapshotSource:
                 yield from merge(((key, self._dirty_pages[key]) for key in dirty), stored)
             case store_keys.LIST_ITEM:
                 for prefix in self._list_prefixes[bisect_left(self._list_prefixes, start[:33]) :]:
-                    yield from scan(max(start, prefix), prefix + b"\xff" * 9)
+                    yield from scan(max(start, prefix), prefix_end(prefix))
             case _:
                 yield from scan(start, prefix_end(kind))
 

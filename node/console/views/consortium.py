@@ -202,7 +202,7 @@ def _build_members_table(
 def _closed_proposals(view: StateView, now_ms: int) -> Iterator[Proposal]:
     """Yield the proposals that no longer accept ballots, newest first."""
     prefix = store_keys.LIST_ITEM + store_keys.hash_key(PROPOSALS_LIST)
-    for _, proposal_id in view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True):
+    for _, proposal_id in view.reader.scan(prefix, store_keys.prefix_end(prefix), reverse=True):
         proposal = get_proposal(view, proposal_id)
         if proposal is not None and not is_open(proposal, time_ms=now_ms):
             yield proposal

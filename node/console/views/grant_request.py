@@ -424,7 +424,7 @@ def _latest_used_grant(view: StateView, grant: Grant) -> Grant | None:
         consumer_grants_list(grant.consumer, grant.request.provider, grant.request.dataset)
     )
     prefix = store_keys.LIST_ITEM + list_key
-    newest_first = view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
+    newest_first = view.reader.scan(prefix, store_keys.prefix_end(prefix), reverse=True)
     for _, grant_id in islice(newest_first, EARLIER_GRANTS_MAX + 1):  # + 1 for this grant
         earlier = get_grant(view, grant_id)
         if earlier is not None and earlier.exchanges:
@@ -442,7 +442,7 @@ def _requested_fields(
     requested: set[str] = set()
     sample_size = 0
     prefix = store_keys.LIST_ITEM + hash_key(receipts_list(grant.grant_id))
-    newest_first = view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
+    newest_first = view.reader.scan(prefix, store_keys.prefix_end(prefix), reverse=True)
     items = chain.from_iterable(_receipt_items(view, list_entry) for _, list_entry in newest_first)
     for item in islice(items, SAMPLED_EXCHANGES_MAX):
         entry = department.vault.get(parse_item(item).exchange_id)

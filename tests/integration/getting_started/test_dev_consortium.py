@@ -4,6 +4,7 @@ import os
 import re
 import signal
 import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,10 @@ import httpx2
 import pytest
 from demo.cluster import build_command, free_ports
 from faults.load import wait_for
+from support import bulk_pair
 from support.dev_consortium import run_dev_consortium
+
+from ledger import store_keys
 
 ROLES = ("app", "steward", "delegate", "auditor", "dpo", "operator")
 
@@ -117,3 +121,23 @@ def test_printed_commands_work_and_custom_source_can_be_added(tmp_path: Path) ->
         [get] = re.findall(r"^  (curl .*\\\n.*)$", (tmp_path / "log").read_text(), re.MULTILINE)
         assert second.grant_id != first.grant_id and "Ada Example" in paste(get)
         assert "1990-01-31" in paste(lookup.replace(first.url, second.url))
+
+
+@pytest.mark.slow
+def test_restart_reuses_sample_grant_whose_id_starts_with_ff(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An id starts with a time bucket, whose first byte is 0xFF for 17 minutes in 3.1 days."""
+    now_ms = time.time_ns() // 1_000_000
+    monkeypatch.setattr(store_keys, "_BUCKET_MS", now_ms // 0xFF80)
+    grant_ids = []
+
+    async def collect_grant_id(pair: bulk_pair.BulkPair) -> None:
+        grant_ids.append(pair.grant_id)
+
+    bulk_pair.run(tmp_path, collect_grant_id)
+    bulk_pair.run(tmp_path, collect_grant_id)
+
+    first, second = grant_ids
+    assert first.startswith("ff")
+    assert second == first
