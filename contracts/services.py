@@ -97,17 +97,23 @@ class Operation(Format, frozen=True):
         method: `POST` for SOAP.
         path: For REST, the path template relative to the base URL, such as `/persons/{id}`. For
             SOAP, the name of the element in the body, as `{namespace}name`.
-        parameters: The query parameters that a request may have.
+        parameters: The declared query parameters.
         headers: The request headers that are forwarded in addition to the standard ones, in
             lowercase.
-        request_types: The media types that a request body may have, or empty if there is no body.
-        response_headers: The response headers that are returned in addition to the standard ones,
-            in lowercase.
+        request_types: The declared media types of the request body.
+        response_headers: The declared response headers, in lowercase. They are returned even under
+            a grant that withholds fields.
         request_subjects: Where a request names persons. A call that names anybody is a lookup.
         response_subjects: Where a response has identifiers of persons.
         response_fields: If there are any, a response keeps only the granted ones.
         soap_action: The operation's SOAP action, which may be empty.
         idempotent: Whether a write may be sent again if its outcome is unknown.
+        closed: Whether undeclared parameters and bodies are refused under every grant.
+        paging_members: JSONPath queries for the members of a response that link its pages or count
+            its items, such as `$.next`. They are kept when response fields are withheld.
+        document_types: The media types of responses that no locator can read, such as PDF, and that
+            are only about the persons whom the request names. Any other response that cannot be
+            searched makes the call a search.
     """
 
     name: OperationName
@@ -124,6 +130,9 @@ class Operation(Format, frozen=True):
     discriminator: Discriminator | None = None
     soap_action: Expression = ""
     idempotent: bool = False
+    closed: bool = False
+    paging_members: Annotated[tuple[Expression, ...], Meta(max_length=64)] = ()
+    document_types: HttpNames = ()
 
     def select_fields(self, granted: Collection[str]) -> tuple[str, ...]:
         """Return the fields of a call: the operation's name, then its granted response fields."""
@@ -137,12 +146,15 @@ class Service(Format, frozen=True):
         description_digest: SHA-256 of the OpenAPI or WSDL file, which the provider's node serves.
         xroad_id: The identifier by which X-Road clients address the service, or empty. It is
             `instance/class/member/subsystem`, followed by `/service` for REST.
+        unpublished_paths: Path templates that the service has, but that are not published. Requests
+            for them are refused, so that `/persons/{id}` does not reach `/persons/export`.
     """
 
     protocol: Literal["rest", "soap"]
     description_digest: Hash
     operations: Annotated[tuple[Operation, ...], Meta(min_length=1, max_length=OPERATIONS_MAX)]
     xroad_id: Expression = ""
+    unpublished_paths: Annotated[tuple[Expression, ...], Meta(max_length=1024)] = ()
 
     def get_operation(self, name: str) -> Operation | None:
         """Return the operation with this name, or None."""

@@ -267,12 +267,16 @@ _OPERATION = fields(
     ),
     soap_action=_EXPRESSION,
     idempotent=boolean,
+    closed=boolean,
+    paging_members=array(_EXPRESSION, maximum=64),
+    document_types=_NAMES,
 )
 _SERVICE = fields(
     protocol=literal("rest", "soap"),
     description_digest=HASH,
     operations=array(_OPERATION, minimum=1, maximum=256),
     xroad_id=_EXPRESSION,
+    unpublished_paths=array(_EXPRESSION, maximum=1024),
 )
 DATASET = fields(
     publisher=NAME,

@@ -126,7 +126,8 @@ def _convert_service(interface: ServiceInterface) -> Service:
     except (msgspec.ValidationError, InvalidDescription) as error:
         raise Problem("invalid-request", f"service.operations: {error}") from None
     digest = bytes.fromhex(interface.description_digest)
-    return Service(interface.protocol, digest, operations, interface.xroad_id)
+    unpublished_paths = tuple(interface.unpublished_paths)
+    return Service(interface.protocol, digest, operations, interface.xroad_id, unpublished_paths)
 
 
 def _locator_warnings(current: Service, changed: ServiceInterface) -> list[str]:

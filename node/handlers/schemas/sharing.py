@@ -170,9 +170,13 @@ class ServiceOperation(RequestModel):
         path: For REST, a template such as `/persons/{id}`. For SOAP, the element in the body, as
             `{namespace}name`.
         headers, response_headers: Those forwarded in addition to the standard ones, in lowercase.
-        request_types: The media types that a request body may have.
+        request_types: The declared media types of the request body.
         discriminator: Needed if several operations have the same method and path.
         idempotent: Whether a write may be sent again if its outcome is unknown.
+        closed: Whether undeclared parameters and bodies are refused under every grant.
+        paging_members: JSONPath queries for the links and counts that survive field filtering.
+        document_types: Response types that no locator can read, such as PDF, and that are only
+            about the persons whom the request names.
     """
 
     name: FieldName
@@ -189,6 +193,9 @@ class ServiceOperation(RequestModel):
     discriminator: ServiceDiscriminator | None = None
     soap_action: Expression = ""
     idempotent: bool = False
+    closed: bool = False
+    paging_members: list[Expression] = Field(default_factory=list, max_length=64)
+    document_types: list[HttpName] = Field(default_factory=list, max_length=64)
 
 
 class ServiceInterface(RequestModel):
@@ -197,12 +204,15 @@ class ServiceInterface(RequestModel):
     Attributes:
         description_digest: SHA-256 of the OpenAPI or WSDL file.
         xroad_id: `instance/class/member/subsystem`, followed by `/service` for REST. May be empty.
+        unpublished_paths: Path templates of the service whose requests are refused, even if they
+            also match a published operation.
     """
 
     protocol: Literal["rest", "soap"]
     description_digest: Hex32
     operations: list[ServiceOperation] = Field(min_length=1, max_length=OPERATIONS_MAX)
     xroad_id: Expression = ""
+    unpublished_paths: list[Expression] = Field(default_factory=list, max_length=1024)
 
 
 class DatasetBody(RequestModel):
