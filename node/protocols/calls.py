@@ -86,7 +86,8 @@ def parse_request(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
     )
     if len(encode_call(call)) > QUERY_BYTES_MAX:
         raise invalid_call(f"the URL, headers and identifiers exceed {QUERY_BYTES_MAX} bytes")
-    return ParsedRequest(operation, call, request.body, xroad)
+    spellings = frozenset(each.text if isinstance(each, Number) else str(each) for each in values)
+    return ParsedRequest(operation, call, request.body, xroad, spellings)
 
 
 def named_subjects(dataset: Dataset, parsed: ParsedRequest, fields: Sequence[str]) -> Subjects:
