@@ -13,6 +13,8 @@ Code that serves data never imports this package, as the import layers enforce.
 | read those files                                  | `openapi`,      |
 |                                                   | `json_schemas`, |
 |                                                   | `wsdl`          |
+| merge a description's files, or download them     | `bundles`       |
+| divide a large interface into several services    | `service_parts` |
 | recognize personal identifiers by name            | `identifiers`   |
 | apply a steward's corrections to such a proposal  | `review`        |
 | add a source to node.toml                         | `config_editor` |

@@ -32,6 +32,14 @@ class InvalidDescription(Exception):
         self.remedy = remedy
 
 
+def describe_missing_file(reference: str) -> str:
+    """Return the warning for a reference that leads out of the description."""
+    return (
+        f"{reference} is not in the file, so the parameters and persons that it describes are "
+        "missing; `concordat dataset add-service` reads it from the description's folder"
+    )
+
+
 class UnsupportedOperation(Exception):
     """One operation cannot be published. The message is the reason."""
 
@@ -85,6 +93,11 @@ class StepBudget:
                 "the description is too large once its references are followed",
                 "Publish a file with fewer operations.",
             )
+
+
+def is_xml(data: bytes) -> bool:
+    """Return whether a file begins like XML in UTF-8 or UTF-16."""
+    return data.lstrip(b"\xef\xbb\xbf\xff\xfe\0 \t\r\n").startswith(b"<")
 
 
 def split_words(name: str) -> list[str]:

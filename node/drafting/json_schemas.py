@@ -13,7 +13,7 @@ from urllib.parse import unquote
 import yaml
 
 from node.drafting.identifiers import IdentifierMatcher
-from node.drafting.interfaces import InvalidDescription, StepBudget
+from node.drafting.interfaces import InvalidDescription, StepBudget, describe_missing_file
 
 NESTING_MAX = 200
 """Maximum depth of a YAML document."""
@@ -30,13 +30,17 @@ _ENVELOPE_MEMBER = re.compile(
 )
 
 
-def parse_document(data: bytes) -> Any:
-    """Parse JSON or YAML. Raises InvalidDescription."""
+def parse_document(data: bytes, unquoted: type[str] = str) -> Any:
+    """Parse JSON or YAML. Raises InvalidDescription.
+
+    Args:
+        unquoted: The type of YAML's scalars without quotation marks. The others are plain strings.
+    """
     try:
         try:
             return json.loads(data)
         except ValueError:
-            return _parse_yaml(data)
+            return _parse_yaml(data, unquoted)
     except RecursionError:
         raise InvalidDescription("the description is nested too deeply") from None
     except yaml.YAMLError as error:
@@ -44,7 +48,7 @@ def parse_document(data: bytes) -> Any:
         raise InvalidDescription(f"the file is not JSON, YAML or XML: {reason}") from None
 
 
-def _parse_yaml(data: bytes) -> Any:
+def _parse_yaml(data: bytes, unquoted: type[str]) -> Any:
     """Build the document from parser events, with every scalar as a string.
 
     PyYAML's own loaders overflow the C stack on deep nesting, take exponential time on nested merge
@@ -64,7 +68,7 @@ def _parse_yaml(data: bytes) -> Any:
             is_list = isinstance(event, yaml.SequenceEndEvent)
             value = anchors[anchor] = items if is_list else _build_mapping(items, budget)
         elif isinstance(event, yaml.ScalarEvent):
-            value = anchors[event.anchor] = event.value
+            value = anchors[event.anchor] = event.value if event.style else unquoted(event.value)
         elif isinstance(event, yaml.AliasEvent):
             value = anchors.get(event.anchor)
         else:
@@ -97,6 +101,18 @@ def as_text(value: object) -> str:
     """Return the start of a scalar as YAML spells it, or else an empty string."""
     text = json.dumps(value) if isinstance(value, int | float) else value
     return text[:2000].encode(errors="replace").decode() if isinstance(text, str) else ""
+
+
+def follow_pointer(document: Any, fragment: str) -> Any:
+    """Return what a JSON Pointer in a URL's fragment selects (RFC 6901 §6), or None."""
+    anchor, *tokens = unquote(fragment).split("/")
+    found = None if anchor else document
+    for token in tokens:
+        if isinstance(found, list) and re.fullmatch("[0-9]{1,9}", token):
+            found = found[int(token)] if int(token) < len(found) else None
+        else:
+            found = as_node(found).get(token.replace("~1", "/").replace("~0", "~"))
+    return found
 
 
 def append_member(path: str, name: str) -> str:
@@ -150,18 +166,13 @@ class SchemaReader:
         return node
 
     def _look_up(self, reference: str) -> Node:
-        found: Any = self._document if reference.startswith("#/") else None
-        for token in unquote(reference).split("/")[1:]:
-            self._budget.spend()
-            if isinstance(found, list):
-                self._budget.spend(len(found))
-                found = {str(index): item for index, item in enumerate(found)}
-            found = as_node(found).get(token.replace("~1", "/").replace("~0", "~"))
-        if found is None:
-            self.warnings.append(
-                f"{reference.partition('#')[0] or reference} is not in the file and was not read; "
-                "parameters and persons that it describes are missing"
-            )
+        file, _, fragment = reference.partition("#")
+        self._budget.spend(fragment.count("/"))
+        found = None if file else follow_pointer(self._document, fragment)
+        if file:
+            self.warnings.append(describe_missing_file(file))
+        elif found is None:
+            self.warnings.append(f"{reference} is not in the file; correct the reference")
         return as_node(found)
 
     def get_variants(self, schema: object) -> tuple[str, dict[str, Node]]:

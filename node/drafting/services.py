@@ -23,18 +23,17 @@ from node.drafting.interfaces import (
     InvalidDescription,
     OperationDraft,
     SkippedOperation,
+    is_xml,
     split_words,
     to_title,
 )
 from node.drafting.openapi import read_openapi
+from node.drafting.service_parts import Size, assign_parts
 from node.drafting.wsdl import read_wsdl
 from node.sources.service import DESCRIPTION_BYTES_MAX
 
 FILE_OPERATIONS_MAX = 2_000
 """Maximum number of operations in an OpenAPI or WSDL file."""
-
-NAMES_BYTES_MAX = 5_000
-"""Budget for all field names, so that a grant of everything fits a record header of 8 kB."""
 
 _OPERATION: Decoder[Operation] = Decoder(Operation, what="operation", bytes_max=DOCUMENT_BYTES_MAX)
 
@@ -46,6 +45,7 @@ class ServiceProposal:
     Attributes:
         url: The base URL or SOAP endpoint that the file names, or empty.
         previous: The published description that this one would replace, if any.
+        parts: The names of the operations of each service into which `description` is divided.
     """
 
     description: Description
@@ -53,6 +53,7 @@ class ServiceProposal:
     warnings: tuple[str, ...]
     url: str
     previous: Description | None
+    parts: tuple[frozenset[str], ...]
 
     @property
     def service(self) -> Service:
@@ -68,6 +69,7 @@ def propose_service(
     operations: Collection[str] = (),
     xroad_id: str = "",
     previous: Description | None = None,
+    parts: Sequence[Collection[str]] | None = None,
 ) -> ServiceProposal:
     """Propose a description. This call blocks, but opens no file and no connection.
 
@@ -77,12 +79,14 @@ def propose_service(
         operations: The names of the operations to propose, or empty for all.
         previous: The published description. Its operations keep their names, effects, subject
             locators and response fields.
+        parts: The names of the operations in each published part (`service_parts`), if the
+            proposal may need several services. With None, what does not fit into one is skipped.
 
     Raises:
         InvalidDescription: The file cannot be read, or has no operation that can be published.
     """
     matcher = IdentifierMatcher(identifiers)
-    interface = _read_interface(data, matcher)
+    interface = _read_interface(data, matcher, identifiers)
     if matcher.kind is None:
         matcher = IdentifierMatcher(accepts_keys=True)
         interface = _read_interface(data, matcher)
@@ -93,7 +97,8 @@ def propose_service(
         )
     old = previous.service.operations if previous and previous.service else ()
     drafts = _select(interface, _name_operations(interface, old), operations, old)
-    proposed = _limit_fields([draft.operation for draft in drafts], old, interface.warnings)
+    divided = _divide(interface, drafts, old, parts)
+    proposed = tuple(operation for part in divided for operation in part)
     summaries = {draft.operation.name: to_title(draft.summary) for draft in drafts}
     base = previous or Description(to_title(interface.title) or "Service", "", (), None)
     xroad_id = xroad_id or (base.service.xroad_id if base.service else "")
@@ -105,6 +110,7 @@ def propose_service(
         tuple(dict.fromkeys(interface.warnings)),
         interface.url,
         previous,
+        tuple(frozenset(operation.name for operation in part) for part in divided),
     )
 
 
@@ -124,14 +130,15 @@ def describe_service(base: Description, service: Service, identifier: str | None
     return replace(base, fields=tuple(fields.values()), subject_field=subject, service=service)
 
 
-def _read_interface(data: bytes, matcher: IdentifierMatcher) -> Interface:
+def _read_interface(
+    data: bytes, matcher: IdentifierMatcher, names: Sequence[str] = ()
+) -> Interface:
     if len(data) > DESCRIPTION_BYTES_MAX:
         raise InvalidDescription(
             f"the description is larger than {DESCRIPTION_BYTES_MAX // 2**20} MiB",
             "Publish a file with fewer operations.",
         )
-    is_xml = data.lstrip(b"\xef\xbb\xbf\xff\xfe\0 \t\r\n").startswith(b"<")
-    interface = read_wsdl(data, matcher) if is_xml else read_openapi(data, matcher)
+    interface = read_wsdl(data, matcher, names) if is_xml(data) else read_openapi(data, matcher)
     if len(interface.operations) > FILE_OPERATIONS_MAX:
         raise InvalidDescription(
             f"the description has more than {FILE_OPERATIONS_MAX} operations",
@@ -243,50 +250,62 @@ def _select(
     names: Collection[str],
     old: Sequence[Operation],
 ) -> list[OperationDraft]:
-    """Keep the published and the requested operations, up to the field limit of a dataset."""
+    """Keep the published and the requested operations."""
     if unknown := set(names) - {draft.operation.name for draft in drafts}:
         raise InvalidDescription(
             f"there is no operation {min(unknown)}", "Use the names that the proposal lists."
         )
     drafts[len(old) :] = [d for d in drafts[len(old) :] if not names or d.operation.name in names]
-    capacity = FIELDS_MAX - sum(len(operation.response_fields) for operation in old)
-    interface.skipped += [
-        SkippedOperation(draft.operation.name, "the service is full; publish it in a second one")
-        for draft in drafts[capacity:]
-    ]
     if not drafts:
         reasons = "".join(f"\n  {label}: {reason}" for label, reason in interface.skipped[:20])
         raise InvalidDescription(
             f"the file has no operation that can be published{reasons}",
-            "If it refers to other files, merge them into one first.",
+            "If it refers to other files, put them in its folder, and use `concordat dataset "
+            "add-service`.",
         )
-    return drafts[:capacity]
+    return drafts
+
+
+def _divide(
+    interface: Interface,
+    drafts: Sequence[OperationDraft],
+    old: Sequence[Operation],
+    published: Sequence[Collection[str]] | None,
+) -> list[list[Operation]]:
+    """Return the operations of each part. New response fields only use the capacity left over."""
+    old_fields = {operation.name: operation.response_fields for operation in old}
+    reduced = []
+    for draft in drafts:
+        kept = old_fields.get(draft.operation.name, ())
+        operation = _set_fields(draft.operation, kept, {each.name: each.name for each in kept})
+        reduced.append(draft._replace(operation=operation))
+    parts = assign_parts(reduced, published or [old_fields.keys()])
+    if published is None:
+        reason = "the service is full; `concordat dataset add-service` publishes further parts"
+        for part in parts[1:]:
+            interface.skipped += [SkippedOperation(each.operation.name, reason) for each in part]
+        del parts[1:]
+    complete = {draft.operation.name: draft for draft in drafts}
+    return [_limit_fields(part, complete, interface.warnings) for part in parts]
 
 
 def _limit_fields(
-    operations: list[Operation], old: Sequence[Operation], warnings: list[str]
-) -> tuple[Operation, ...]:
+    reduced: Sequence[OperationDraft], complete: Mapping[str, OperationDraft], warnings: list[str]
+) -> list[Operation]:
     """Drop unpublished response fields, the most numerous first, until all fields fit."""
-
-    def fits() -> bool:
-        names = [field.name for field in _list_fields(operations, {})]
-        return len(names) <= FIELDS_MAX and sum(len(name) + 3 for name in names) <= NAMES_BYTES_MAX
-
-    published = {operation.name: operation.response_fields for operation in old}
+    fallbacks = {draft.operation.name: draft for draft in reduced}
+    chosen = {name: draft for name, draft in complete.items() if name in fallbacks}
     dropped = []
-    for index, operation in sorted(enumerate(operations), key=lambda p: -len(p[1].response_fields)):
-        kept = published.get(operation.name, ())
-        if len(operation.response_fields) > len(kept) and not fits():
-            operations[index] = _set_fields(operation, kept, {f.name: f.name for f in kept})
-            dropped.append(operation.name)
+    for name in sorted(chosen, key=lambda name: -len(complete[name].operation.response_fields)):
+        if chosen[name] != fallbacks[name] and not Size().add(chosen.values()).fits:
+            chosen[name] = fallbacks[name]
+            dropped.append(name)
     if dropped:
         warnings.append(
             f"there is no room for the response fields of {', '.join(sorted(dropped))}, "
             "so they cannot be granted separately; publish fewer operations to make room"
         )
-    if not fits():
-        warnings.append("there are so many operations that one grant may not be able to name all")
-    return tuple(operations)
+    return [draft.operation for draft in chosen.values()]
 
 
 def _list_fields(operations: Sequence[Operation], summaries: Mapping[str, str]) -> Iterable[Field]:

@@ -1,0 +1,144 @@
+"""Divides an interface that exceeds the limits of one service into several services, its parts.
+
+The steward reviews the interface as a whole. All parts have the same description file and URL.
+
+1. A published operation stays in its part.
+2. Operations with the same path share a part, if it has the capacity.
+3. Any other operation goes to the first part that has the capacity.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from contracts.catalogue import FIELDS_MAX, Description
+from contracts.services import Operation, Service, SubjectLocator, get_operation_name
+from ledger.codec import encode
+from ledger.records import DOCUMENT_BYTES_MAX
+from node.drafting.interfaces import OperationDraft, to_title
+
+NAMES_BYTES_MAX = 5_000
+"""Budget for all field names, so that a grant of everything fits a record header of 8 kB."""
+
+OPERATIONS_BYTES_MAX = DOCUMENT_BYTES_MAX * 5 // 8
+"""Budget for the operations. The rest is for texts, unpublished paths and later corrections."""
+
+UNPUBLISHED_PATHS_MAX = 1_024
+
+_FIELD_BYTES = 24
+"""Upper bound for an encoded field, without its name and its summary."""
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """What some operations use of each limit of a service."""
+
+    fields: int = 0
+    names_bytes: int = 0
+    document_bytes: int = 0
+
+    def add(self, drafts: Iterable[OperationDraft]) -> "Size":
+        """Return the size with further operations."""
+        fields, names_bytes, document_bytes = self.fields, self.names_bytes, self.document_bytes
+        for draft in drafts:
+            operation = draft.operation
+            document_bytes += len(encode(operation)) + len(to_title(draft.summary).encode())
+            for name in (operation.name, *(field.name for field in operation.response_fields)):
+                fields += 1
+                names_bytes += len(name) + 3
+                document_bytes += len(name) + _FIELD_BYTES
+        return Size(fields, names_bytes, document_bytes)
+
+    @property
+    def fits(self) -> bool:
+        """Whether one service can have the operations, and one grant can name all their fields."""
+        return (
+            self.fields <= FIELDS_MAX
+            and self.names_bytes <= NAMES_BYTES_MAX
+            and self.document_bytes <= OPERATIONS_BYTES_MAX
+        )
+
+
+def get_part_name(name: str, index: int) -> str:
+    """Return the dataset name of a part. The first part, at index 0, has the plain name."""
+    return f"{name[:55].rstrip('-')}-part-{index + 1}" if index else name
+
+
+def assign_parts(
+    drafts: Sequence[OperationDraft], published: Sequence[Collection[str]]
+) -> list[list[OperationDraft]]:
+    """Return the operations of each part, given the names of those in each published part."""
+    parts = [[each for each in drafts if each.operation.name in names] for names in published]
+    sizes = [Size().add(part) for part in parts]
+    homes = {each.operation.path: index for index, part in enumerate(parts) for each in part}
+    groups: dict[str, list[OperationDraft]] = {}
+    for draft in drafts:
+        if not any(draft.operation.name in names for names in published):
+            groups.setdefault(draft.operation.path, []).append(draft)
+    for path, group in groups.items():
+        candidates = [index for index, size in enumerate(sizes) if size.add(group).fits]
+        if not candidates:
+            candidates.append(len(parts))
+            parts.append([])
+            sizes.append(Size())
+        index = homes[path] if homes.get(path) in candidates else candidates[0]
+        parts[index] += group
+        sizes[index] = sizes[index].add(group)
+    return parts
+
+
+def join_parts(parts: Sequence[Description]) -> Description | None:
+    """Return the whole interface, with the texts of its first part. None if there is no part."""
+    if not parts or parts[0].service is None:
+        return next(iter(parts), None)
+    operations = tuple(each for part in parts if part.service for each in part.service.operations)
+    return replace(
+        parts[0],
+        fields=tuple(field for part in parts for field in part.fields),
+        service=replace(parts[0].service, operations=operations),
+    )
+
+
+def split_description(whole: Description, parts: Sequence[Collection[str]]) -> list[Description]:
+    """Return the description of each part in which the review has left an operation."""
+    assert whole.service is not None
+    descriptions = []
+    for names in parts:
+        operations = [each for each in whole.service.operations if each.name in names]
+        if not operations:
+            continue
+        if whole.subject_field is not None:
+            _ensure_locator(operations, whole.service, whole.subject_field)
+        service = replace(
+            whole.service,
+            operations=tuple(operations),
+            unpublished_paths=_list_other_paths(operations, whole.service),
+        )
+        fields = tuple(each for each in whole.fields if get_operation_name(each.name) in names)
+        descriptions.append(replace(whole, fields=fields, service=service))
+    return descriptions
+
+
+def _ensure_locator(operations: list[Operation], whole: Service, identifier: str) -> None:
+    """Keep a part without persons a service about people, for which the ledger needs a locator.
+
+    A locator in a response can only add entries to access logs. Calls still count as searches.
+    """
+    if not any(each.request_subjects or each.response_subjects for each in operations):
+        locator = SubjectLocator("json", f"$.{identifier}")
+        if whole.protocol == "soap":
+            locator = SubjectLocator("xml", f"//{identifier}")
+        operations[0] = replace(operations[0], response_subjects=(locator,))
+
+
+def _list_other_paths(operations: Sequence[Operation], whole: Service) -> tuple[str, ...]:
+    """Return the paths outside a part. If they are too many, those that it could match stay."""
+    own = {each.path for each in operations}
+    siblings = {each.path for each in whole.operations} - own
+    if whole.protocol == "soap" or not siblings:
+        return whole.unpublished_paths
+    prefixes = tuple({path.partition("{")[0] for path in own if "{" in path})
+    paths = sorted(siblings.union(whole.unpublished_paths))
+    paths.sort(key=lambda path: not path.startswith(prefixes))
+    return tuple(paths[:UNPUBLISHED_PATHS_MAX])
