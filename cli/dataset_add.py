@@ -61,12 +61,6 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
         translation_option,
         click.option("--description", help="What the dataset contains."),
         click.option(
-            "--normalize",
-            multiple=True,
-            type=click.Choice(_STEPS),
-            help="How to normalize identifiers.",
-        ),
-        click.option(
             "--classification", type=click.Choice(list(CLASSIFICATIONS)), help="How sensitive."
         ),
         click.option(
@@ -92,6 +86,9 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.option("--subject-field", help="The field that identifies the person whom a row is about.")
 @click.option(
     "--about", multiple=True, metavar="FIELD=SUBJECT", help="A field about a further person."
+)
+@click.option(
+    "--normalize", multiple=True, type=click.Choice(_STEPS), help="How to normalize identifiers."
 )
 @offer_options
 @output_options
@@ -157,6 +154,7 @@ def publish_offer(
     _check_offer(write)
     summary = {
         "Subject field": offer["subject_field"],
+        "Normalization": ", ".join(offer["normalization"]),
         "Classification": offer["classification"],
         "Sharing": offer["sharing"],
         "Retention": f"{offer.get('retention_ms', RETENTION_DEFAULT_MS) / DAY_MS:g} days",

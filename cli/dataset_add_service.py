@@ -1,5 +1,6 @@
 """`concordat dataset add-service`: publish a service from its OpenAPI or WSDL file."""
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,10 @@ from cli.prompts import Prompter
 from common.click_types import ExistingFile
 
 
+def _pattern_option(name: str, text: str) -> Callable[..., Any]:
+    return click.option(name, multiple=True, metavar="PATTERN", help=f"{text}; repeatable.")
+
+
 @click.command("add-service")
 @click.argument("file", type=ExistingFile)
 @node_options
@@ -21,8 +26,17 @@ from common.click_types import ExistingFile
 @click.option(
     "--identifier", multiple=True, help="A name that the service gives to persons' ids; repeatable."
 )
-@click.option("--operation", multiple=True, help="Publish only this operation; repeatable.")
-@click.option("--omit", multiple=True, help="Leave out this operation; repeatable.")
+@click.option(
+    "--normalize",
+    multiple=True,
+    type=click.Choice(["trim", "unpad", "uppercase", "lowercase", "none"]),
+    help="Which spellings are one person's id; repeatable. The default is trim, unpad (ignore "
+    "leading zeros) and uppercase. Cannot be changed.",
+)
+@_pattern_option("--operation", "Publish only these operations")
+@_pattern_option("--omit", "Leave out these operations")
+@_pattern_option("--read", "These operations change nothing, like GET and HEAD")
+@_pattern_option("--close", "These operations refuse undeclared parameters and bodies")
 @click.option(
     "--save-review",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -50,6 +64,8 @@ def dataset_add_service(
     For a service that is already published, it publishes the newer file and keeps the earlier
     corrections. New operations are added only if you select them.
 
+    A PATTERN matches an operation's name, its name in the file, or 'METHOD /path'; * is any text.
+
     \b
     concordat dataset add-service persons.yaml --service-url https://persons.internal/api
     concordat dataset add-service persons.yaml --save-review review.toml
@@ -68,9 +84,7 @@ def dataset_add_service(
         operations=options["operation"],
         xroad_id=options["xroad_id"],
     )
-    reviews = service_source.load_reviews(
-        proposal, options["review"], included=options["operation"], omitted=options["omit"]
-    )
+    reviews = service_source.load_reviews(proposal, options)
     if path := options["save_review"]:
         service_source.save_reviews(proposal, reviews, path)
         output.result({"review": path}, lambda: service_source.print_reviews(proposal, reviews))
@@ -93,7 +107,8 @@ def dataset_add_service(
         offer["delivery"] = options["delivery"] or "nodes"
     else:
         offer |= {key: options.get(key) or current[key] for key in OFFER_TERMS}
-    offer["normalization"] = list(options["normalize"]) or offer["normalization"]
+    if options["normalize"]:
+        offer["normalization"] = [step for step in options["normalize"] if step != "none"]
     operations = [each["name"] for each in offer["service"]["operations"]]
     contents = {"Operations": operations, "Delivery": [offer["delivery"]]}
     publish_offer(client, plan, offer, contents, prompter, output, change=bool(current))

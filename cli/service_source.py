@@ -109,20 +109,23 @@ def _to_attributes(members: dict[str, Any]) -> SimpleNamespace:
 
 
 def load_reviews(
-    proposal: ServiceProposal, file: Path | None, *, included: Sequence[str], omitted: Sequence[str]
+    proposal: ServiceProposal, options: Mapping[str, Any]
 ) -> dict[str, OperationReview]:
-    """Return the proposed decisions, overridden by a review file and then by options."""
-    reviews = review.start_review(proposal)
+    """Return the proposed decisions, overridden by a review file and then by the other options."""
+    reviews, file = review.start_review(proposal), options["review"]
+    bulk = review.BulkCorrections(
+        publish=options["operation"],
+        omit=options["omit"],
+        read=options["read"],
+        close=options["close"],
+    )
     with command_errors():
         if file is not None:
             reviews = {name: replace(each, publish=False) for name, each in reviews.items()}
             given = review.parse_review(file.read_bytes())
             review.check_names(proposal, given)
             reviews |= given
-        review.check_names(proposal, omitted)
-    for name in (*included, *omitted):
-        reviews[name] = replace(reviews[name], publish=name not in omitted)
-    return reviews
+        return review.correct_in_bulk(proposal, reviews, bulk)
 
 
 def save_reviews(

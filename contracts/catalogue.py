@@ -77,7 +77,7 @@ Normalization = Annotated[tuple[NormalizationStep, ...], Meta(max_length=3)]
 """How identifiers are normalized (`normalize_identifier`).
 
 `unpad` affects only subject tags. It is implied for integer subject fields, and stays when they
-are corrected to text, so that each person keeps her tags.
+are corrected to text, so that each person keeps her tags. A service can have it from the start.
 """
 
 TRIMMED_CHARACTERS = " \t\n\r\u00a0\u3000"

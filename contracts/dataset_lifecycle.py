@@ -48,8 +48,10 @@ def publish(context: Context, body: DatasetOffer) -> Refusal | None:
     description = _validate_description(context, body)
     if isinstance(description, Refusal):
         return description
-    if "unpad" in description.normalization:
-        return Refusal("invalid-dataset", "unpad is only for identifiers that were integers before")
+    if "unpad" in description.normalization and description.service is None:
+        return Refusal(
+            "invalid-dataset", "in a table, unpad is only for identifiers that were integers before"
+        )
     refusal = _check_co_approvers(context, body)
     if refusal is not None:
         return refusal
@@ -148,6 +150,8 @@ def _find_changed_tags(current: Dataset, description: Description) -> str | None
         (field.name, field.type) == (description.subject_field, "integer")
         for field in description.fields
     )
+    if description.service is not None:
+        return None if steps == set(current.normalization) else "the normalization of identifiers"
     if is_integer and not was_unpadded:
         return (
             f"{current.subject_field} identifies people and must remain text: as an integer it "

@@ -11,18 +11,6 @@ from contracts.services import Operation
 STEPS_MAX = 2_000_000
 """Maximum number of steps in reading one file. References can multiply a small file's size."""
 
-_READ_VERBS = re.compile(
-    "get|find|search|query|list|read|fetch|lookup|retrieve|view|show|count|download"
-    "|zoek|raadpleeg|leia|otsi|loe|cerca|ricerca|consulta|consultar|consulter|buscar|rechercher"
-    "|suche|hae|hent|查询.*|获取.*"
-)
-_READ_NOUNS = re.compile("search|query|lookup|zoek|zoeken|.*paring|andmed|otsing|kysely|.*查询")
-_WRITE_WORDS = re.compile(
-    "create|add|new|insert|set|save|store|update|change|edit|delete|remove|cancel|send|submit"
-    "|register|book|pay|lock|mark|reset|issue|generate|upload|and|or|next|otp|token"
-    "|lisa|muuda|saada|salvesta|kustuta|esita"
-)
-
 
 class InvalidDescription(Exception):
     """A service's description, or a correction of the proposal, cannot be used."""
@@ -57,10 +45,12 @@ class OperationDraft(NamedTuple):
     Attributes:
         operation: With its own and its response fields' names as in the file. The fields have no
             operation prefix yet, and the catch-all field `other` has not been added.
+        original_name: The name in the file, once the operation has been renamed.
     """
 
     operation: Operation
     summary: str
+    original_name: str = ""
 
 
 @dataclass(slots=True)
@@ -111,23 +101,3 @@ def to_title(text: str) -> str:
     """Return `text` as one printable line, truncated to the length of a field's title."""
     printable = "".join(each if each.isprintable() else " " for each in text)
     return " ".join(unicodedata.normalize("NFC", printable).split())[:FIELD_TITLE_LENGTH_MAX]
-
-
-def infer_effect(*names: str) -> Literal["read", "write"]:
-    """Guess from its names whether a POST or SOAP operation only reads.
-
-    The default is "write": a read that is treated as a write is merely slower, whereas a write that
-    is treated as a read could be executed twice.
-    """
-    phrases = [
-        [stem for word in split_words(name) if (stem := re.sub(r"v?\d+$", "", word))]
-        for name in names
-    ]
-    if any(_WRITE_WORDS.fullmatch(word) for words in phrases for word in words):
-        return "write"
-    reads = any(
-        _READ_VERBS.fullmatch(words[0]) or _READ_NOUNS.fullmatch(words[-1])
-        for words in phrases
-        if words
-    )
-    return "read" if reads else "write"

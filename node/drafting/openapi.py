@@ -21,7 +21,6 @@ from node.drafting.interfaces import (
     OperationDraft,
     SkippedOperation,
     UnsupportedOperation,
-    infer_effect,
 )
 from node.drafting.json_schemas import (
     Node,
@@ -97,9 +96,6 @@ class _OpenApiReader:
         name, summary = as_text(node.get("operationId")), as_text(node.get("summary"))
         # FastAPI appends the path and the method to the name of the function.
         name = name.removesuffix(re.sub(r"\W", "_", f"{path} {method.lower()}"))
-        effect: Literal["read", "write"] = "read" if method in ("GET", "HEAD") else "write"
-        if method == "POST":
-            effect = infer_effect(name, summary, path.rstrip("/").rpartition("/")[2])
         responses = {
             status: self._schemas.resolve(response)
             for status, response in self._schemas.resolve(node.get("responses")).items()
@@ -112,7 +108,7 @@ class _OpenApiReader:
         ]
         operation = Operation(
             name=name or f"{method.lower()} {path}",
-            effect=effect,
+            effect="read" if method in ("GET", "HEAD") else "write",
             method=cast("Method", method),
             path=path,
             request_types=tuple(sorted({media_type for media_type, _ in request})),

@@ -9,7 +9,8 @@ and the response fields that are about those persons:
 
 import re
 import tomllib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Literal
 
 import msgspec
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 from contracts.catalogue import Description
 from contracts.services import Operation, Service, SubjectLocator
 from node.drafting.interfaces import InvalidDescription, to_title
+from node.drafting.patterns import match_operations
 from node.drafting.services import ServiceProposal, describe_service
 from node.protocols.json import InvalidJson, find_values
 from node.protocols.xml import InvalidXml, XmlDocument
@@ -34,6 +36,7 @@ class OperationReview(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         request, response: Where persons appear, one locator each.
+        closed: As in `Operation`.
     """
 
     publish: bool
@@ -41,6 +44,17 @@ class OperationReview(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     idempotent: bool
     request: tuple[str, ...]
     response: tuple[str, ...]
+    closed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class BulkCorrections:
+    """Patterns for the operations to publish, leave out, mark as reads, and close."""
+
+    publish: Sequence[str] = ()
+    omit: Sequence[str] = ()
+    read: Sequence[str] = ()
+    close: Sequence[str] = ()
 
 
 def start_review(proposal: ServiceProposal) -> dict[str, OperationReview]:
@@ -56,9 +70,30 @@ def start_review(proposal: ServiceProposal) -> dict[str, OperationReview]:
             idempotent=operation.idempotent,
             request=tuple(map(_format_locator, operation.request_subjects)),
             response=tuple(map(_format_locator, operation.response_subjects)),
+            closed=operation.closed,
         )
         for operation in proposal.service.operations
     }
+
+
+def correct_in_bulk(
+    proposal: ServiceProposal, reviews: Mapping[str, OperationReview], bulk: BulkCorrections
+) -> dict[str, OperationReview]:
+    """Return the corrected reviews. Raises InvalidDescription if a pattern matches nothing."""
+
+    def select(patterns: Sequence[str]) -> set[str]:
+        return match_operations(proposal.labels, patterns).intersection(reviews)
+
+    corrected = dict(reviews)
+    for name in select(bulk.publish):
+        corrected[name] = replace(corrected[name], publish=True)
+    for name in select(bulk.omit):
+        corrected[name] = replace(corrected[name], publish=False)
+    for name in select(bulk.read):
+        corrected[name] = replace(corrected[name], effect="read")
+    for name in select(bulk.close):
+        corrected[name] = replace(corrected[name], closed=True)
+    return corrected
 
 
 def apply_review(proposal: ServiceProposal, reviews: Mapping[str, OperationReview]) -> Description:
@@ -93,6 +128,7 @@ def correct_operation(operation: Operation, review: OperationReview) -> Operatio
         operation,
         effect=review.effect,
         idempotent=review.idempotent,
+        closed=review.closed,
         request_subjects=tuple(_parse_locator(text, operation.name) for text in review.request),
         response_subjects=tuple(_parse_locator(text, operation.name) for text in review.response),
     )

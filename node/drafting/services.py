@@ -11,7 +11,7 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from contracts.catalogue import FIELDS_MAX, Description, Field
+from contracts.catalogue import FIELDS_MAX, Description, Field, Normalization
 from contracts.service_rules import find_invalid_operation
 from contracts.services import Operation, ResponseField, Service, SubjectLocator
 from ledger.codec import Decoder, encode
@@ -28,12 +28,16 @@ from node.drafting.interfaces import (
     to_title,
 )
 from node.drafting.openapi import read_openapi
+from node.drafting.patterns import Labels, list_labels, match_operations
 from node.drafting.service_parts import Size, assign_parts
 from node.drafting.wsdl import read_wsdl
 from node.sources.service import DESCRIPTION_BYTES_MAX
 
 FILE_OPERATIONS_MAX = 2_000
 """Maximum number of operations in an OpenAPI or WSDL file."""
+
+DEFAULT_NORMALIZATION: Normalization = ("trim", "unpad", "uppercase")
+"""Many services read ` ab1` as `AB1` and `0123` as `123`, so these get the same subject tag."""
 
 _OPERATION: Decoder[Operation] = Decoder(Operation, what="operation", bytes_max=DOCUMENT_BYTES_MAX)
 
@@ -45,6 +49,7 @@ class ServiceProposal:
     Attributes:
         url: The base URL or SOAP endpoint that the file names, or empty.
         previous: The published description that this one would replace, if any.
+        labels: For all operations of the file, including those that are not proposed.
         parts: The names of the operations of each service into which `description` is divided.
     """
 
@@ -53,6 +58,7 @@ class ServiceProposal:
     warnings: tuple[str, ...]
     url: str
     previous: Description | None
+    labels: Labels
     parts: tuple[frozenset[str], ...]
 
     @property
@@ -76,7 +82,7 @@ def propose_service(
     Args:
         data: OpenAPI 3.0 or 3.1 in JSON or YAML, or WSDL 1.1.
         identifiers: Names of personal identifiers, in addition to the well-known ones.
-        operations: The names of the operations to propose, or empty for all.
+        operations: Patterns for the operations to propose, or empty for all.
         previous: The published description. Its operations keep their names, effects, subject
             locators and response fields.
         parts: The names of the operations in each published part (`service_parts`), if the
@@ -96,7 +102,9 @@ def propose_service(
             "Publish the file under another name.",
         )
     old = previous.service.operations if previous and previous.service else ()
-    drafts = _select(interface, _name_operations(interface, old), operations, old)
+    drafts = _name_operations(interface, old)
+    labels = {d.operation.name: list_labels(d.operation, d.original_name) for d in drafts}
+    drafts = _select(interface, drafts, match_operations(labels, operations), old)
     divided = _divide(interface, drafts, old, parts)
     proposed = tuple(operation for part in divided for operation in part)
     summaries = {draft.operation.name: to_title(draft.summary) for draft in drafts}
@@ -110,6 +118,7 @@ def propose_service(
         tuple(dict.fromkeys(interface.warnings)),
         interface.url,
         previous,
+        labels,
         tuple(frozenset(operation.name for operation in part) for part in divided),
     )
 
@@ -127,7 +136,14 @@ def describe_service(base: Description, service: Service, identifier: str | None
         each.request_subjects or each.response_subjects for each in service.operations
     )
     subject = _choose_name(identifier or "", "person_id", fields) if has_persons else None
-    return replace(base, fields=tuple(fields.values()), subject_field=subject, service=service)
+    normalization = base.normalization if base.subject_field else DEFAULT_NORMALIZATION
+    return replace(
+        base,
+        fields=tuple(fields.values()),
+        subject_field=subject,
+        normalization=normalization if has_persons else (),
+        service=service,
+    )
 
 
 def _read_interface(
@@ -151,7 +167,7 @@ def _name_operations(interface: Interface, old: Sequence[Operation]) -> list[Ope
     """Name the operations that fit the ledger's format. The published ones come first."""
     drafts = {operation.name: OperationDraft(operation, "") for operation in old}
     found: dict[tuple[str, str], list[Operation]] = {}
-    for raw, summary in interface.operations:
+    for raw, summary, _ in interface.operations:
         same_route = found.setdefault(_get_route(raw), [])
         published = next((each for each in old if _overlaps(each, raw)), None)
         name = published.name if published else _choose_name(raw.name, "operation", drafts)
@@ -163,7 +179,7 @@ def _name_operations(interface: Interface, old: Sequence[Operation]) -> list[Ope
         same_route.append(operation)
         if published is not None:
             operation = _keep_corrections(operation, published, interface.warnings)
-        drafts[name] = OperationDraft(operation, summary)
+        drafts[name] = OperationDraft(operation, summary, raw.name)
     names = {operation.name for same_route in found.values() for operation in same_route}
     interface.warnings += [
         f"{name} is no longer in the file, but a published operation cannot be removed"
@@ -251,10 +267,6 @@ def _select(
     old: Sequence[Operation],
 ) -> list[OperationDraft]:
     """Keep the published and the requested operations."""
-    if unknown := set(names) - {draft.operation.name for draft in drafts}:
-        raise InvalidDescription(
-            f"there is no operation {min(unknown)}", "Use the names that the proposal lists."
-        )
     drafts[len(old) :] = [d for d in drafts[len(old) :] if not names or d.operation.name in names]
     if not drafts:
         reasons = "".join(f"\n  {label}: {reason}" for label, reason in interface.skipped[:20])

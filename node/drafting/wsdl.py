@@ -17,7 +17,6 @@ from node.drafting.interfaces import (
     StepBudget,
     UnsupportedOperation,
     describe_missing_file,
-    infer_effect,
 )
 
 WSDL = "{http://schemas.xmlsoap.org/wsdl/}"
@@ -167,7 +166,7 @@ class _WsdlReader:
                 action, style = element.get("soapAction", action), element.get("style", style)
         operation = Operation(
             name=name,
-            effect=infer_effect(name),
+            effect="write",
             method="POST",
             path=_name_body_element(bound, request, is_rpc=style == "rpc"),
             request_subjects=self._locate(request),

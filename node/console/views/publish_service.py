@@ -20,7 +20,7 @@ from node.console.views.publish_dataset import build_terms_context, parse_offer,
 from node.drafting.config_editor import format_source
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import OperationReview, apply_review, correct_operation, start_review
-from node.drafting.services import ServiceProposal, propose_service
+from node.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, propose_service
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DatasetBody
 from node.handlers.scope import check_scope
@@ -139,7 +139,8 @@ def _parse_service(
     content = {} if field_errors else to_jsonable(apply_review(proposal, reviews))
     if content:
         content["service"]["xroad_id"] = str(ctx.form.get("xroad_id", "")).strip()
-    return parse_offer(ctx, name, dataset, content, field_errors)
+    offer = parse_offer(ctx, name, dataset, content, field_errors)
+    return offer if offer.subject_field else offer.model_copy(update={"normalization": []})
 
 
 def _build_context(
@@ -152,9 +153,9 @@ def _build_context(
         "url": proposal.url if proposal.url.startswith("http") else "https://…",
         "description": get_file_name(name, proposal.service, data),
     }
-    return build_terms_context(
-        ctx, name, to_jsonable(description), is_edited="file" in ctx.form
-    ) | {
+    # The steward may locate persons where the proposal has none.
+    drafted = to_jsonable(description) | {"normalization": DEFAULT_NORMALIZATION}
+    return build_terms_context(ctx, name, drafted, is_edited="file" in ctx.form) | {
         "proposal": proposal,
         "reviews": _read_reviews(ctx.form, proposal),
         "meanings": {field.name: field.meaning for field in description.fields},

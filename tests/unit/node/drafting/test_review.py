@@ -4,8 +4,16 @@ import pytest
 from msgspec.structs import replace
 from support.descriptions import PERSONS
 
+from contracts.catalogue import normalize_identifier
 from node.drafting.interfaces import InvalidDescription
-from node.drafting.review import apply_review, format_review, parse_review, start_review
+from node.drafting.review import (
+    BulkCorrections,
+    apply_review,
+    correct_in_bulk,
+    format_review,
+    parse_review,
+    start_review,
+)
 from node.drafting.services import propose_service
 
 PROPOSAL = propose_service(PERSONS)
@@ -34,3 +42,27 @@ def test_omitted_operation_takes_its_fields_and_persons_with_it() -> None:
 def test_invalid_locator_is_refused(locator: str) -> None:
     with pytest.raises(InvalidDescription, match="is not a"):
         apply_review(PROPOSAL, {"check": replace(REVIEWS["check"], request=(locator,))})
+
+
+@pytest.mark.parametrize("pattern", ["get_person", "getP*", "GET /persons/{ssn}", "* /persons/*"])
+def test_pattern_matches_either_name_or_the_request(pattern: str) -> None:
+    reviews = correct_in_bulk(PROPOSAL, REVIEWS, BulkCorrections(close=[pattern], read=["POST *"]))
+    service = apply_review(PROPOSAL, reviews).service
+    assert service is not None
+    assert [(op.closed, op.effect) for op in service.operations] == [
+        (True, "read"),
+        (False, "read"),
+    ]
+    [selected] = propose_service(PERSONS, operations=[pattern]).service.operations
+    assert selected.name == "get_person"
+
+
+def test_pattern_that_matches_nothing_is_refused() -> None:
+    with pytest.raises(InvalidDescription, match="no operation matches 'post"):
+        correct_in_bulk(PROPOSAL, REVIEWS, BulkCorrections(read=["check", "post*"]))
+
+
+def test_spellings_of_an_identifier_are_one_person_by_default() -> None:
+    steps = apply_review(PROPOSAL, REVIEWS).normalization
+    assert [normalize_identifier(each, steps) for each in (" ab1", "0123")] == ["AB1", "123"]
+    assert apply_review(PROPOSAL, {"check": REVIEWS["check"]}).normalization == ()

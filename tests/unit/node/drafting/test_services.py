@@ -11,7 +11,7 @@ from contracts.service_rules import find_invalid_service
 from contracts.services import Operation, Parameter, SubjectLocator
 from ledger.codec import encode
 from node.drafting.identifiers import IdentifierMatcher
-from node.drafting.interfaces import InvalidDescription, infer_effect
+from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import apply_review, start_review
 from node.drafting.services import ServiceProposal, propose_service
 
@@ -111,7 +111,7 @@ def test_discriminator_separates_lookups_from_searches() -> None:
     lookup, search = propose(data).service.operations
     assert lookup.discriminator and lookup.discriminator.values == ("ById",)
     assert (expressions(lookup.request_subjects), search.request_subjects) == (["$.bsn"], ())
-    assert lookup.effect == search.effect == "read"
+    assert lookup.effect == search.effect == "write"
 
 
 def test_recursive_schema_is_covered_at_every_depth() -> None:
@@ -199,7 +199,7 @@ def test_newer_description_keeps_corrections() -> None:
 def test_wsdl_with_document_and_rpc_operations() -> None:
     proposal = propose(WSDL.encode())
     find, move = proposal.service.operations
-    assert (find.path, find.soap_action, find.effect) == ("{urn:t}Find", "urn:f", "read")
+    assert (find.path, find.soap_action, find.effect) == ("{urn:t}Find", "urn:f", "write")
     assert expressions(find.request_subjects) == ["//isikukood"]
     assert expressions(find.response_subjects) == ["//@pesel", "//person/code"]
     assert (move.path, expressions(move.request_subjects)) == ("{urn:r}move", ["//ssn"])
@@ -221,12 +221,10 @@ def test_suffix_that_fastapi_generates_is_removed_from_the_name() -> None:
     assert propose_one({"operationId": "list_permits_a_get"}).name == "list_permits"
 
 
-def test_identifiers_and_effects_are_recognized_by_whole_words() -> None:
+def test_identifiers_are_recognized_by_whole_words() -> None:
     matches = IdentifierMatcher().matches
     assert all(map(matches, ["inpBsn", "codiceFiscalePadre", "UID", "national_id", "公民身份号码"]))
     assert not any(map(matches, ["className", "documentUid", "nationalIdType", "id", "hasSsn"]))
-    assert {infer_effect(name) for name in ("searchPersons", "jlparing2", "zoek")} == {"read"}
-    assert {infer_effect(name) for name in ("getOrCreate", "checkIn", "getOtp", "")} == {"write"}
 
 
 @pytest.mark.skipif(not REAL.is_dir(), reason="the real descriptions are not on this machine")
