@@ -239,7 +239,7 @@ def _propose_file(
 
     prompter = Prompter(yes or not output.is_table)
     config = load_node_config(config_path, client)
-    given = settings | {"dataset": choose_name(file, name, prompter)}
+    given = settings | {"dataset": choose_name(file.stem, name, prompter)}
     plan = plan_source(file, config, given, prompter, show=output.is_table)
     fields = {field["name"]: field for field in plan.draft.offer["fields"]}
     for key, message in plan.find_errors(

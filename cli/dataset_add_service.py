@@ -1,17 +1,27 @@
 """`concordat dataset add-service`: publish a service from its OpenAPI or WSDL file."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from cli.client import connect, node_options
-from cli.dataset_add import OFFER_TERMS, ask_class, fill_common_terms, offer_options, publish_offer
+from cli.dataset_add import (
+    OFFER_TERMS,
+    Publication,
+    ask_class,
+    fill_common_terms,
+    offer_options,
+    publish_offers,
+)
 from cli.file_options import source_options
 from cli.output import Output, output_options
 from cli.prompts import Prompter
 from common.click_types import ExistingFile
+
+if TYPE_CHECKING:
+    from cli.file_source import SourcePlan
 
 
 def _pattern_option(name: str, text: str) -> Callable[..., Any]:
@@ -19,7 +29,7 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
 
 
 @click.command("add-service")
-@click.argument("file", type=ExistingFile)
+@click.argument("file")
 @node_options
 @source_options
 @click.option("--service-url", help="The service's base URL, or its SOAP endpoint.")
@@ -52,7 +62,7 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
 @offer_options
 @output_options
 def dataset_add_service(
-    file: Path, url: str, token: str | None, yes: bool, output: Output, **options: Any
+    file: str, url: str, token: str | None, yes: bool, output: Output, **options: Any
 ) -> None:
     """Publish the REST or SOAP service that the OpenAPI 3 or WSDL 1.1 file FILE describes.
 
@@ -60,6 +70,10 @@ def dataset_add_service(
     the operations, whether they read or write, and where persons appear, and lets you correct
     that. Then it adds the source to node.toml, reloads the node's sources and publishes the
     service. The file must stay where it is, because the node serves it.
+
+    FILE may be a URL, and may refer to other files in its folder or on its server. The node then
+    serves a merged copy, which is saved beside node.toml. An interface that is too large for one
+    service is published as NAME, NAME-part-2 and so on.
 
     For a service that is already published, it publishes the newer file and keeps the earlier
     corrections. New operations are added only if you select them.
@@ -69,17 +83,18 @@ def dataset_add_service(
     \b
     concordat dataset add-service persons.yaml --service-url https://persons.internal/api
     concordat dataset add-service persons.yaml --save-review review.toml
+    concordat dataset add-service 'https://persons.internal/soap?wsdl'
     """
     from cli import file_source, service_source  # imports DuckDB
 
     client, prompter = connect(url, token), Prompter(yes)
-    name = file_source.choose_name(file, options["name"], prompter)
-    department = client.get("/v1/status")["department"]
-    datasets = client.pages("/v1/datasets", publisher=department)
-    current = next((each for each in datasets if each["name"] == name), None)
-    proposal = service_source.propose_from_file(
-        file,
-        current and client.get(f"/v1/datasets/{department}/{name}/description"),
+    with output.previewing():
+        bundle = service_source.read_description(file)
+    name = file_source.choose_name(bundle.title, options["name"], prompter)
+    published = service_source.list_published_parts(client, name)
+    proposal = service_source.propose_from_bundle(
+        bundle,
+        [client.get("/v1/datasets/{publisher}/{name}/description".format(**p)) for p in published],
         identifiers=options["identifier"],
         operations=options["operation"],
         xroad_id=options["xroad_id"],
@@ -92,25 +107,49 @@ def dataset_add_service(
         return
     config = file_source.load_node_config(options["config_path"], client)
     with output.previewing():
-        offer = {"name": name} | service_source.confirm_reviews(proposal, reviews, prompter)
+        offers = service_source.confirm_reviews(proposal, reviews, prompter)
+    # A name that comes from a title must not replace the service of another server.
+    found_url = None if published and options["name"] else bundle.find_service_url(proposal.url)
     plan = service_source.plan_service_source(
-        file,
+        bundle,
         config,
         name,
-        url=options["service_url"],
+        url=options["service_url"] or found_url,
         suggested_url=proposal.url,
         prompter=prompter,
     )
-    fill_common_terms(offer, options, prompter)
-    if current is None:
-        offer |= {key: ask_class(key, options, prompter) for key in ("classification", "sharing")}
-        offer["delivery"] = options["delivery"] or "nodes"
-    else:
-        offer |= {key: options.get(key) or current[key] for key in OFFER_TERMS}
-    if options["normalize"]:
-        offer["normalization"] = [step for step in options["normalize"] if step != "none"]
-    operations = [each["name"] for each in offer["service"]["operations"]]
-    contents = {"Operations": operations, "Delivery": [offer["delivery"]]}
-    publish_offer(client, plan, offer, contents, prompter, output, change=bool(current))
-    if plan.configured is None and offer["delivery"] == "nodes":
+    plans = [plan.for_part(index) for index in range(len(offers))]
+    publications = _complete_offers(plans, offers, published, options, prompter)
+    publish_offers(client, publications, prompter, output)
+    if plan.configured is None and publications[0].offer["delivery"] == "nodes":
         output.note("if the service needs credentials, add them to its source and reload the node")
+
+
+def _complete_offers(
+    plans: Sequence["SourcePlan"],
+    offers: Sequence[dict[str, Any]],
+    published: Sequence[dict[str, Any]],
+    options: dict[str, Any],
+    prompter: Prompter,
+) -> list[Publication]:
+    """Add the terms to each part of a service. A new part gets those of the first."""
+    first = offers[0]
+    fill_common_terms(first, options, prompter)
+    if published:
+        first |= {key: options.get(key) or published[0][key] for key in OFFER_TERMS}
+    else:
+        first |= {key: ask_class(key, options, prompter) for key in ("classification", "sharing")}
+        first["delivery"] = options["delivery"] or "nodes"
+    if options["normalize"]:
+        first["normalization"] = [step for step in options["normalize"] if step != "none"]
+    publications = []
+    for index, (plan, part) in enumerate(zip(plans, offers, strict=True)):
+        offer = first | {"name": plan.name, "fields": part["fields"], "service": part["service"]}
+        if index > 0:
+            offer["title"] = f"{first['title'][:190]} ({index + 1})"
+        if is_change := index < len(published):
+            offer |= {key: options.get(key) or published[index][key] for key in OFFER_TERMS}
+        operations = [each["name"] for each in offer["service"]["operations"]]
+        contents = {"Operations": operations, "Delivery": [offer["delivery"]]}
+        publications.append(Publication(plan, offer, contents, is_change))
+    return publications

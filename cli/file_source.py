@@ -69,9 +69,9 @@ def load_node_config(path: Path | None, client: Client | None) -> Config:
     return config
 
 
-def choose_name(file: Path, name: str | None, prompter: Prompter) -> str:
-    """Return the dataset's short name. The default derives from the file's name."""
-    stem = re.sub("[^a-z0-9]+", "-", file.stem.lower()).strip("-")
+def choose_name(title: str, name: str | None, prompter: Prompter) -> str:
+    """Return the dataset's short name. The default derives from a title or a file's stem."""
+    stem = re.sub("[^a-z0-9]+", "-", title.lower())[:64].strip("-")
     default = stem if stem[:1].isalpha() else None
     return validate_short_name(
         name or prompter.ask("Short name of the dataset", "--name", default=default)

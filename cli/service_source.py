@@ -1,5 +1,6 @@
 """Prompts for a review of a service's operations, and configures its source in node.toml."""
 
+import hashlib
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -20,10 +21,13 @@ from contracts.services import Operation
 from ledger.translations import to_translations
 from node.config import Config
 from node.drafting import config_editor, review
-from node.drafting.interfaces import InvalidDescription
+from node.drafting.bundles import Bundle, load_bundle
+from node.drafting.interfaces import InvalidDescription, is_xml
 from node.drafting.review import OperationReview
+from node.drafting.service_parts import get_part_name, join_parts, split_description
 from node.drafting.services import ServiceProposal, propose_service
 from node.handlers.serializers import to_jsonable
+from node.system.files import write_atomically
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,13 +36,29 @@ class ServiceSourcePlan(SourcePlan):
 
     Attributes:
         configured: The name of the source that node.toml already has for the dataset, or None.
+        copy: The content of the description file, if it must be written.
     """
 
     configured: str | None
+    copy: bytes | None
+
+    def for_part(self, index: int) -> "ServiceSourcePlan":
+        """Return the plan for a part of this service. A new source gets this one's settings."""
+        name = get_part_name(self.name, index)
+        inherited = self.config.sources[self.configured] if self.configured else {}
+        settings = {**inherited, **self.settings, "dataset": name}
+        configured = _find_source(self.config, name)
+        if configured is None:
+            with command_errors():
+                config_editor.check_name_is_free(self.config.sources, name, settings)
+        return ServiceSourcePlan(self.config, settings, configured, self.copy)
 
     @contextmanager
     def install(self, client: Client | None) -> Iterator[None]:
         """Add the source, or only point the configured one at the file. Undo that on failure."""
+        if self.copy is not None:
+            with command_errors():
+                write_atomically(self.config.base / self.settings["description"], self.copy)
         if self.configured is None:
             with SourcePlan.install(self, client):
                 yield
@@ -59,7 +79,7 @@ class ServiceSourcePlan(SourcePlan):
 
 
 def plan_service_source(
-    file: Path,
+    bundle: Bundle,
     config: Config,
     name: str,
     *,
@@ -68,14 +88,16 @@ def plan_service_source(
     prompter: Prompter,
 ) -> ServiceSourcePlan:
     """Find the service's source in node.toml, or else ask for its URL. Nothing is written."""
-    settings = {"kind": "service", "dataset": name, "description": locate_file(file, config)}
-    for source, table in config.sources.items():
-        if (table.get("kind"), table.get("dataset")) == ("service", name):
-            if url not in (None, table.get("url")):
-                raise CommandError(
-                    f"[sources.{source}] has another URL", f"Change it in {config.file}."
-                )
-            return ServiceSourcePlan(config, settings, source)
+    path = locate_file(bundle.file, config) if bundle.file else _name_copy(name, bundle.data)
+    copy = None if bundle.file else bundle.data
+    settings = {"kind": "service", "dataset": name, "description": path}
+    if source := _find_source(config, name):
+        if url not in (None, config.sources[source].get("url")):
+            raise CommandError(
+                f"[sources.{source}] has another URL",
+                f"Change it in {config.file}, or pass --name and --service-url.",
+            )
+        return ServiceSourcePlan(config, settings, source, copy)
     # The file's own URL may be a public test system, so it is never taken without asking.
     is_suggested = suggested_url.startswith("http") and not prompter.takes_defaults
     settings["url"] = url or prompter.ask(
@@ -83,21 +105,59 @@ def plan_service_source(
         "--service-url",
         default=suggested_url if is_suggested else None,
     )
-    with command_errors():
-        config_editor.check_name_is_free(config.sources, name, settings)
-    return ServiceSourcePlan(config, settings, None)
+    return ServiceSourcePlan(config, settings, None, copy)
 
 
-def propose_from_file(file: Path, published: Any | None, **options: Any) -> ServiceProposal:
-    """Call `propose_service`, given the JSON form of the published description, if there is one."""
-    previous = None
-    if published is not None:
-        value = json.loads(json.dumps(published), object_hook=_to_attributes)
-        if value.service is not None:
-            value.service.description_digest = bytes.fromhex(value.service.description_digest)
-        previous = msgspec.convert(value, Description, from_attributes=True)
+def _find_source(config: Config, name: str) -> str | None:
+    for source, table in config.sources.items():
+        if (table.get("kind"), table.get("dataset")) == ("service", name):
+            return source
+    return None
+
+
+def _name_copy(name: str, data: bytes) -> str:
+    """Name a file after its content, so that a failed update leaves the published one intact."""
+    suffix = "json" if data.lstrip().startswith(b"{") else "yaml"
+    return f"{name}.{hashlib.sha256(data).hexdigest()[:12]}.{'wsdl' if is_xml(data) else suffix}"
+
+
+def read_description(source: str) -> Bundle:
+    """Read the description at a path or URL, and list the other files that members will see."""
     with command_errors():
-        return propose_service(file.read_bytes(), previous=previous, **options)
+        bundle = load_bundle(source)
+    for location in bundle.merged:
+        console.print(f"merged into the description: {location}", markup=False)
+    for warning in bundle.warnings:
+        console.print(f"warning: {warning}", markup=False)
+    return bundle
+
+
+def list_published_parts(client: Client, name: str) -> list[dict[str, Any]]:
+    """Return the catalogue entries of the department's dataset and its further parts, if any."""
+    department = client.get("/v1/status")["department"]
+    datasets = {each["name"]: each for each in client.pages("/v1/datasets", publisher=department)}
+    parts: list[dict[str, Any]] = []
+    while entry := datasets.get(get_part_name(name, len(parts))):
+        parts.append(entry)
+    return parts
+
+
+def propose_from_bundle(
+    bundle: Bundle, published: Sequence[Any], **options: Any
+) -> ServiceProposal:
+    """Call `propose_service`, given the JSON form of the description of each published part."""
+    descriptions = [_parse_published(each) for each in published]
+    parts = [{field.name for field in each.fields} for each in descriptions]
+    previous = join_parts(descriptions)
+    with command_errors():
+        return propose_service(bundle.data, previous=previous, parts=parts, **options)
+
+
+def _parse_published(published: Any) -> Description:
+    value = json.loads(json.dumps(published), object_hook=_to_attributes)
+    if value.service is not None:
+        value.service.description_digest = bytes.fromhex(value.service.description_digest)
+    return msgspec.convert(value, Description, from_attributes=True)
 
 
 def _to_attributes(members: dict[str, Any]) -> SimpleNamespace:
@@ -157,6 +217,10 @@ def print_reviews(proposal: ServiceProposal, reviews: Mapping[str, OperationRevi
                 console.print(f"persons in the {side} of {name}: {locator}", markup=False)
     if not any(each.request or each.response for each in reviews.values()):
         console.print("no persons were found; if there are any, name their ids with --identifier")
+    if len(proposal.parts) > 1:
+        console.print(
+            f"these operations need {len(proposal.parts)} services, each with its own URL"
+        )
     for label, reason in proposal.skipped:
         console.print(f"skipped operation {label}: {reason}", markup=False)
     for warning in proposal.warnings:
@@ -165,8 +229,8 @@ def print_reviews(proposal: ServiceProposal, reviews: Mapping[str, OperationRevi
 
 def confirm_reviews(
     proposal: ServiceProposal, reviews: dict[str, OperationReview], prompter: Prompter
-) -> dict[str, Any]:
-    """Let the user correct operations until all are right. Return the description as JSON."""
+) -> list[dict[str, Any]]:
+    """Let the user correct operations until all are right. Return each part as JSON."""
     operations = {operation.name: operation for operation in proposal.service.operations}
     print_reviews(proposal, reviews)
     while not prompter.confirm("Are the effects and the persons right?"):
@@ -179,7 +243,8 @@ def confirm_reviews(
         else:
             print_reviews(proposal, reviews)
     with command_errors():
-        return dict(to_jsonable(review.apply_review(proposal, reviews)))
+        whole = review.apply_review(proposal, reviews)
+    return [dict(to_jsonable(part)) for part in split_description(whole, proposal.parts)]
 
 
 def _ask_review(operation: Operation, old: OperationReview, prompter: Prompter) -> OperationReview:
