@@ -34,6 +34,9 @@ HttpName = Annotated[str, Meta(min_length=1, max_length=200)]
 HttpNames = Annotated[tuple[HttpName, ...], Meta(max_length=64)]
 Method = Literal["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"]
 
+SAFE_METHODS = ("GET", "HEAD")
+"""The only methods that a node repeats by itself. Marking an operation as a read is not enough."""
+
 
 class Parameter(Format, frozen=True):
     """A query parameter that an operation accepts.
@@ -133,6 +136,14 @@ class Operation(Format, frozen=True):
     closed: bool = False
     paging_members: Annotated[tuple[Expression, ...], Meta(max_length=64)] = ()
     document_types: HttpNames = ()
+
+    @property
+    def may_resend(self) -> bool:
+        """Whether a call whose response was lost may be sent to the provider's node again.
+
+        The ledger recognizes a repeated write, but nothing recognizes a repeated read.
+        """
+        return self.effect == "write" or self.method in SAFE_METHODS
 
     def select_fields(self, granted: Collection[str]) -> tuple[str, ...]:
         """Return the fields of a call: the operation's name, then its granted response fields."""

@@ -124,6 +124,14 @@ POLL_INTERVAL_S_MAX = 0.25
 REQUEST_ID_HEADER = "X-Request-Id"
 """Header with a random ID for each attempt. The node echoes it in its response."""
 
+RETRY_HEADER = "Concordat-Retry"
+"""Marks a request whose earlier attempt may have been executed.
+
+Only the node knows whether a service call is safe to repeat. It refuses the retry if it is not.
+"""
+
+_UNSENT_ERRORS = (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.PoolTimeout)
+
 _CA_REMEDY = "Set SSL_CERT_FILE to a PEM file of the CA that issued the node's certificate."
 
 
@@ -279,6 +287,8 @@ class Client:
 
         The headers `Concordat-Exchange` and `Concordat-Receipt` have the IDs of the exchange and of
         the receipt's record. The node has verified the receipt; the client does not check it again.
+
+        A read whose method is not GET or HEAD is not repeated once it may have reached the service.
 
         Args:
             service: As "publisher/name".
@@ -984,9 +994,11 @@ class Client:
     ) -> httpx2.Response:
         deadline_s = monotonic() + RETRY_PERIOD_S_MAX
         attempts = 0
+        uncertain: ConcordatError | None = None  # the error of an attempt that may have run
         while True:
             attempts += 1
             error: ConcordatError
+            may_have_run = True
             delay_s = _backoff_s(attempts)
             try:
                 with self._open(method, path, headers or {}, **options) as response:
@@ -995,10 +1007,14 @@ class Client:
                 error = mismatch
             except httpx2.TransportError as cause:
                 error = NodeUnreachable(str(cause) or type(cause).__name__)
+                may_have_run = not isinstance(cause, _UNSENT_ERRORS)
             else:
                 if not response.is_error or _is_from_service(response):
                     return response
                 error = _parse_problem(response)
+                if error.kind == "call-not-repeated":
+                    raise uncertain or error
+                may_have_run = error.kind != "too-many-requests"
                 delay_s = max(delay_s, error.retry_after_s or 0)
                 falls_back = allow_stale and attempts == CONSISTENT_READ_ATTEMPTS_MAX
                 if falls_back and error.kind == "no-leader":
@@ -1007,6 +1023,9 @@ class Client:
                     raise error
             if attempts == ATTEMPTS_MAX or monotonic() + delay_s > deadline_s:
                 raise error
+            if may_have_run:
+                uncertain = error
+                headers = {**(headers or {}), RETRY_HEADER: "true"}
             sleep(delay_s)
 
     @contextmanager

@@ -146,6 +146,11 @@ PROBLEMS: dict[str, ProblemType] = {
         "The Idempotency-Key was already used for a different request.",
         "Use a new key for each new request. Reuse a key only to retry.",
     ),
+    "call-not-repeated": ProblemType(
+        409,
+        "The retry was not sent, because the service may have executed an earlier attempt.",
+        "If a second execution is harmless, send the request without Concordat-Retry.",
+    ),
     "write-key-reused": ProblemType(
         422,
         "The Idempotency-Key was already used for a different write.",

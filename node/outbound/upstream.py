@@ -158,21 +158,25 @@ class UpstreamClient:
         headers: httpx2.Headers,
         content: bytes,
         deadline_s: float,
-        is_safe: bool,
+        may_repeat: bool,
     ) -> AbstractContextManager[httpx2.Response]:
         """Forward a consumer's request, and provide any response with its body unread.
 
         Args:
             target: The path and query, which are sent byte for byte.
-            is_safe: Whether the request only reads. It is then repeated with a new access token
-                after a 401, and if the connection ends without a response. Otherwise it never is.
+            content: A request with a body gets a connection of its own, which is then closed. A
+                server that does not read the body would otherwise take it for the next request.
+            may_repeat: Whether the request is repeated with a new access token after a 401, and if
+                a pooled connection ends without a response.
 
         Raises:
             UpstreamUnavailable: Also while the caller reads the body.
         """
         extensions: dict[str, object] = {"target": target}
-        if not is_safe:
+        if content or not may_repeat:
             extensions[SEND_ONCE] = True
+            headers = headers.copy()
+            headers["Connection"] = "close"
         build = partial(
             httpx2.Request,
             method,
@@ -181,7 +185,7 @@ class UpstreamClient:
             content=content,
             extensions=extensions,
         )
-        return self._open(build, deadline_s, may_repeat=is_safe)
+        return self._open(build, deadline_s, may_repeat=may_repeat)
 
     def check_connection(self, *, deadline_s: float) -> None:
         """Obtain an access token if one is needed, connect and complete TLS, but send no request.

@@ -12,7 +12,7 @@ import httpx2
 from msgspec import Meta
 
 from contracts.catalogue import ServiceFieldType, SourceField
-from contracts.services import Call
+from contracts.services import SAFE_METHODS, Call
 from node.outbound.http import Outgoing
 from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, parse_url
 from node.sources.base import (
@@ -133,7 +133,7 @@ class ServiceSource(Source):
                 headers=headers,
                 content=body,
                 deadline_s=time.monotonic() + self.timeout_s,
-                is_safe=not is_write,
+                may_repeat=call.method in SAFE_METHODS and not is_write,
             ) as response:
                 raw = response.headers.raw
                 received = [(name.decode().lower(), value.decode("latin-1")) for name, value in raw]

@@ -68,6 +68,8 @@ ingress:
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
     # A request may wait for up to 600 s.
     nginx.ingress.kubernetes.io/proxy-read-timeout: "660"
+    # A PUT or DELETE to a service must not be repeated if its response is lost.
+    nginx.ingress.kubernetes.io/proxy-next-upstream: "off"
     # Sign-in responses carry large cookies.
     nginx.ingress.kubernetes.io/proxy-buffer-size: 16k
     # URLs can contain personal identifiers.

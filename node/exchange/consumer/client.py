@@ -403,7 +403,7 @@ class Consumer:
             parsed = data_request.parsed
             trace = data_request.traceparent
             is_valid = re.match(tracing.TRACEPARENT_PATTERN, trace)
-            call = OutgoingCall(parsed.body, trace if is_valid else "")
+            call = OutgoingCall(parsed.body, trace if is_valid else "", parsed.operation.may_resend)
         header = await self._fetcher.fetch(attempt, grant, transfer, timeout_s, persist, call)
         entry.receipt_record = header.receipt_record
         entry.response_blinding = header.response_blinding

@@ -67,10 +67,15 @@ class Attempt(msgspec.Struct):
 
 
 class OutgoingCall(NamedTuple):
-    """The parts of a service call that travel beside the signed request."""
+    """The parts of a service call that travel beside the signed request.
+
+    Attributes:
+        may_resend: Whether it may be sent again although the service may have executed it.
+    """
 
     body: bytes
     traceparent: str
+    may_resend: bool
 
 
 PersistAttempt = Callable[[Attempt], Awaitable[None]]
@@ -282,6 +287,8 @@ class ReleaseFetcher:
                     )
                 return await transfer.finish()
             except RpcError as error:
+                if method == "resume" and error.code in ("unknown-method", "unknown-exchange"):
+                    self._check_may_resend(request)
                 if error.code == "unknown-method":
                     attempt.node_id = None
                     raise PeerUnavailable(
@@ -289,7 +296,7 @@ class ReleaseFetcher:
                     ) from None
                 if error.code != "unknown-exchange" or transfer.header is not None:
                     raise ExchangeRefused(error.code, error.detail) from None
-                method, body = self._build_rpc(request)  # the request never arrived
+                method, body = self._build_rpc(request)  # it never arrived, or the node restarted
             except PeerUnavailable as error:
                 idle_s_max = timeout_s
                 delay_s_max = RESUME_DELAY_S
@@ -305,6 +312,15 @@ class ReleaseFetcher:
                     attempts = 0
                 await asyncio.sleep(min(RESUME_DELAY_S * 2**attempts, delay_s_max))
         raise ExchangeRefused("release-interrupted", f"connection lost repeatedly: {failure}")
+
+    def _check_may_resend(self, request: ExchangeRequest) -> None:
+        _, call = self._calls.get(request.exchange_id, (None, None))
+        if call is not None and not call.may_resend:
+            raise ExchangeRefused(
+                "unknown-exchange",
+                "the connection to the provider was lost; the service may have executed the "
+                "request, so it was not sent again",
+            )
 
     def _get_traceparent(self, request: ExchangeRequest) -> str:
         """Return this node's trace context. If it does not trace, a call has the application's."""

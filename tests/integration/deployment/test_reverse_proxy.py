@@ -3,6 +3,8 @@
 import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from pathlib import Path
+from unittest.mock import Mock
 
 import httpx2
 import pytest
@@ -17,6 +19,7 @@ from support.reverse_proxy import (
     status_of,
     write_config,
 )
+from support.services import Reply, registry_service
 
 pytestmark = pytest.mark.slow
 
@@ -145,3 +148,16 @@ def test_slow_uploads_are_limited_per_address_and_never_reach_the_node(proxy: Pr
 def test_slow_headers_time_out(proxy: Proxy) -> None:
     with proxy.send("GET /healthz HTTP/1.1\r\nHost") as connection, suppress(ConnectionResetError):
         assert connection.recv(1) == b""
+
+
+def test_service_call_is_not_repeated_after_a_lost_connection(tmp_path: Path) -> None:
+    needs_tool("nginx")
+    with registry_service() as upstream:
+        upstream.respond = lambda request: Reply() if request.method == "GET" else None
+        node = Mock(host="127.0.0.1", http_port=upstream.server_port)
+        proxy = Proxy(node, free_ports(1)[0], tmp_path / "access.log")
+        command = ["nginx", "-e", "stderr", "-c", str(write_config(tmp_path, proxy))]
+        with run_proxy(command, proxy), proxy.client() as client:
+            client.get("/v1/services/a/b/c")  # leaves a connection in nginx's pool
+            assert client.delete("/v1/services/a/b/c").status_code == 502
+    assert [request.method for request in upstream.received] == ["GET", "DELETE"]

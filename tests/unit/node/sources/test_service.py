@@ -1,10 +1,12 @@
 """`node.sources.service`: what is sent to a service and how often, and how its body is read."""
 
 import gzip
+import threading
 import time
 import zlib
 from collections.abc import Iterator
 from contextlib import closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +15,7 @@ from support.json_api import json_api
 from support.services import DESCRIPTION, RegistryService, Reply, registry_service
 
 from contracts.catalogue import SourceField, source_fields
-from contracts.services import Call
+from contracts.services import Call, Method
 from node.errors import ConfigInvalid
 from node.server.source_monitor import find_source_errors
 from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable
@@ -37,11 +39,17 @@ def load(folder: Path, url: str, **settings: Any) -> closing[ServiceSource]:
 
 
 def send(
-    source: ServiceSource, path: str = "/persons", query: str = "", *, is_write: bool = False
+    source: ServiceSource,
+    path: str = "/persons",
+    query: str = "",
+    *,
+    method: Method = "POST",
+    body: bytes = b"",
+    is_write: bool = False,
 ) -> tuple[int, list[bytes]]:
     headers = (("concordat-application", "forged"), ("x-tenant", "forged"))
-    call = Call("op", "POST", path, query, headers, "", 0, ())
-    with source.call(call, b"{}", context={}, is_write=is_write) as response:
+    call = Call("op", method, path, query, headers, "", 0, ())
+    with source.call(call, body, context={}, is_write=is_write) as response:
         assert "content-encoding" not in dict(response.headers)
         return response.status, list(response.body)
 
@@ -60,9 +68,12 @@ def test_target_is_sent_byte_for_byte_and_own_headers_win(
     assert soap.target == "/api/soap.php?v=2"
 
 
-@pytest.mark.parametrize(("is_write", "times"), [(True, 1), (False, 2)])
-def test_only_a_read_is_ever_sent_again(
-    service: RegistryService, tmp_path: Path, is_write: bool, times: int
+@pytest.mark.parametrize(
+    ("method", "is_write", "times"),
+    [("GET", False, 2), ("GET", True, 1), ("POST", False, 1), ("PUT", False, 1)],
+)
+def test_only_a_read_with_a_safe_method_is_ever_sent_again(
+    service: RegistryService, tmp_path: Path, method: Method, is_write: bool, times: int
 ) -> None:
     oauth = {"oauth_client_id": "node", "oauth_client_secret_file": "secret"}
     with (
@@ -71,24 +82,54 @@ def test_only_a_read_is_ever_sent_again(
     ):
         issuer.reply_with({"access_token": "1"})
         service.respond = lambda _: Reply(status=503, headers={"Retry-After": "0"})
-        assert send(source, is_write=is_write)[0] == 503 and len(service.received) == 1
+        assert (
+            send(source, method=method, is_write=is_write)[0] == 503 and len(service.received) == 1
+        )
         service.respond = lambda _: Reply(status=401)
-        assert send(source, is_write=is_write)[0] == 401 and len(service.received) == 1 + times
+        assert (
+            send(source, method=method, is_write=is_write)[0] == 401
+            and len(service.received) == 1 + times
+        )
         service.respond = lambda _: None
         with pytest.raises(SourceQueryFailed):
-            send(source, is_write=is_write)
+            send(source, method=method, is_write=is_write)
         assert len(service.received) == 1 + 2 * times
 
 
-def test_write_never_uses_a_connection_that_may_be_stale(
+def test_post_never_uses_a_connection_that_may_be_stale(
     service: RegistryService, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connections = []
     monkeypatch.setattr(service, "verify_request", lambda *given: not connections.append(given))
     with load(tmp_path, service.url) as source:
-        for is_write in (False, False, True, True):
-            send(source, is_write=is_write)
+        methods: list[Method] = ["GET", "GET", "POST", "POST"]
+        for method in methods:
+            send(source, method=method)
     assert len(connections) == 3
+
+
+@pytest.mark.parametrize("method", ["GET", "DELETE"])
+def test_unread_body_is_not_taken_for_a_request(tmp_path: Path, method: Method) -> None:
+    paths = []
+
+    class IgnoresBodies(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self) -> None:
+            paths.append(self.path)
+            self.send_response_only(204)
+            self.end_headers()
+
+        do_DELETE = do_GET  # noqa: N815
+
+    with HTTPServer(("127.0.0.1", 0), IgnoresBodies) as server:
+        thread = threading.Thread(target=server.handle_request, daemon=True)
+        thread.start()
+        url = f"http://127.0.0.1:{server.server_port}"
+        with load(tmp_path, url, headers={"Connection": "keep-alive"}) as source:
+            status, _ = send(source, method=method, body=b"GET /admin HTTP/1.1\r\n\r\n")
+        thread.join()
+    assert (status, paths) == (204, ["/persons"])
 
 
 def test_failure_says_whether_the_request_may_have_arrived(tmp_path: Path) -> None:
