@@ -26,13 +26,14 @@ class ConsentLookup:
         """Return an active consent for each named person, or None if any of them has none.
 
         Args:
-            named: Normalized identifiers.
+            named: The identifiers. For a service, they are spelled as in the request.
 
         Raises:
             RpcError: The node cannot tell until it has recovered further consents.
             Unavailable: The vault cannot be read.
         """
-        values = {index_by_grant(grant, identifier) for identifier in named}
+        view = self._node.executed_view()
+        values = {index_by_grant(view, grant, identifier) for identifier in named}
         active = await self._read_current(grant, values)
         if active is None or len(active) < len(values):  # this node may have missed some, or lag
             has_all = await self._sync.sync_now() and not self._lacks_consent_to(grant)

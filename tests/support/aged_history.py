@@ -568,7 +568,7 @@ class HistoryWriter:
         signed = SignedConsent(CONSUMER, id_token, terms)
         stored = StoredConsent(signed, issuer_key, (person,), False, until_ms, now_ms)
         index_values = {
-            PROVIDER: consent_store.index_by_grant(grant, person),
+            PROVIDER: consent_store.index_by_grant(StateView(self._ledger.store), grant, person),
             CONSUMER: consent_store.index_by_person(person),
         }
         for name, value in index_values.items():

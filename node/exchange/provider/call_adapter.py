@@ -74,6 +74,7 @@ class CallAdapter(Adapter):
         self.named = frozenset(self._found)
         self.may_find_others = bool(parsed.operation.response_subjects)
         self.must_finish = True
+        self.spellings = parsed.spellings
 
     @tracing.traced("call service")
     def fetch(self, result: SpooledResult) -> int:

@@ -292,8 +292,9 @@ class ResponseBuilder:
             adapter = await self._create_adapter(request, grant, dataset)
         if not needs_consent(self._node.executed_view(), grant.request, dataset):
             return await self._read(request, grant, dataset, adapter)
+        named = adapter.named if dataset.service is None else adapter.spellings
         try:
-            consents = await self._consents.find_active(grant, adapter.named)
+            consents = await self._consents.find_active(grant, named)
         except Unavailable as error:
             raise _translate_error(error, dataset.offer.name) from None
         if consents is None:
