@@ -11,6 +11,7 @@ import click
 from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.dataset_add import OFFER_TERMS, dataset_add
 from cli.dataset_add_service import dataset_add_service
+from cli.dataset_declare import dataset_declare
 from cli.file_options import file_options
 from cli.output import (
     CommandError,
@@ -135,6 +136,8 @@ def _operation_row(operation: dict[str, Any]) -> tuple[str, ...]:
     request = f"{operation['method']} {operation['path']}"
     if discriminator := operation["discriminator"]:
         request += f" with {discriminator['member']} = {' or '.join(discriminator['values'])}"
+    if operation["closed"]:
+        request += " (closed)"
     persons = (
         ", ".join(f"{each['location']} {each['expression']}" for each in operation[key])
         for key in ("request_subjects", "response_subjects")
@@ -163,6 +166,7 @@ def dataset_download_description(url: str, token: str | None, name: str, file: A
 
 dataset.add_command(dataset_add)
 dataset.add_command(dataset_add_service)
+dataset.add_command(dataset_declare)
 
 
 @dataset.command("propose")

@@ -48,6 +48,12 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
 @_pattern_option("--read", "These operations change nothing, like GET and HEAD")
 @_pattern_option("--close", "These operations refuse undeclared parameters and bodies")
 @click.option(
+    "--field",
+    multiple=True,
+    metavar="PATTERN.NAME=JSONPATH",
+    help="Add a response field that can be granted separately; repeatable.",
+)
+@click.option(
     "--save-review",
     type=click.Path(path_type=Path, dir_okay=False),
     help="Only write the proposal to this new file, for editing.",
@@ -120,6 +126,7 @@ def dataset_add_service(
     )
     plans = [plan.for_part(index) for index in range(len(offers))]
     publications = _complete_offers(plans, offers, published, options, prompter)
+    service_source.check_persons_found(proposal, publications[0].offer)
     publish_offers(client, publications, prompter, output)
     if plan.configured is None and publications[0].offer["delivery"] == "nodes":
         output.note("if the service needs credentials, add them to its source and reload the node")
@@ -149,7 +156,7 @@ def _complete_offers(
             offer["title"] = f"{first['title'][:190]} ({index + 1})"
         if is_change := index < len(published):
             offer |= {key: options.get(key) or published[index][key] for key in OFFER_TERMS}
-        operations = [each["name"] for each in offer["service"]["operations"]]
-        contents = {"Operations": operations, "Delivery": [offer["delivery"]]}
+        operations = len(offer["service"]["operations"])
+        contents = {"Operations": [str(operations)], "Delivery": [offer["delivery"]]}
         publications.append(Publication(plan, offer, contents, is_change))
     return publications

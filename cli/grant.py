@@ -97,7 +97,8 @@ def request_options(
         _mode_option(
             "Access mode; repeatable. A lookup names its data subjects, a search has other "
             "conditions, and an export has none. Default for personal data: lookup. "
-            "For a service: what its operations need."
+            "For a service: what its operations need. Calls with undeclared parameters are "
+            "searches, so give both lookup and search to allow them."
         ),
         _where_option("Request only the rows that match a condition"),
         click.option(

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -16,18 +17,23 @@ from cli.client import Client
 from cli.file_source import RELOAD_PATH, SourcePlan, command_errors, locate_file
 from cli.output import CommandError, console, error_console, print_table
 from cli.prompts import Prompter
-from contracts.catalogue import Description
+from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Description
 from contracts.services import Operation
 from ledger.translations import to_translations
 from node.config import Config
-from node.drafting import config_editor, review
+from node.drafting import config_editor, review, revisions
 from node.drafting.bundles import Bundle, load_bundle
 from node.drafting.interfaces import InvalidDescription, is_xml
+from node.drafting.patterns import abbreviate, list_labels, match_operations
+from node.drafting.reachability import is_batch_operation
 from node.drafting.review import OperationReview
 from node.drafting.service_parts import get_part_name, join_parts, split_description
 from node.drafting.services import ServiceProposal, propose_service
 from node.handlers.serializers import to_jsonable
 from node.system.files import write_atomically
+
+LINES_MAX = 50
+"""Maximum length of each list in the review. The review file has all entries."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,6 +174,40 @@ def _to_attributes(members: dict[str, Any]) -> SimpleNamespace:
     return SimpleNamespace(**members)
 
 
+def add_declaration(
+    published: Any, patterns: Sequence[str], names: Mapping[str, Sequence[str]]
+) -> dict[str, Any]:
+    """Extend the matching operations of a description in JSON form, and list their persons.
+
+    Args:
+        names: The attributes of a `revisions.Declaration`.
+    """
+    description, declaration = _parse_published(published), revisions.Declaration(**names)
+    assert description.service is not None
+    operations = {operation.name: operation for operation in description.service.operations}
+    labels = {name: list_labels(operation) for name, operation in operations.items()}
+    lines = []
+    with command_errors():
+        for name in sorted(match_operations(labels, patterns)):
+            operations[name] = revisions.declare(operations[name], declaration, description)
+            locators = ", ".join(map(review.format_locator, operations[name].request_subjects))
+            lines.append(f"persons in the request of {name}: {locators or 'none'}")
+    _print_lines(lines)
+    service = replace(description.service, operations=tuple(operations.values()))
+    return dict(to_jsonable(replace(description, service=service)))
+
+
+def check_persons_found(proposal: ServiceProposal, offer: Mapping[str, Any]) -> None:
+    """Raise CommandError if an offer is classified as personal, but locates no person."""
+    if offer["classification"] in PERSONAL_CLASSIFICATIONS and offer["subject_field"] is None:
+        raise CommandError(
+            f"the service is classified as {offer['classification']}, but no persons were found",
+            "Pass --identifier NAME with the parameter or member that identifies a person. "
+            f"Names in the description: {abbreviate(proposal.candidates, 20) or 'none'}. "
+            "If the service is not about individuals, pass --classification internal.",
+        )
+
+
 def load_reviews(
     proposal: ServiceProposal, options: Mapping[str, Any]
 ) -> dict[str, OperationReview]:
@@ -178,6 +218,7 @@ def load_reviews(
         omit=options["omit"],
         read=options["read"],
         close=options["close"],
+        fields=options["field"],
     )
     with command_errors():
         if file is not None:
@@ -193,38 +234,83 @@ def save_reviews(
 ) -> None:
     """Create a review file."""
     with path.open("x", encoding="utf-8") as file:
-        file.write(review.format_review(proposal.service, reviews))
+        file.write(review.format_review(proposal, reviews))
 
 
 def print_reviews(proposal: ServiceProposal, reviews: Mapping[str, OperationReview]) -> None:
-    """List the operations, where persons appear in them, and what the proposal lacks."""
-    rows = [
-        (
-            operation.name,
-            f"{operation.method} {operation.path}"
-            if proposal.service.protocol == "rest"
-            else "SOAP",
-            reviews[operation.name].effect if reviews[operation.name].publish else "left out",
-            len(operation.response_fields),
-        )
-        for operation in proposal.service.operations
-    ]
+    """List the operations, what is proposed for them, and what the proposal lacks."""
+    published = {name: each for name, each in reviews.items() if each.publish}
+    _print_operations(proposal, reviews)
+    _print_entries("persons in the request", {n: r.request for n, r in published.items()})
+    _print_entries("persons in the response", {n: r.response for n, r in published.items()})
+    _print_entries(
+        "paging member (never withheld)", {n: r.paging_members for n, r in published.items()}
+    )
+    _print_entries("document type", {n: r.document_types for n, r in published.items()})
+    _print_entries("added response field", {n: r.fields for n, r in published.items()})
+    _print_lines([f"skipped operation {label}: {reason}" for label, reason in proposal.skipped])
+    _print_lines([f"warning: {warning}" for warning in proposal.warnings])
+    _print_lines(list(_iter_advice(proposal, published)))
+
+
+def _print_operations(proposal: ServiceProposal, reviews: Mapping[str, OperationReview]) -> None:
+    rows = []
+    for operation in proposal.service.operations:
+        decided, is_rest = reviews[operation.name], proposal.service.protocol == "rest"
+        request = f"{operation.method} {operation.path}" if is_rest else "SOAP"
+        effect = f"{decided.effect}, closed" if decided.closed else decided.effect
+        fields = len(operation.response_fields)
+        rows.append((operation.name, request, effect if decided.publish else "left out", fields))
     columns = ("operation", "request", "effect", "response fields")
-    print_table("operations", columns, rows, has_ids=False)
-    for name, each in reviews.items():
-        for side, locators in (("request", each.request), ("response", each.response)):
-            for locator in locators if each.publish else ():
-                console.print(f"persons in the {side} of {name}: {locator}", markup=False)
-    if not any(each.request or each.response for each in reviews.values()):
-        console.print("no persons were found; if there are any, name their ids with --identifier")
+    print_table("operations", columns, rows[:LINES_MAX], has_ids=False)
+    if hidden := Counter(effect for _, _, effect, _ in rows[LINES_MAX:]):
+        counts = "; ".join(f"{count} {effect}" for effect, count in hidden.items())
+        console.print(f"and {hidden.total()} more ({counts}); --save-review FILE lists them all")
+
+
+def _print_entries(label: str, entries: Mapping[str, Sequence[str]]) -> None:
+    """Print each distinct entry once, with the operations that have it."""
+    operations: dict[str, list[str]] = {}
+    for name, texts in entries.items():
+        for text in texts:
+            operations.setdefault(text, []).append(name)
+    _print_lines(
+        [f"{label} of {abbreviate(names, 3)}: {text}" for text, names in operations.items()]
+    )
+
+
+def _print_lines(lines: Sequence[str]) -> None:
+    for line in lines[:LINES_MAX]:
+        console.print(line, markup=False)
+    if len(lines) > LINES_MAX:
+        console.print(f"and {len(lines) - LINES_MAX} more")
+
+
+def _iter_advice(
+    proposal: ServiceProposal, published: Mapping[str, OperationReview]
+) -> Iterator[str]:
+    operations = [each for each in proposal.service.operations if each.name in published]
     if len(proposal.parts) > 1:
-        console.print(
-            f"these operations need {len(proposal.parts)} services, each with its own URL"
+        yield f"these operations need {len(proposal.parts)} services, each with its own URL"
+    if not any(each.request or each.response for each in published.values()):
+        yield "no persons were found; if there are any, name their ids with --identifier"
+    elif proposal.previous is None:
+        yield (
+            "note: by default, ids that differ only in case, surrounding spaces or leading zeros "
+            "are one person; --normalize none turns that off"
         )
-    for label, reason in proposal.skipped:
-        console.print(f"skipped operation {label}: {reason}", markup=False)
-    for warning in proposal.warnings:
-        console.print(f"warning: {warning}", markup=False)
+    if any(op.method == "POST" and published[op.name].effect == "write" for op in operations):
+        yield "note: only GET and HEAD are assumed to read; mark other reads with --read 'PATTERN'"
+    if proposal.service.protocol == "rest" and not all(each.closed for each in published.values()):
+        yield (
+            "note: an open operation can embed other resources ($expand, _include), so granting it "
+            "grants those; --close 'PATTERN' refuses undeclared parameters"
+        )
+    if batches := [each.name for each in operations if is_batch_operation(each)]:
+        yield (
+            "warning: a batch or query operation can reach other operations' data, even if those "
+            f"are not granted; check or --omit {abbreviate(batches, 20)}"
+        )
 
 
 def confirm_reviews(
@@ -233,7 +319,7 @@ def confirm_reviews(
     """Let the user correct operations until all are right. Return each part as JSON."""
     operations = {operation.name: operation for operation in proposal.service.operations}
     print_reviews(proposal, reviews)
-    while not prompter.confirm("Are the effects and the persons right?"):
+    while not prompter.confirm("Is this proposal right?"):
         name = prompter.ask("Operation to correct", "")
         try:
             review.check_names(proposal, [name])
@@ -248,8 +334,8 @@ def confirm_reviews(
 
 
 def _ask_review(operation: Operation, old: OperationReview, prompter: Prompter) -> OperationReview:
-    def ask_locators(side: str, current: Sequence[str]) -> tuple[str, ...]:
-        question = f"Persons in the {side}, separated by semicolons (or none)"
+    def ask_list(label: str, current: Sequence[str]) -> tuple[str, ...]:
+        question = f"{label}, separated by semicolons (or none)"
         answer = prompter.ask(question, "", default="; ".join(current) or "none")
         return () if answer == "none" else tuple(filter(None, map(str.strip, answer.split(";"))))
 
@@ -260,8 +346,11 @@ def _ask_review(operation: Operation, old: OperationReview, prompter: Prompter) 
         old,
         publish=True,
         effect=effect,
-        request=ask_locators("request", old.request),
-        response=ask_locators("response", old.response),
+        request=ask_list("Persons in the request", old.request),
+        response=ask_list("Persons in the response", old.response),
+        closed=prompter.confirm("Refuse undeclared parameters and bodies?", default=old.closed),
+        paging_members=ask_list("Paging members", old.paging_members),
+        document_types=ask_list("Document types", old.document_types),
     )
     review.correct_operation(operation, new)
     return new

@@ -59,7 +59,7 @@ class Writer:
         result = self._send(path, body, "PUT" if change else "POST")
         if self.output.is_table:
             for warning in result.get("warnings", ()):
-                self.output.note(f"warning: the source does not match the description: {warning}")
+                self.output.note(f"warning: {warning}")
         if self.dry_run:
             exit_with_dry_run(result, self.output)
         location = f"height {result['height']}, leaf {result['leaf_index']}"

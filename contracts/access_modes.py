@@ -134,11 +134,14 @@ def check_requested_modes(terms: GrantRequest, dataset: Dataset) -> Refusal | No
 
 
 def list_call_modes(dataset: Dataset, operation: Operation) -> tuple[AccessMode, ...]:
-    """Return the access modes that calls of an operation can have, the narrowest first."""
-    locations = {locator.location for locator in operation.request_subjects}
-    if dataset.subject_field is None or "path" in locations:
+    """Return the access modes that calls of an operation can have, the narrowest first.
+
+    Even a call whose path names a person is a search if it has undeclared parameters.
+    """
+    if dataset.subject_field is None:
         return ("lookup",)
-    if locations or dataset.offer.delivery != "nodes":  # another gateway needs no locators
+    # Another gateway needs no locators.
+    if operation.request_subjects or dataset.offer.delivery != "nodes":
         return ("lookup", "search")
     return ("search",)
 

@@ -1,8 +1,9 @@
 """What a valid service is, and how it may change (`contracts.dataset_lifecycle`).
 
 An operation's method, path and discriminator member never change. While a live grant includes it,
-it may be narrowed and its subject locators may be corrected, but it may not accept or return more
-than was approved. Decision record 0044 gives the reasons.
+it may be narrowed and its subject locators may be corrected, but its fields keep their meaning. It
+may accept and return more only if the provider alone decides on grants, without co-approvers.
+Decision record 0044 gives the reasons.
 
 JSONPath and XPath expressions are not parsed here, because the result of a contract must not depend
 on the version of a library. The publisher's node checks them first.
@@ -42,6 +43,8 @@ def _iter_service_errors(
         for error in _iter_operation_errors(operation, service):
             yield f"operation {operation.name}: {error}"
     yield from _iter_ambiguities(service)
+    if not all(map(is_path_template, service.unpublished_paths)):
+        yield "each unpublished path must be a template such as /persons/{id}/notes"
     has_locators = any(op.request_subjects or op.response_subjects for op in service.operations)
     if has_locators and description.subject_field is None:
         yield "subject locators need a subject_field, which names the kind of identifier"
@@ -75,7 +78,7 @@ def _iter_operation_errors(operation: Operation, service: Service) -> Iterator[s
             yield "SOAP needs the method POST, and the body's element as the path: {namespace}name"
         if operation.parameters or operation.response_fields or operation.discriminator:
             yield "SOAP has no query parameters, response fields or discriminator"
-    elif not _is_path_template(operation.path):
+    elif not is_path_template(operation.path):
         yield "the path must be a template such as /persons/{id}, without a query or dot segments"
     if len({each.name for each in operation.parameters}) < len(operation.parameters):
         yield "a query parameter occurs twice"
@@ -83,6 +86,9 @@ def _iter_operation_errors(operation: Operation, service: Service) -> Iterator[s
         yield "header names must be valid and in lowercase"
     if operation.discriminator is not None and not operation.request_types:
         yield "a discriminator needs a request body, but request_types is empty"
+    for path in operation.paging_members:
+        if path == "$" or not path.startswith("$"):
+            yield f"the paging member {path!r} must be a part of the response, such as $.next"
     paths = {field.name: field.path for field in operation.response_fields}
     for name, path in paths.items():
         if get_operation_name(name) != operation.name or not path.startswith("$"):
@@ -101,7 +107,13 @@ def _iter_operation_errors(operation: Operation, service: Service) -> Iterator[s
                 yield f"a subject locator lists {name}, which is not one of its response fields"
 
 
-def _is_path_template(path: str) -> bool:
+def erase_variable_names(path: str) -> str:
+    """Return `/persons/{}` for `/persons/{id}`, so that equivalent templates are equal."""
+    return _VARIABLE.sub("{}", path)
+
+
+def is_path_template(path: str) -> bool:
+    """Return whether a path is absolute, without a query, dot segments or repeated variables."""
     variables = _VARIABLE.findall(path)
     return (
         re.fullmatch("/[^{}?#]*", _VARIABLE.sub("x", path)) is not None
@@ -135,7 +147,7 @@ def _iter_ambiguities(service: Service) -> Iterator[str]:
     for operation in service.operations:
         route: tuple[str, str]
         if service.protocol == "rest":
-            route = operation.method, _VARIABLE.sub("{}", operation.path)
+            route = operation.method, erase_variable_names(operation.path)
         else:
             route = operation.soap_action, operation.path
         routes.setdefault(route, []).append(operation)
@@ -174,16 +186,29 @@ def find_incompatible_service(current: Dataset, service: Service | None) -> str 
             return f"the member of the discriminator of {old.name}"
         grants = pinned.get(old.name, 0)
         change = next(_iter_unsafe_changes(old, new), None) if grants else None
+        if change is None and grants and current.offer.co_approvers:
+            added = sorted(_list_allowed(new) - _list_allowed(old))
+            change = f"allow {added[0]} without its co-approvers" if added else None
         if change is not None:
             return (
                 f"{old.name} would {change}, but it is part of {grants} grant{'s' * (grants > 1)}; "
                 "first end each, or amend it to leave out the operation"
             )
+    return _find_unblocked_path(current.service, service) if pinned else None
+
+
+def _find_unblocked_path(old: Service, new: Service) -> str | None:
+    """Describe an unpublished path whose requests would fall to another operation, if any."""
+    paths = (*new.unpublished_paths, *(operation.path for operation in new.operations))
+    known = set(map(erase_variable_names, paths))
+    for path in old.unpublished_paths:
+        if erase_variable_names(path) not in known:
+            return f"existing grants could reach {path}; keep it in unpublished_paths or publish it"
     return None
 
 
 def _iter_unsafe_changes(old: Operation, new: Operation) -> Iterator[str]:
-    """Describe each change that would widen an operation's grants, or stop tagging persons."""
+    """Describe each change that would redefine an operation's grants, or stop tagging persons."""
     if (old.effect, new.effect) == ("write", "read"):
         yield "become a read"
     if old.soap_action != new.soap_action:
@@ -191,8 +216,6 @@ def _iter_unsafe_changes(old: Operation, new: Operation) -> Iterator[str]:
     before, after = old.discriminator, new.discriminator
     if before is not None and after is not None and not set(after.values) <= set(before.values):
         yield "accept other values of its discriminator"
-    for added in sorted(_list_allowed(new) - _list_allowed(old)):
-        yield f"also allow {added}"
     if not set(old.response_fields) <= set(new.response_fields):
         yield "select other data with a response field"
     if new.response_fields and not old.response_fields:
@@ -210,4 +233,7 @@ def _list_allowed(operation: Operation) -> set[str]:
         *(f"the header {name}" for name in operation.headers),
         *(f"the media type {name}" for name in operation.request_types),
         *(f"the response header {name}" for name in operation.response_headers),
+        *(f"the paging member {path}" for path in operation.paging_members),
+        *(f"the document type {name}" for name in operation.document_types),
+        *(() if operation.closed else ("undeclared parameters",)),
     }

@@ -184,7 +184,7 @@ class Translator(Language):
             labels["lookup"] = (
                 N_("call for a named person") if dataset.subject_field else N_("call operations")
             )
-            labels["search"] = N_("call without naming anybody")
+            labels["search"] = N_("call without naming anybody, or with undeclared parameters")
         return self(", ").join(self(text) for mode, text in labels.items() if mode in allowed)
 
     def format_hours(self, hours: Hours) -> str:

@@ -17,5 +17,8 @@ Code that serves data never imports this package, as the import layers enforce.
 | divide a large interface into several services    | `service_parts` |
 | recognize personal identifiers by name            | `identifiers`   |
 | apply a steward's corrections to such a proposal  | `review`        |
+| select operations by pattern                      | `patterns`      |
+| extend a published operation                      | `revisions`     |
+| find what else an operation's grant could reach   | `reachability`  |
 | add a source to node.toml                         | `config_editor` |
 """

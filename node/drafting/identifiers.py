@@ -28,6 +28,7 @@ _CODES, _KEYS = ("code", "kood", "number"), ("id", "identifier")
 _PERSON = re.compile(
     "(person|citizen|resident|individual|patient|subject)s?|people|soggetto|isik|isikud|omanik|omaniku|valdaja"
 )
+_KEY_SUFFIX = re.compile("(id|identifier|no|nr|number|nummer|code|kood|key|pk)s?$")
 _NOT_A_VALUE = re.compile("type|kind|status|date|name|country|hash|masked|valid|verified|has|is")
 
 
@@ -46,11 +47,17 @@ class IdentifierMatcher:
         self._given = list(names)
         self._patterns = {name: re.compile(text) for name, text in given.items()} | _PATTERNS
         self._found: Counter[str] = Counter()
+        self._seen: Counter[str] = Counter()
 
     @property
     def kind(self) -> str | None:
         """The steward's name for the identifier, or else the kind that has matched most often."""
         return next(iter(self._given or [kind for kind, _ in self._found.most_common(1)]), None)
+
+    def list_candidates(self) -> tuple[str, ...]:
+        """Return all names that were tested: first those that look like keys, then by frequency."""
+        names = [name for name, _ in self._seen.most_common() if name.isprintable()]
+        return tuple(sorted(names, key=lambda name: not _KEY_SUFFIX.search(name.lower())))
 
     def matches(self, name: str, parent: str = "") -> bool:
         """Return whether a name such as `bsn`, `parentBsn` or `codiceFiscalePadre` is one.
@@ -58,6 +65,7 @@ class IdentifierMatcher:
         Args:
             parent: The name of the containing element. A bare `code` counts if that is a person.
         """
+        self._seen[name[:100]] += 1
         words = split_words(name[:100])
         if len(words) == 1 and words[0] in self._generic:
             words = [*split_words(parent[:100])[-1:], *words]

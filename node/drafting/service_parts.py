@@ -17,14 +17,13 @@ from contracts.services import Operation, Service, SubjectLocator, get_operation
 from ledger.codec import encode
 from ledger.records import DOCUMENT_BYTES_MAX
 from node.drafting.interfaces import OperationDraft, to_title
+from node.drafting.reachability import block_unpublished_paths
 
 NAMES_BYTES_MAX = 5_000
 """Budget for all field names, so that a grant of everything fits a record header of 8 kB."""
 
 OPERATIONS_BYTES_MAX = DOCUMENT_BYTES_MAX * 5 // 8
 """Budget for the operations. The rest is for texts, unpublished paths and later corrections."""
-
-UNPUBLISHED_PATHS_MAX = 1_024
 
 _FIELD_BYTES = 24
 """Upper bound for an encoded field, without its name and its summary."""
@@ -104,17 +103,15 @@ def split_description(whole: Description, parts: Sequence[Collection[str]]) -> l
     """Return the description of each part in which the review has left an operation."""
     assert whole.service is not None
     descriptions = []
+    paths = [each.path for each in whole.service.operations]
     for names in parts:
         operations = [each for each in whole.service.operations if each.name in names]
         if not operations:
             continue
         if whole.subject_field is not None:
             _ensure_locator(operations, whole.service, whole.subject_field)
-        service = replace(
-            whole.service,
-            operations=tuple(operations),
-            unpublished_paths=_list_other_paths(operations, whole.service),
-        )
+        service = replace(whole.service, operations=tuple(operations))
+        service = block_unpublished_paths(service, paths, whole.service)
         fields = tuple(each for each in whole.fields if get_operation_name(each.name) in names)
         descriptions.append(replace(whole, fields=fields, service=service))
     return descriptions
@@ -130,15 +127,3 @@ def _ensure_locator(operations: list[Operation], whole: Service, identifier: str
         if whole.protocol == "soap":
             locator = SubjectLocator("xml", f"//{identifier}")
         operations[0] = replace(operations[0], response_subjects=(locator,))
-
-
-def _list_other_paths(operations: Sequence[Operation], whole: Service) -> tuple[str, ...]:
-    """Return the paths outside a part. If they are too many, those that it could match stay."""
-    own = {each.path for each in operations}
-    siblings = {each.path for each in whole.operations} - own
-    if whole.protocol == "soap" or not siblings:
-        return whole.unpublished_paths
-    prefixes = tuple({path.partition("{")[0] for path in own if "{" in path})
-    paths = sorted(siblings.union(whole.unpublished_paths))
-    paths.sort(key=lambda path: not path.startswith(prefixes))
-    return tuple(paths[:UNPUBLISHED_PATHS_MAX])

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from contracts.catalogue import FIELDS_MAX, Description, Field, Normalization
 from contracts.service_rules import find_invalid_operation
-from contracts.services import Operation, ResponseField, Service, SubjectLocator
+from contracts.services import Operation, ResponseField, Service
 from ledger.codec import Decoder, encode
 from ledger.errors import Malformed
 from ledger.records import DOCUMENT_BYTES_MAX
@@ -29,6 +29,8 @@ from node.drafting.interfaces import (
 )
 from node.drafting.openapi import read_openapi
 from node.drafting.patterns import Labels, list_labels, match_operations
+from node.drafting.reachability import block_unpublished_paths, list_paths
+from node.drafting.revisions import list_identifier_names, merge_operation
 from node.drafting.service_parts import Size, assign_parts
 from node.drafting.wsdl import read_wsdl
 from node.sources.service import DESCRIPTION_BYTES_MAX
@@ -51,6 +53,8 @@ class ServiceProposal:
         previous: The published description that this one would replace, if any.
         labels: For all operations of the file, including those that are not proposed.
         parts: The names of the operations of each service into which `description` is divided.
+        paths: All path templates of the file.
+        candidates: The names in the file that could be identifiers, the most likely first.
     """
 
     description: Description
@@ -60,6 +64,8 @@ class ServiceProposal:
     previous: Description | None
     labels: Labels
     parts: tuple[frozenset[str], ...]
+    paths: tuple[str, ...]
+    candidates: tuple[str, ...]
 
     @property
     def service(self) -> Service:
@@ -83,8 +89,7 @@ def propose_service(
         data: OpenAPI 3.0 or 3.1 in JSON or YAML, or WSDL 1.1.
         identifiers: Names of personal identifiers, in addition to the well-known ones.
         operations: Patterns for the operations to propose, or empty for all.
-        previous: The published description. Its operations keep their names, effects, subject
-            locators and response fields.
+        previous: The published description. Its operations are only extended (`revisions`).
         parts: The names of the operations in each published part (`service_parts`), if the
             proposal may need several services. With None, what does not fit into one is skipped.
 
@@ -92,6 +97,8 @@ def propose_service(
         InvalidDescription: The file cannot be read, or has no operation that can be published.
     """
     matcher = IdentifierMatcher(identifiers)
+    if previous and previous.subject_field:
+        matcher = IdentifierMatcher([*identifiers, *list_identifier_names(previous)])
     interface = _read_interface(data, matcher, identifiers)
     if matcher.kind is None:
         matcher = IdentifierMatcher(accepts_keys=True)
@@ -102,7 +109,7 @@ def propose_service(
             "Publish the file under another name.",
         )
     old = previous.service.operations if previous and previous.service else ()
-    drafts = _name_operations(interface, old)
+    drafts = _name_operations(interface, previous, identifiers)
     labels = {d.operation.name: list_labels(d.operation, d.original_name) for d in drafts}
     drafts = _select(interface, drafts, match_operations(labels, operations), old)
     divided = _divide(interface, drafts, old, parts)
@@ -111,6 +118,8 @@ def propose_service(
     base = previous or Description(to_title(interface.title) or "Service", "", (), None)
     xroad_id = xroad_id or (base.service.xroad_id if base.service else "")
     service = Service(interface.protocol, hashlib.sha256(data).digest(), proposed, xroad_id)
+    paths = list_paths(interface)
+    service = block_unpublished_paths(service, paths, base.service)
     fields = (*_list_fields(proposed, summaries), *base.fields)
     return ServiceProposal(
         describe_service(replace(base, fields=fields), service, base.subject_field or matcher.kind),
@@ -120,6 +129,8 @@ def propose_service(
         previous,
         labels,
         tuple(frozenset(operation.name for operation in part) for part in divided),
+        paths,
+        matcher.list_candidates(),
     )
 
 
@@ -163,8 +174,11 @@ def _read_interface(
     return interface
 
 
-def _name_operations(interface: Interface, old: Sequence[Operation]) -> list[OperationDraft]:
+def _name_operations(
+    interface: Interface, previous: Description | None, identifiers: Sequence[str]
+) -> list[OperationDraft]:
     """Name the operations that fit the ledger's format. The published ones come first."""
+    old = previous.service.operations if previous and previous.service else ()
     drafts = {operation.name: OperationDraft(operation, "") for operation in old}
     found: dict[tuple[str, str], list[Operation]] = {}
     for raw, summary, _ in interface.operations:
@@ -177,8 +191,9 @@ def _name_operations(interface: Interface, old: Sequence[Operation]) -> list[Ope
             interface.skipped.append(SkippedOperation(raw.name, reason))
             continue
         same_route.append(operation)
-        if published is not None:
-            operation = _keep_corrections(operation, published, interface.warnings)
+        if previous is not None and published is not None:
+            operation, warnings = merge_operation(published, operation, previous, identifiers)
+            interface.warnings += warnings
         drafts[name] = OperationDraft(operation, summary, raw.name)
     names = {operation.name for same_route in found.values() for operation in same_route}
     interface.warnings += [
@@ -239,25 +254,6 @@ def _set_fields(
         for subject in operation.response_subjects
     )
     return replace(operation, response_fields=tuple(fields), response_subjects=subjects)
-
-
-def _keep_corrections(operation: Operation, published: Operation, warnings: list[str]) -> Operation:
-    def list_new(found: Sequence[SubjectLocator], kept: Sequence[SubjectLocator]) -> list[str]:
-        known = {(each.location, each.expression) for each in kept}
-        return [each.expression for each in found if (each.location, each.expression) not in known]
-
-    new = list_new(operation.request_subjects, published.request_subjects)
-    new += list_new(operation.response_subjects, published.response_subjects)
-    if new:
-        warnings.append(f"{operation.name} may also have persons at {', '.join(new)}")
-    return replace(
-        operation,
-        path=published.path,
-        effect=published.effect,
-        idempotent=published.idempotent,
-        request_subjects=published.request_subjects,
-        response_subjects=published.response_subjects,
-    )
 
 
 def _select(

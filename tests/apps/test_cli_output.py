@@ -262,13 +262,18 @@ def test_service_is_added_corrected_updated_and_downloaded(
 
     terms = ("--classification", "personal", "--sharing", "conditional")
     assert "Pass --service-url" in add(first, *terms, "--yes").output
-    corrections = "n\ncheck\nread\njson $.[\n\nn\ncheck\nread\njson $.who\n\ny\n"
+    nobody = add(first, *terms, "--omit", "GET *", "--service-url", "http://127.0.0.1:1", "--yes")
+    assert re.search("Pass --identifier NAME .* who", nobody.output), nobody.output
+    corrections = "n\ncheck\nread\njson $.[\n\n\n\n\nn\ncheck\nread\njson $.who\n\ny\n\n\ny\n"
     done = add(first, *terms, answers=f"{corrections}http://127.0.0.1:1\n\n\ny\n")
     assert done.exit_code == 0 and "is not a valid JSONPath" in done.output, done.output
     assert download() == PERSONS
+    declare = ["dataset", "declare", "kin", "--operation", "ch*", "--parameter", "who", *target]
+    done = CliRunner().invoke(main, declare)
+    assert done.exit_code == 0 and "count as a search" in done.output, done.output
 
     assert add(second, "--save-review", str(review)).exit_code == 0
-    assert '"json $.who"' in review.read_text()
+    assert all(text in review.read_text() for text in ("json $.who", "query who", "closed = true"))
     review.write_text(review.read_text().replace("publish = false", "publish = true"))
     done = add(second, "--review", str(review), "--xroad-id", "a/b/c/d/e", "--yes")
     assert done.exit_code == 0, done.output
@@ -280,7 +285,8 @@ def test_service_is_added_corrected_updated_and_downloaded(
     assert service["xroad_id"] == "a/b/c/d/e"
 
     external = ("--name", "bus", "--delivery", "external", "--service-url", "http://127.0.0.1:1")
-    assert add(first, *terms, *external, "--yes").exit_code == 0
+    assert add(first, *terms, *external, "--normalize=none", "--yes").exit_code == 0
+    assert "Normalization" not in run_cli(node, "dataset", "show", "registry/bus").output
     basis = ("--purpose", "dpv:RequestedServiceProvision", "--legal-basis", "dpv:PublicInterest")
     requested = run_cli(node, "grant", "request", "registry/bus", "--field", "get_person", *basis)
     approve = ["grant", "approve", requested.stdout.split()[-1], "--version", "1", *target]

@@ -13,13 +13,19 @@ from typing import Any
 from starlette.datastructures import FormData
 
 from common.i18n import N_
-from contracts.catalogue import Dataset, get_dataset, parse_description
+from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Dataset, get_dataset, parse_description
 from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.console.views.publish_dataset import build_terms_context, parse_offer, submit_dataset
 from node.drafting.config_editor import format_source
 from node.drafting.interfaces import InvalidDescription
-from node.drafting.review import OperationReview, apply_review, correct_operation, start_review
+from node.drafting.reachability import is_batch_operation
+from node.drafting.review import (
+    OperationReview,
+    apply_review,
+    correct_operation,
+    start_review,
+)
 from node.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, propose_service
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DatasetBody
@@ -118,6 +124,10 @@ def _read_reviews(form: FormData, proposal: ServiceProposal) -> dict[str, Operat
             idempotent=form.get(f"effect.{name}") == "idempotent",
             request=read_lines(f"request.{name}"),
             response=read_lines(f"response.{name}"),
+            closed=name in form.getlist("closed"),
+            paging_members=read_lines(f"paging_members.{name}"),
+            document_types=read_lines(f"document_types.{name}"),
+            fields=read_lines(f"fields.{name}"),
         )
         for name in start_review(proposal)
     }
@@ -136,7 +146,17 @@ def _parse_service(
             field_errors[f"operation.{operation.name}"] = f"{error}. {error.remedy}"
     if not any(review.publish for review in reviews.values()):
         field_errors["operation"] = ctx._(N_("Select at least one operation."))
-    content = {} if field_errors else to_jsonable(apply_review(proposal, reviews))
+    try:
+        content = {} if field_errors else to_jsonable(apply_review(proposal, reviews))
+    except InvalidDescription as error:
+        raise invalid_form({"operation": f"{error}. {error.remedy}"}) from None
+    is_personal = ctx.form.get("classification") in PERSONAL_CLASSIFICATIONS
+    if content and is_personal and content["subject_field"] is None:
+        message = N_(
+            "No persons are listed. Enter where they appear, or upload the file again with the "
+            "name of their identifier. The file has these names: %(names)s"
+        )
+        field_errors["operation"] = ctx._(message, names=", ".join(proposal.candidates[:20]) or "-")
     if content:
         content["service"]["xroad_id"] = str(ctx.form.get("xroad_id", "")).strip()
     offer = parse_offer(ctx, name, dataset, content, field_errors)
@@ -158,6 +178,9 @@ def _build_context(
     return build_terms_context(ctx, name, drafted, is_edited="file" in ctx.form) | {
         "proposal": proposal,
         "reviews": _read_reviews(ctx.form, proposal),
+        "batch_operations": [
+            op.name for op in proposal.service.operations if is_batch_operation(op)
+        ],
         "meanings": {field.name: field.meaning for field in description.fields},
         "file": base64.b64encode(zlib.compress(data)).decode(),
         "source": format_source(name, settings),

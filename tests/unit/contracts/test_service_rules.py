@@ -35,8 +35,10 @@ SOAP = Operation(
 )
 
 
-def write(scenario: Scenario, verb: str, described: Description) -> Record:
-    return scenario.sign(PROVIDER, f"dataset.{verb}", offer("persons"), document=encode(described))
+def write(scenario: Scenario, verb: str, described: Description, **terms: Any) -> Record:
+    return scenario.sign(
+        PROVIDER, f"dataset.{verb}", offer("persons", **terms), document=encode(described)
+    )
 
 
 @pytest.fixture
@@ -91,6 +93,8 @@ def test_valid_service(described: Description) -> None:
         (varied(GET, request_subjects=(SubjectLocator("json", "$.id"),)), "the json '$.id'"),
         (varied(GET, response_subjects=(SubjectLocator("path", "id"),)), "its response cannot"),
         (varied(GET, response_fields=()), "not one of its response fields"),
+        (varied(GET, paging_members=("$",)), "a part of the response"),
+        (describe(GET, unpublished_paths=("export",)), "each unpublished path"),
         (describe(GET, protocol="soap"), "SOAP needs"),
         (describe(GET, xroad_id="EE/GOV/1/population"), "xroad_id"),
     ],
@@ -108,19 +112,48 @@ def test_client_reads_state_of_service(persons: Dataset) -> None:
     assert parsed["service"]["operations"][0]["response_fields"][1]["name"] == "get.parents"
 
 
-UNSAFE_CHANGES = (
-    varied(MOVE, effect="read"),
-    varied(FIND, discriminator=Discriminator("type", ("address", "name", "parent"))),
+ADDITIONS = (
     varied(GET, parameters=(Parameter("on"), Parameter("expand"))),
     varied(GET, parameters=(Parameter("on", repeatable=True),)),
     varied(GET, headers=("x-expand",)),
     varied(GET, response_headers=("x-address",)),
     varied(FIND, request_types=("application/json", "text/xml")),
+    varied(GET, paging_members=("$.next",)),
+    varied(GET, document_types=("application/pdf",)),
+)
+UNSAFE_CHANGES = (
+    varied(MOVE, effect="read"),
+    varied(FIND, discriminator=Discriminator("type", ("address", "name", "parent"))),
     varied(GET, response_fields=(GET.response_fields[0], ResponseField("get.parents", "$.*"))),
     varied(FIND, response_fields=(ResponseField("find.other", "$"),)),
     varied(GET, request_subjects=()),
     varied(GET, response_subjects=()),
 )
+
+
+@pytest.mark.usefixtures("persons")
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [*((PERSONS, each) for each in ADDITIONS), (varied(GET, closed=True), PERSONS)],
+)
+def test_granted_operation_is_extended_only_without_co_approvers(
+    scenario: Scenario, before: Description, after: Description
+) -> None:
+    grant_everything(scenario)
+    scenario.accept(write(scenario, "change", before))
+    scenario.fork().accept(write(scenario, "change", after))
+    scenario.accept(write(scenario, "change", before, co_approvers=(CONSUMER,)))
+    change = write(scenario, "change", after, co_approvers=(CONSUMER,))
+    assert scenario.codes(change) == ["incompatible-change"]
+
+
+def test_unpublished_path_stays_blocked_while_there_are_grants(scenario: Scenario) -> None:
+    blocking = describe(GET, FIND, MOVE, unpublished_paths=("/persons/export",))
+    scenario.accept(write(scenario, "publish", blocking))
+    grant_everything(scenario)
+    assert scenario.codes(write(scenario, "change", PERSONS)) == ["incompatible-change"]
+    export = Operation("export", "read", "GET", "/persons/export")
+    scenario.accept(write(scenario, "change", describe(GET, FIND, MOVE, export)))
 
 
 @pytest.mark.usefixtures("persons")
@@ -138,7 +171,7 @@ def test_operation_is_pinned_from_its_request_until_an_amendment_drops_it(
     scenario: Scenario,
 ) -> None:
     grant_id = scenario.add_request(dataset="persons", fields=(*GET_FIELDS, "move"))
-    widened = varied(MOVE, headers=("x-force",))
+    widened = varied(MOVE, effect="read")
     assert scenario.codes(write(scenario, "change", widened)) == ["incompatible-change"]
     amendment = GrantAmend(grant_id, grant_request(dataset="persons", fields=GET_FIELDS))
     scenario.accept(scenario.sign(PROVIDER, "grant.approve", GrantApprove(grant_id, 1)))
@@ -194,7 +227,8 @@ def test_grant_must_fit_the_operations(scenario: Scenario) -> None:
         return scenario.codes(scenario.sign(CONSUMER, "grant.request", body))
 
     assert codes(modes=("export", "lookup")) == ["invalid-modes"]
-    assert codes(modes=("search",)) == codes(fields=("find",)) == ["invalid-modes"]
+    assert codes(modes=("search",)) == codes(modes=("lookup", "search")) == []
+    assert codes(fields=("find",)) == ["invalid-modes"]
     assert codes(fields=("get.other",)) == ["unknown-field"]
     assert codes(row_filter=(RowCondition("get", "=", ("1",)),)) == ["invalid-row-filter"]
     both = scenario.add_request(

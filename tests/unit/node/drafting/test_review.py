@@ -21,7 +21,7 @@ REVIEWS = start_review(PROPOSAL)
 
 
 def test_review_file_round_trips() -> None:
-    text = format_review(PROPOSAL.service, REVIEWS)
+    text = format_review(PROPOSAL, REVIEWS)
     assert "[get_person] # GET /persons/{ssn}" in text
     assert '"json $.parents[*].ssn -> parents"' in text
     assert parse_review(text.encode()) == REVIEWS
@@ -66,3 +66,25 @@ def test_spellings_of_an_identifier_are_one_person_by_default() -> None:
     steps = apply_review(PROPOSAL, REVIEWS).normalization
     assert [normalize_identifier(each, steps) for each in (" ab1", "0123")] == ["AB1", "123"]
     assert apply_review(PROPOSAL, {"check": REVIEWS["check"]}).normalization == ()
+
+
+def test_response_field_is_added_where_there_is_no_schema_and_survives() -> None:
+    bulk = BulkCorrections(fields=["POST /ch*.age=$.data[?@.kind=='a'].age"])
+    first = apply_review(PROPOSAL, correct_in_bulk(PROPOSAL, REVIEWS, bulk))
+    assert [field.name for field in first.fields][-2:] == ["check.age", "check.other"]
+    again = propose_service(PERSONS, previous=first)
+    assert again.description == first
+    assert apply_review(again, correct_in_bulk(again, start_review(again), bulk)) == first
+
+
+@pytest.mark.parametrize(
+    ("attribute", "text"),
+    [
+        *(("paging_members", path) for path in ("$", "$.*", "$..next", "$.a[", "next")),
+        *(("fields", text) for text in ("age=$", "other=$.a", "age=$.[")),
+        ("document_types", "pdf"),
+    ],
+)
+def test_invalid_entry_is_refused(attribute: str, text: str) -> None:
+    with pytest.raises(InvalidDescription, match="is not a"):
+        apply_review(PROPOSAL, {"check": replace(REVIEWS["check"], **{attribute: (text,)})})

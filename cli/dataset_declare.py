@@ -1,0 +1,68 @@
+"""`concordat dataset declare`: add what a service's description leaves out."""
+
+import click
+
+from cli.client import parse_dataset_name
+from cli.dataset_add import OFFER_TERMS
+from cli.output import CommandError, error_console
+from cli.write_options import Writer, write_command
+
+
+@click.command("declare")
+@click.argument("service")
+@click.option(
+    "--operation",
+    "patterns",
+    multiple=True,
+    required=True,
+    metavar="PATTERN",
+    help="An operation's name or 'METHOD /path', with * for any text; repeatable.",
+)
+@click.option("--parameter", "parameters", multiple=True, help="A query parameter; repeatable.")
+@click.option("--header", "headers", multiple=True, help="A request header; repeatable.")
+@click.option(
+    "--request-type", "request_types", multiple=True, help="A body's media type; repeatable."
+)
+@click.option(
+    "--response-header", "response_headers", multiple=True, help="A response header; repeatable."
+)
+@write_command
+def dataset_declare(
+    writer: Writer, service: str, patterns: tuple[str, ...], **names: tuple[str, ...]
+) -> None:
+    """Declare parameters, headers or media types for operations of this department's SERVICE.
+
+    They apply to existing grants, and stay when a newer file is published. A declared parameter no
+    longer makes a call count as a search. If a parameter or header is named like the service's
+    identifier, the persons in it are tagged.
+
+    \b
+    concordat dataset declare registry/persons --operation 'get_*' --parameter language
+    """
+    from cli import service_source  # imports DuckDB
+
+    if not any(names.values()):
+        raise CommandError(
+            "there is nothing to declare",
+            "Pass --parameter, --header, --request-type or --response-header.",
+        )
+    department = writer.client.get("/v1/status")["department"]
+    publisher, name = parse_dataset_name(service if "/" in service else f"{department}/{service}")
+    if publisher != department:
+        raise CommandError(
+            f"{service} is not published by {department}",
+            f"Ask a steward of {publisher} to run this command.",
+        )
+    current = writer.client.get(f"/v1/datasets/{publisher}/{name}")
+    if current["service"] is None:
+        raise CommandError(f"{service} is a table", "Use `concordat dataset change`.")
+    published = writer.client.get(f"/v1/datasets/{publisher}/{name}/description")
+    with writer.output.previewing():
+        description = service_source.add_declaration(published, patterns, names)
+    if current["subject_field"] and (names["parameters"] or names["request_types"]):
+        error_console.print(
+            "note: a declared parameter or request type no longer makes a call count as a search. "
+            "If it can name other persons than those listed, add a locator with `add-service`."
+        )
+    offer = {key: current[key] for key in OFFER_TERMS} | description
+    writer.post(f"/v1/datasets/{name}", offer, change=True)
