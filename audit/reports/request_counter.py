@@ -33,7 +33,9 @@ INTERRUPTIONS = ("cancelled", "out-of-service", "provider-restarted", "release-w
 PROVIDER_FAULTS = (
     "disk-unavailable",
     "no-source",
+    "source-interrupted",
     "source-invalid-data",
+    "source-timeout",
     "source-unavailable",
     "tag-key-unavailable",
 )

@@ -68,6 +68,9 @@ ATTEMPTS_MAX = 7
 RETRY_PERIOD_S_MAX = 120.0
 """No retry starts later than this after the first attempt. Each timeout can take a minute."""
 
+CALL_TIMEOUT = httpx2.Timeout(60, read=660)
+"""Default timeouts of a service call, in seconds. The provider decides how long its service has."""
+
 STREAM_ATTEMPTS_MAX = 20
 """Maximum consecutive failed connections of an event stream, which take two to three minutes."""
 
@@ -189,6 +192,7 @@ class AsyncClient:
         if _TOKEN.fullmatch(token) is None:  # never include the token in the error
             raise ConcordatError("The token contains invalid characters.", code="no-token")
         self._http_factory = http_factory or partial(_create_http_client, url)
+        self._call_options: dict[str, Any] = {} if http_factory else {"timeout": CALL_TIMEOUT}
         # A child keeps what it inherits referenced but unused: finalizing it could shut down
         # sockets that the parent still uses.
         self._states: dict[int, _ProcessState] = {}
@@ -311,7 +315,7 @@ class AsyncClient:
         }
         sent = {name: value for name, value in own.items() if value} | dict(headers or {})
         url = f"/v1/services/{service}/{path.removeprefix('/')}"
-        return await self._send(method, url, sent, **options)
+        return await self._send(method, url, sent, **self._call_options | options)
 
     async def _prepare_exchange(self, idempotency_key: str | None) -> int:
         """Return the lowest leaf index that the receipt of the next request may have."""

@@ -38,8 +38,18 @@ FAILURES: dict[str, Explanation] = {
         "Ask the provider's operator to add `[sources.…]` with this dataset.",
     ),
     "source-unavailable": Explanation(
-        "The provider's source is down, too slow, or rejects the login.",
+        "The provider's source cannot be reached, rejects the login, or reports an error.",
         "Retry later. The provider's operator can find the cause in the node's log.",
+    ),
+    "source-timeout": Explanation(
+        "The provider's source did not respond in time.",
+        "Request less data, or ask the provider's operator to raise the timeout. A service may "
+        "have executed the request.",
+    ),
+    "source-interrupted": Explanation(
+        "The connection to the provider's source closed without a complete response.",
+        "Retry if that is harmless: a service may have executed the request. If the error "
+        "persists, contact the provider's operator.",
     ),
     "source-invalid-data": Explanation(
         "The provider's source returned incomplete data, or data that does not match the "

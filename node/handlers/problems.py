@@ -188,6 +188,9 @@ PROBLEMS: dict[str, ProblemType] = {
         "The exchange failed, and no data was delivered.",
         "Try again. If the problem persists, contact the provider's operator.",
     ),
+    "source-timeout": ProblemType(
+        504, FAILURES["source-timeout"].meaning, FAILURES["source-timeout"].remedy
+    ),
     "unknown-export": ProblemType(
         404,
         "This node has no such export job for the caller.",
@@ -325,6 +328,8 @@ class Problem(Exception):
                 content["remedy"] = _DENIALS[self.code].remedy
             elif self.code in FAILURES:
                 content["remedy"] = FAILURES[self.code].remedy
+                if self.code in ("source-interrupted", "source-unavailable"):
+                    content["title"] = FAILURES[self.code].meaning
         return content | self.extra
 
     def get_headers(self) -> dict[str, str]:
@@ -364,7 +369,7 @@ def refusal_problem(error: ExchangeRefused) -> Problem:
         return Problem(error.code, error.detail, retry_after_ms=1_000)
     if error.code == "signing-unavailable":
         return Problem(error.code, error.detail, retry_after_ms=10_000)
-    if error.code in ("invalid-call", "unknown-operation", "body-too-large"):
+    if error.code in ("invalid-call", "unknown-operation", "body-too-large", "source-timeout"):
         return Problem(error.code, error.detail, code=error.code)
     if error.code in _DENIALS or error.code == "xroad-client-not-allowed":
         return Problem("denied", error.detail, code=error.code)

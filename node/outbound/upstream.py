@@ -25,6 +25,7 @@ from authlib.oauth2.rfc6749.parameters import prepare_token_request
 
 from node.errors import ConfigInvalid
 from node.outbound.deadline_client import SEND_ONCE, DeadlineClient
+from node.outbound.failures import FailureCause
 from node.outbound.http import Outgoing
 from node.system import tracing
 from node.system.files import read_secret
@@ -50,8 +51,11 @@ class UpstreamUnavailable(Exception):
         may_have_arrived: Whether the upstream may have received the request.
     """
 
-    def __init__(self, message: str, *, may_have_arrived: bool = False) -> None:
+    def __init__(
+        self, message: str, *, cause: FailureCause = "other", may_have_arrived: bool = False
+    ) -> None:
         super().__init__(message)
+        self.cause: FailureCause = cause
         self.may_have_arrived = may_have_arrived
 
 
@@ -244,6 +248,7 @@ class UpstreamClient:
         except httpx2.HTTPError as error:
             raise UpstreamUnavailable(
                 str(error) or type(error).__name__,
+                cause=_classify(error) if was_sent else "other",  # the token endpoint failed
                 may_have_arrived=was_sent and not isinstance(error, _CONNECTION_ERRORS),
             ) from None
 
@@ -391,6 +396,16 @@ def _create_http_client(
         files = [f"{name} = {file!r}" for name, file in configured.items() if file]
         raise ValueError(f"{' or '.join(files)} cannot be used: {error.strerror}") from None
     return outgoing.create_client(headers={}, context=context)
+
+
+def _classify(error: httpx2.HTTPError) -> FailureCause:
+    if isinstance(error, _CONNECTION_ERRORS):
+        return "unreachable"
+    if isinstance(error, httpx2.TimeoutException):
+        return "timeout"
+    if isinstance(error, httpx2.NetworkError | httpx2.RemoteProtocolError):
+        return "interrupted"
+    return "other"
 
 
 def _set_parameter(target: bytes, name: str, value: str) -> bytes:

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
+from node.outbound.failures import FailureCause
 from node.sources.coercion import (
     AmbiguousValue,
     CoercionError,
@@ -61,9 +62,20 @@ PAGE_BYTES = 1024 * 1024
 
 
 class SourceUnavailable(Exception):
-    """The source is down, too slow, or rejects the login."""
+    """The source is down, too slow, or rejects the login.
+
+    Attributes:
+        public_detail: What the consumer is told instead of the usual explanation of `cause`.
+    """
 
     remedy = "Try again later. The provider's operator can find the cause in the node's log."
+
+    def __init__(
+        self, text: str, *, cause: FailureCause = "other", public_detail: str = ""
+    ) -> None:
+        super().__init__(text)
+        self.cause: FailureCause = cause
+        self.public_detail = public_detail
 
 
 class SourceQueryFailed(SourceUnavailable):
@@ -458,7 +470,9 @@ def convert_and_filter(
     yielded = 0
     for number, values in enumerate(raw):
         if number % DEADLINE_CHECK_ROWS == 0 and time.monotonic() > deadline_s:
-            raise SourceUnavailable("the query timed out; a narrower one may be faster")
+            raise SourceUnavailable(
+                "the query timed out; a narrower one may be faster", cause="timeout"
+            )
         if query.select_all and _fails_a_condition(columns, values, matchers, notations):
             continue
         try:

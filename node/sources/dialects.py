@@ -20,6 +20,7 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.sql import expression, operators
 
 from contracts.catalogue import Condition, FieldType, SourceField
+from node.outbound.failures import FailureCause
 from node.sources.base import (
     Column,
     SourceConfigError,
@@ -56,6 +57,13 @@ _MYSQL_UNAVAILABLE = frozenset(
 _MYSQL_DATA = frozenset([1264, 1292, 1365, 1366, 1406, 1411, 1690, 1918])
 _MYSQL_TIMEOUT = frozenset([1969, 3024])
 
+_CONNECTION_FAILURES: dict[FailureCause, str] = {
+    "unreachable": "Can't connect|Connection refused|connection timeout|failed to resolve",
+    "timeout": "timed out|stopped responding",
+    "interrupted": "Lost connection|gone away|closed the connection|terminating connection",
+}
+"""Patterns of the drivers' messages, in order of precedence. libpq has no codes for these."""
+
 _SQLITE_INVALID = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH)
 
 _SQLITE_UNWRITABLE = (sqlite3.SQLITE_READONLY_DIRECTORY, sqlite3.SQLITE_READONLY_CANTINIT)
@@ -75,7 +83,9 @@ def translate_error(name: str, error: Exception) -> Exception:
     code = cause.args[0] if cause.args else None
     is_interrupted = getattr(cause, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT
     if sqlstate == "57014" or code in _MYSQL_TIMEOUT or is_interrupted:
-        return SourceUnavailable(f"{name}: the query timed out; a narrower one may be faster")
+        return SourceUnavailable(
+            f"{name}: the query timed out; a narrower one may be faster", cause="timeout"
+        )
     is_data_error = any(each.__name__ == "DataError" for each in type(cause).__mro__)  # PEP 249
     if is_data_error or (sqlstate or "")[:2] == "22" or code in _MYSQL_DATA:
         # The database's message is omitted, because it quotes data.
@@ -106,7 +116,16 @@ def translate_error(name: str, error: Exception) -> Exception:
         is_invalid = sqlstate[:2] not in _UNAVAILABLE_SQLSTATE_CLASSES
     else:
         is_invalid = getattr(cause, "sqlite_errorcode", 0) & 0xFF in _SQLITE_INVALID
-    return (SourceDataError if is_invalid else SourceUnavailable)(f"{name}: {text}")
+    if is_invalid:
+        return SourceDataError(f"{name}: {text}")
+    return SourceUnavailable(f"{name}: {text}", cause=_classify_failure(text))
+
+
+def _classify_failure(text: str) -> FailureCause:
+    for cause, pattern in _CONNECTION_FAILURES.items():
+        if re.search(pattern, text):
+            return cause
+    return "other"
 
 
 def _is_row_security_error(error: Any) -> bool:

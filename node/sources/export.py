@@ -135,7 +135,7 @@ def write_export(
         if cancelled.is_set():
             raise ExportCancelled("the export was cancelled")
         if time.monotonic() > deadline_s:
-            raise SourceUnavailable(f"{source.name}: the export timed out")
+            raise SourceUnavailable(f"{source.name}: the export timed out", cause="timeout")
 
     def run(runner: CopyRunner, plan: _Plan) -> int:
         select = _build_select(plan, file_format)

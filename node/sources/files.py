@@ -264,7 +264,9 @@ class FileSource(Source):
                 error_type = SourceDataError  # from here on, errors may depend on which rows match
                 yield file
             except duckdb.InterruptException:
-                raise SourceUnavailable(f"{self.name}: the query timed out") from None
+                raise SourceUnavailable(
+                    f"{self.name}: the query timed out", cause="timeout"
+                ) from None
             except duckdb.IOException:
                 raise SourceUnavailable(f"{self.name}: the file cannot be read") from None
             except (InvalidFile, duckdb.Error, UnicodeError) as error:
@@ -293,7 +295,9 @@ class FileSource(Source):
         with ExitStack() as locked:
             if self._kind != "csv":  # readers share one scan, but not the copy of a CSV file
                 if not self._lock.acquire(timeout=timeout_s):
-                    raise SourceUnavailable(f"{self.name}: the file is being loaded; try again")
+                    raise SourceUnavailable(
+                        f"{self.name}: the file is being loaded; try again", cause="timeout"
+                    )
                 locked.callback(self._lock.release)
             file = self._cached
             if file is None or file.version != version:

@@ -390,7 +390,7 @@ class HttpSource(Source):
         try:
             yield
         except UpstreamUnavailable as error:
-            raise SourceUnavailable(f"{self.name}: {error}") from None
+            raise SourceUnavailable(f"{self.name}: {error}", cause=error.cause) from None
         except httpx2.InvalidURL:
             raise SourceDataError(
                 f"{self.name}: the query or the link to the next page gives no valid URL",

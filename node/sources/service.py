@@ -145,7 +145,7 @@ class ServiceSource(Source):
                 )
         except UpstreamUnavailable as error:
             failure = SourceQueryFailed if error.may_have_arrived else SourceUnavailable
-            raise failure(f"{self.name}: {error}") from None
+            raise failure(f"{self.name}: {error}", cause=error.cause) from None
 
     def get_fixed_header(self, name: str) -> str | None:
         """Return the value that replaces a consumer's header, given in lowercase, or None."""

@@ -63,7 +63,14 @@ from node.protocols.messages import ParsedRequest
 from node.runtime.node import Node
 from node.system import tracing
 
-TRANSIENT_FAILURES = ("busy", "no-leader", "signing-unavailable", "source-unavailable")
+TRANSIENT_FAILURES = (
+    "busy",
+    "no-leader",
+    "signing-unavailable",
+    "source-interrupted",
+    "source-timeout",
+    "source-unavailable",
+)
 """Codes of a provider that cannot serve anyone at the moment.
 
 The provider counts these failures on the ledger, per grant. The consumer stores no vault entry for

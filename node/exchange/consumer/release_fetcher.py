@@ -126,7 +126,10 @@ class IncomingTransfer:
             async for chunk in chunks:
                 self.last_activity_s = asyncio.get_running_loop().time()
                 if not self.is_long and self.last_activity_s > self.deadline_s:
-                    raise ExchangeRefused("provider-unavailable", "the release took too long")
+                    detail = "the release took too long"
+                    if self.kind != "query":
+                        detail += "; this node's operator can raise `limits.export_timeout_ms`"
+                    raise ExchangeRefused("provider-unavailable", detail)
                 if self.header is None and chunk == KEEP_ALIVE:
                     continue
                 if is_header:
@@ -138,6 +141,16 @@ class IncomingTransfer:
                     self._accept_chunk(chunk)
                 if self._progress is not None and self.header is not None:
                     self._progress(self.result.size_bytes, self.header.size_bytes)
+
+    def build_idle_error(self, idle_s: float) -> ExchangeRefused:
+        """Return the error for a provider that has sent nothing for this long."""
+        detail = f"the provider's node did not respond within {round(1000 * idle_s)} ms"
+        if self.kind == "query" and self.header is None:  # only other reads have keep-alives
+            detail += (
+                "; if its source is slow, raise the request's `timeout_ms` or this node's "
+                "`http.wait_timeout_ms`"
+            )
+        return ExchangeRefused("provider-unavailable", detail)
 
     def _accept_chunk(self, chunk: bytes) -> None:
         assert self.header is not None, "the header arrives first"
@@ -304,7 +317,7 @@ class ReleaseFetcher:
                     idle_s_max = LONG_IDLE_S
                     delay_s_max = LONG_RESUME_DELAY_S_MAX
                 if self._now() - transfer.last_activity_s >= idle_s_max:
-                    raise ExchangeRefused("provider-unavailable", str(error)) from None
+                    raise transfer.build_idle_error(idle_s_max) from None
                 failure = error
                 method = "resume"
                 body = encode(Resume(request.exchange_id, transfer.result.count))

@@ -12,6 +12,7 @@ from ledger.codec import encode
 from node.config import LimitsSection
 from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.provider.adapter import Adapter
+from node.exchange.provider.source_failures import describe_node_timeout
 from node.exchange.spool import FileWriter, SpooledResult
 from node.protocols import calls
 from node.protocols.messages import InvalidResponse, ParsedRequest
@@ -129,9 +130,12 @@ class CallAdapter(Adapter):
         size_bytes = 0
         for data in body:
             size_bytes += len(data)
-            is_interrupted = size_bytes > FILE_CHUNK_BYTES and self._stopping.is_set()
-            if is_interrupted or time.monotonic() > deadline_s:
-                raise SourceQueryFailed(f"{self._source.name}: the response took too long")
+            if size_bytes > FILE_CHUNK_BYTES and self._stopping.is_set():
+                detail = "the provider's node is stopping"
+                raise SourceQueryFailed(detail, public_detail=detail)
+            if time.monotonic() > deadline_s:
+                detail = describe_node_timeout("export_timeout_ms", self._limits.export_timeout_ms)
+                raise SourceQueryFailed(detail, cause="timeout", public_detail=detail)
             yield data
 
 

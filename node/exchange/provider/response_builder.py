@@ -55,6 +55,7 @@ from node.exchange.messages import SubjectProofs
 from node.exchange.provider.adapter import Adapter
 from node.exchange.provider.export_adapter import ExportAdapter
 from node.exchange.provider.query_adapter import AccessLogAdapter, QueryAdapter
+from node.exchange.provider.source_failures import translate_source_failure
 from node.exchange.provider.source_pool import SourcePool
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
@@ -340,7 +341,11 @@ class ResponseBuilder:
                 raise RpcError("busy", "too many queries are in progress") from None
             if isinstance(error, SourceUnavailable | SourceDataError | TimeoutError):
                 metrics.source_errors.labels(name).inc()
-            failure = _translate_error(error, name)
+            failure: Exception
+            if isinstance(error, SourceUnavailable | TimeoutError):
+                failure = translate_source_failure(error, adapter, name)
+            else:
+                failure = _translate_error(error, name)
             reveals_data = (adapter.has_data and not timed_out) or _may_depend_on_data(error)
             if reveals_data and isinstance(failure, RpcError):
                 failure = Denied(failure.code, failure.detail)
@@ -668,12 +673,6 @@ def _translate_error(error: Exception, dataset_name: str) -> Exception:
             return RpcError(*describe_unavailable(error))
         case SubjectLimitExceeded():
             return Denied("subjects-exhausted", str(error))
-        case TimeoutError():
-            log.warning("source timed out", dataset=dataset_name)
-            return RpcError("source-unavailable", "the source timed out")
-        case SourceUnavailable():
-            log.warning("source unavailable", dataset=dataset_name, error=str(error))
-            return RpcError("source-unavailable", "the department's source is down")
         case SourceConfigError():
             log.error("source broken", dataset=dataset_name, error=str(error))
             return RpcError("source-invalid-data", error.public_detail)

@@ -526,7 +526,7 @@ def test_timed_out_read_counts_no_subject(tmp_path: Path, monkeypatch: pytest.Mo
                 ended.set()
 
         monkeypatch.setattr(provider._builder, "_run_job", late)
-        assert await pair.refused({"id_number": "SYN-0001"}) == "source-unavailable"
+        assert await pair.refused({"id_number": "SYN-0001"}) == "source-timeout"
         proceed.set()
         await asyncio.to_thread(ended.wait)
         grant = get_grant(pair.provider.node.view(), pair.grant_id)

@@ -142,7 +142,7 @@ def test_queries_queued_behind_hanging_source_report_source_failure(tmp_path: Pa
                 codes = await asyncio.gather(*(pair.refused(ONE) for _ in range(THREADS_MAX)))
             finally:
                 go_on.set()
-        assert codes == ["source-unavailable"] * THREADS_MAX
+        assert codes == ["source-timeout"] * THREADS_MAX
         assert errors._value.get() == THREADS_MAX
         (await pair.exchange(ONE)).close()
         with stall_long_queries(pair.provider):

@@ -183,11 +183,11 @@ def test_failing_service_releases_nothing_but_named_persons_are_tagged(
         failing: list[tuple[Callable[[Any], Reply | None], str]] = [
             (lambda _: Reply(b"", 307, {"Location": f"/?key={key}"}), "source-invalid-data"),
             (lambda _: Reply({"next": f"/?key={key}"}), "source-invalid-data"),
-            (lambda _: None, "source-unavailable"),
-            (lambda _: Reply(b"{}", headers={"Content-Length": "9"}), "source-unavailable"),
+            (lambda _: None, "source-interrupted"),
+            (lambda _: Reply(b"{}", headers={"Content-Length": "9"}), "source-interrupted"),
             (lambda _: Reply(b"{secret"), "source-invalid-data"),
             (lambda _: Reply(gzip.compress(b"{}")[:-4], 200, compressed), "source-invalid-data"),
-            (lambda _: Reply(b"", 504) if finished.wait(50) else None, "source-unavailable"),
+            (lambda _: Reply(b"", 504) if finished.wait(50) else None, "source-timeout"),
         ]
         for count, (world.service.respond, code) in enumerate(failing, 1):
             source.timeout_s = 0.3 if count == len(failing) else 30

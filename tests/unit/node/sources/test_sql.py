@@ -155,7 +155,10 @@ def test_database_with_all_hosts_down_is_unavailable() -> None:
             each.bind(("127.0.0.1", 0))
         hosts = "&".join(f"host=127.0.0.1:{each.getsockname()[1]}" for each in (one, other))
         source = SqlSource("residents", url=f"postgresql://u@/db?{hosts}", table="residents")
-        with closing(source), pytest.raises(SourceUnavailable):
+        with (
+            closing(source),
+            pytest.raises(SourceUnavailable, check=lambda error: error.cause == "unreachable"),
+        ):
             source.probe()
 
 
@@ -708,7 +711,7 @@ def test_timed_out_read_does_not_interrupt_next_read(tmp_path: Path) -> None:
             " (SELECT 1 UNION ALL SELECT age + 1 FROM n) SELECT max(age) AS age FROM n"
         )
     source = SqlSource("endless", url=f"sqlite:///{tmp_path / 'r.db'}", table="endless")
-    with pytest.raises(SourceUnavailable, match="timed out"):
+    with pytest.raises(SourceUnavailable, check=lambda error: error.cause == "timeout"):
         source.read(fields=[AGE], query=Query(), rows_max=9, bytes_max=99, timeout_s=0.1)
     assert [column.name for column in source.describe()] == ["age"]
     source.close()
