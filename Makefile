@@ -7,6 +7,7 @@ VENV := .venv
 STAMP := $(VENV)/.ready
 BENCH_STAMP := $(VENV)/.bench-ready
 API_TOOLS := $(VENV)/api-tools
+REAL_SERVERS := $(VENV)/real-servers
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/pytest
 # One more worker than CPUs, because many tests spend their time waiting for nodes.
@@ -71,11 +72,17 @@ $(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/generated/,requirements.txt pack
 	PATH="$$PWD/$(API_TOOLS)/bin:$$PATH" npm ci --prefix $(API_TOOLS) --silent --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-test-interop: $(API_TOOLS)/.ready ## Install Keycloak, PgBouncer, Podman, Datasette and other third-party tools, and test against them
+# Kinto needs an older setuptools than the other tools have.
+$(REAL_SERVERS)/.ready: $(STAMP) tests/differential/requirements.txt
+	$(BIN)/python -m venv $(REAL_SERVERS)
+	$(REAL_SERVERS)/bin/python -m pip install -qq --require-hashes --only-binary :all: --no-binary spyne --use-pep517 -r tests/differential/requirements.txt
+	@touch $@
+
+test-interop: $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready ## Install Keycloak, PgBouncer, Podman, Datasette and other third-party tools, and test against them
 	bash scripts/install_interop_tools.sh
 	$(PYTEST) -m interop
 
-test-all: $(API_TOOLS)/.ready ## Run every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
+test-all: $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready ## Run every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
 	bash scripts/install_interop_tools.sh
 	@seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM))); \
 	echo "seed $$seed: make test-all SEED=$$seed repeats this run"; \

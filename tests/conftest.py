@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, settings
 PROJECT = Path(__file__).resolve().parent.parent
 
 # Failed assertions in shared harnesses show their values, like those in test modules.
-pytest.register_assert_rewrite("support")
+pytest.register_assert_rewrite("support", "differential.comparison")
 
 # With the default threshold, collecting garbage dominates test collection and AST-based checks.
 gc.set_threshold(50_000, 20, 20)

@@ -10,6 +10,9 @@ TOOLS = Path(sys.prefix) / "api-tools" / "bin"
 NODE_MODULES = TOOLS.parent / "node_modules"
 """The packages of `tests/generated/package.json`."""
 
+REAL_SERVERS = Path(sys.prefix) / "real-servers" / "bin"
+"""Python and the programs of `tests/differential/requirements.txt`."""
+
 # The versions are those of scripts/install_interop_tools.sh.
 _CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "concordat"
 KEYCLOAK = _CACHE / "keycloak-26.4.0"

@@ -1,0 +1,1 @@
+"""Differential tests: real clients call real servers, directly and through two nodes."""
