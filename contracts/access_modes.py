@@ -11,8 +11,8 @@ who learns of a request:
 
 A dataset without a subject field has nobody to name. There, `=` or `in` on any field is a lookup.
 
-A service call is a lookup if it names a person or if the service has no subject field. Any other
-call is a search.
+A service call is a lookup if it names persons and cannot name others, or if the service has no
+subject field. Any other call is a search. So is one whose response no locator can read.
 
 The provider, the consumer and auditors all use `classify_query` and `classify_call`. The receipt
 line states the mode, so contracts enforce the grant's modes and count searches and exports.
@@ -41,8 +41,17 @@ def classify_query(query: Query) -> AccessMode:
 
 
 def classify_call(dataset: Dataset | Description, call: Call) -> AccessMode:
-    """Return the access mode of a service call."""
-    return "lookup" if call.subjects or dataset.subject_field is None else "search"
+    """Return the access mode of a service call, as far as its request determines it."""
+    names_all_subjects = bool(call.subjects) and not call.may_name_others
+    return "lookup" if names_all_subjects or dataset.subject_field is None else "search"
+
+
+def list_receipt_modes(
+    dataset: Dataset | Description, operation: Operation, call: Call
+) -> set[AccessMode]:
+    """Return the access modes that a call's receipt may state, depending on its response."""
+    mode = classify_call(dataset, call)
+    return {mode, "search"} if operation.response_subjects else {mode}
 
 
 def naming_conditions(query: Query) -> list[Condition]:

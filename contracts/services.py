@@ -20,6 +20,9 @@ from ledger.types import DataText, Hash, Natural
 OPERATIONS_MAX = 256
 """Maximum number of operations in a service."""
 
+HEADERS_MAX = 128
+"""Maximum number of headers in a call's request or response."""
+
 CALL_MEDIA_TYPE = "application/vnd.concordat.response"
 """Media type of a call's result: an encoded `ResponseHead`, then the body in chunks of 1 MiB."""
 
@@ -29,6 +32,7 @@ OperationName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}\Z")]
 ResponseFieldName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}\.[a-z][a-z0-9_]{0,62}\Z")]
 """An operation's name, a dot, and a name of the field's own."""
 
+HeaderName = Annotated[str, Meta(pattern=r"\A[a-z0-9!#$%&'*+.^_`|~-]+\Z")]
 Expression = Annotated[str, Meta(max_length=500)]
 HttpName = Annotated[str, Meta(min_length=1, max_length=200)]
 HttpNames = Annotated[tuple[HttpName, ...], Meta(max_length=64)]
@@ -42,7 +46,8 @@ class Parameter(Format, frozen=True):
     """A query parameter that an operation accepts.
 
     Attributes:
-        repeatable: Whether the name may occur more than once, as in `id=1&id=2`.
+        name: `filter[*]` stands for `filter[a]`, `filter[b]` and so on.
+        repeatable: Whether it may name persons more than once, as in `id=1&id=2`.
         delimiter: What separates several values in one occurrence, as in `id=1,2`. Otherwise empty.
     """
 
@@ -182,6 +187,10 @@ class Call(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         body_sha256: The digest of the request body, in hexadecimal.
         subjects: The normalized identifiers that the request names, sorted. With them, auditors can
             check the access mode and the tags without the body.
+        may_name_others: Whether the request could name further persons, as an undeclared parameter
+            can. In a service about people, such a call is a search.
+        base_url: The URL at which the caller reached the service. It replaces the service's own in
+            the response. Empty for SOAP.
     """
 
     operation: str
@@ -192,6 +201,8 @@ class Call(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     body_sha256: str
     body_bytes: Natural
     subjects: tuple[str, ...]
+    may_name_others: bool = False
+    base_url: str = ""
 
 
 class ResponseHead(Format, frozen=True):
@@ -200,10 +211,19 @@ class ResponseHead(Format, frozen=True):
     Attributes:
         status: The service's HTTP status code.
         headers: The returned headers, including `content-type`, with lowercase names.
+        withheld: What was removed from the response: `fields`, `body`, and the names of headers.
+        dropped: The names of the call's headers that did not reach the service.
     """
 
     status: Annotated[int, Meta(ge=200, le=599)]
-    headers: Annotated[tuple[tuple[DataText, DataText], ...], Meta(max_length=64)]
+    headers: Annotated[tuple[tuple[HeaderName, DataText], ...], Meta(max_length=HEADERS_MAX)]
+    withheld: Annotated[tuple[HeaderName, ...], Meta(max_length=2 * HEADERS_MAX)] = ()
+    dropped: Annotated[tuple[HeaderName, ...], Meta(max_length=HEADERS_MAX)] = ()
+
+    @property
+    def content_type(self) -> str:
+        """The Content-Type header, or "" if there is none."""
+        return dict(self.headers).get("content-type", "")
 
 
 def get_operation_name(field: str) -> str:
@@ -230,6 +250,11 @@ def expand_fields(service: Service, names: Collection[str]) -> tuple[str, ...]:
 def encode_call(call: Call) -> bytes:
     """Encode a call as the query of an exchange request."""
     return msgspec.json.encode(call)
+
+
+def encode_write(call: Call) -> bytes:
+    """Encode a call without what may differ when it is retried later, or at another node."""
+    return encode_call(msgspec.structs.replace(call, may_name_others=False, base_url=""))
 
 
 def parse_call(query: bytes) -> Call:

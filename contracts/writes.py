@@ -139,7 +139,7 @@ def derive_second_exchange_id(exchange_id: bytes) -> bytes:
 
 
 def call_commitment(first_ledger_id: bytes, grant: Grant, *, blinding: bytes, call: bytes) -> bytes:
-    """Compute the commitment to a grant's service and to a call, given as JSON.
+    """Compute the commitment to a grant's service and to a call, as `encode_write` gives it.
 
     Unlike a receipt's request commitment, it stays the same if the grant is amended or replaced.
     """

@@ -33,6 +33,7 @@ from contracts.access_modes import (
     classify_query,
     find_mode_refusal,
     find_query_refusal,
+    list_receipt_modes,
     named_subjects,
 )
 from contracts.catalogue import (
@@ -396,7 +397,7 @@ class _Access(NamedTuple):
         has_further_persons: Whether the response may be about others too.
     """
 
-    mode: AccessMode
+    modes: set[AccessMode]
     named: frozenset[str]
     has_further_persons: bool
 
@@ -409,7 +410,7 @@ def _read_query(request: RequestOpening, description: Description, terms: GrantR
     if refusal is not None:
         raise QueryRefused(refusal.detail)
     persons = accessed_fields(description, terms, request.fields, query)
-    return _Access(classify_query(query), named_subjects(query), len(persons) > 1)
+    return _Access({classify_query(query)}, named_subjects(query), len(persons) > 1)
 
 
 def _read_call(request: RequestOpening, description: Description, terms: GrantRequest) -> _Access:
@@ -419,21 +420,21 @@ def _read_call(request: RequestOpening, description: Description, terms: GrantRe
     operation = description.service.get_operation(call.operation)
     if operation is None or operation.name not in terms.fields:
         raise QueryRefused("the grant does not include the operation")
-    mode = classify_call(description, call)
-    refusal = find_mode_refusal(terms, mode)
+    refusal = find_mode_refusal(terms, classify_call(description, call))
     if refusal is not None:
         raise QueryRefused(refusal.detail)
     # An opening does not show whether the response was an error, which can quote anybody.
     may_release_errors = all(each.name in request.fields for each in operation.response_fields)
     has_further_persons = bool(operation.response_subjects) or may_release_errors
-    return _Access(mode, frozenset(call.subjects), has_further_persons)
+    modes = list_receipt_modes(description, operation, call)
+    return _Access(modes, frozenset(call.subjects), has_further_persons)
 
 
 def _read_report(request: RequestOpening, description: Description, _: GrantRequest) -> _Access:
     """Read a gateway's report. Raises Malformed if it is invalid."""
     report = parse_report(request.query.encode())
     named = frozenset(identifier for _, identifier in list_subjects(description, report))
-    return _Access(classify_report(description, report), named, has_further_persons=False)
+    return _Access({classify_report(description, report)}, named, has_further_persons=False)
 
 
 def _check_named_subjects(
@@ -449,12 +450,13 @@ def _check_named_subjects(
     if not entry.has_external_delivery:
         read = _read_query if description.service is None else _read_call
     try:
-        mode, named, has_further_persons = read(request, description, entry.terms)
+        modes, named, has_further_persons = read(request, description, entry.terms)
     except (QueryRefused, Malformed) as error:
         _report(result, counts, entry, "query-not-allowed", str(error))
         return
-    if mode != entry.line.mode:
-        _report(result, counts, entry, "mode-misreported", f"{mode}, reported as {entry.line.mode}")
+    if entry.line.mode not in modes:
+        detail = f"{' or '.join(sorted(modes))}, reported as {entry.line.mode}"
+        _report(result, counts, entry, "mode-misreported", detail)
     if not named:
         return
     allowed = _verify_named_tags(entry, request, named)

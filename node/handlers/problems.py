@@ -114,13 +114,14 @@ PROBLEMS: dict[str, ProblemType] = {
     ),
     "invalid-call": ProblemType(
         400,
-        "The call is malformed or ambiguous, and did not reach the service.",
+        "The call is malformed, ambiguous or not as declared, and did not reach the service.",
         "Correct the error described in `detail`.",
     ),
     "unknown-operation": ProblemType(
         404,
         "The service has published no such operation.",
-        "Compare the request with the operations in the catalogue.",
+        "Compare the request with the operations in `concordat dataset show`. The provider's "
+        "steward can publish others with `concordat dataset add-service --operation`.",
     ),
     "body-too-large": ProblemType(
         413, "The request body exceeds this node's limit.", "Send less data per request."

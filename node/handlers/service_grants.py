@@ -62,8 +62,8 @@ def list_grants(
     return [grant for grant in grants if grant and may_see_grant(token, department.name, grant)]
 
 
-def select_grant(node: Node, grants: list[Grant], operation: str) -> Grant:
-    """Return the only valid grant that covers an operation.
+def select_grant(node: Node, grants: list[Grant], service: str, operation: str) -> Grant:
+    """Return the only valid grant that covers an operation of `service` (provider/name).
 
     If none is valid, return the one that most likely was meant. The provider then decides, because
     this node may lag behind, and records its denial.
@@ -74,8 +74,10 @@ def select_grant(node: Node, grants: list[Grant], operation: str) -> Grant:
     covering = [grant for grant in grants if operation in grant.request.fields]
     if not covering:
         detail = f"no grant for this token covers the operation {operation}"
-        if not grants:
-            detail += "; request a grant for the service that names the token's application"
+        detail += (
+            ". Your steward can ask the provider for one with: concordat grant request "
+            f"{service} --field {operation} --application NAME --purpose TERM --legal-basis TERM"
+        )
         raise Problem("denied", detail, code="field-not-granted")
     view = node.executed_view()
     now_ms = node.ledger_clock.now_ms()

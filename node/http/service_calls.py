@@ -5,6 +5,7 @@ import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import closing
+from urllib.parse import quote
 
 from fastapi import Request, Response
 from starlette.responses import StreamingResponse
@@ -22,6 +23,7 @@ from node.handlers.service_grants import list_grants, select_grant
 from node.http.authorization import get_department
 from node.http.downloads import stream_download
 from node.protocols.calls import parse_request
+from node.protocols.headers import list_unforwarded_headers
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 
 INLINE_PARSE_BYTES_MAX = 8 * 1024
@@ -51,7 +53,11 @@ async def read_request(request: Request, path: str) -> HttpRequest:
     """Return a request exactly as it arrived, with `path` relative to the service's base URL."""
     query = request.scope["query_string"].decode("latin-1")
     headers = tuple(request.headers.items())
-    return HttpRequest(request.method, path, query, headers, await request.body())
+    scope = request.scope
+    base_path = quote(scope["raw_path"].removesuffix(path.encode("latin-1")), safe="/%").rstrip("/")
+    host = request.headers.get("host") or request.url.netloc
+    base_url = f"{scope['scheme']}://{host}{scope['root_path']}{base_path}"
+    return HttpRequest(request.method, path, query, headers, await request.body(), base_url)
 
 
 async def parse_call(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
@@ -88,7 +94,8 @@ async def call_service(
         case, official = parsed.xroad.case, parsed.xroad.official
     department = get_department(request)
     grants = list_grants(department, token, dataset, get_header(request, "Concordat-Grant"))
-    grant = select_grant(department.node, grants, parsed.operation.name)
+    service = f"{dataset.publisher}/{dataset.offer.name}"
+    grant = select_grant(department.node, grants, service, parsed.operation.name)
     call_request = CallRequest(
         grant_id=grant.grant_id,
         purpose=grant.request.purpose,
@@ -102,8 +109,7 @@ async def call_service(
     write_headers = {}
     try:
         if parsed.operation.effect == "write":
-            key = get_header(request, "Idempotency-Key") or secrets.token_hex(16)
-            write_headers["Idempotency-Key"] = _check_key(key)
+            key = write_headers["Idempotency-Key"] = _get_idempotency_key(request)
             received = await department.writes.send(call_request, key)
         else:
             received = await department.consumer.call(call_request)
@@ -116,17 +122,34 @@ async def call_service(
         detail = f"token {token.name} became invalid during exchange {received.exchange_id.hex()}"
         raise Problem("unknown-token", detail)
     response = _build_response(request, department, token, received)
-    response.raw_headers += [
-        (name.lower().encode(), value.encode())
-        for name, value in {**(headers or {}), **write_headers}.items()
-    ]
+    added = {**(headers or {}), **write_headers, **_report_changes(request, parsed, received)}
+    response.raw_headers += [(name.lower().encode(), text.encode()) for name, text in added.items()]
     return response
 
 
-def _check_key(key: str) -> str:
-    if not key.isascii():
-        raise Problem("invalid-call", "Idempotency-Key must consist of ASCII characters")
+def _get_idempotency_key(request: Request) -> str:
+    if "Idempotency-Key" not in request.headers:
+        return secrets.token_hex(16)
+    key = get_header(request, "Idempotency-Key")
+    if not key or not key.isascii():
+        raise Problem("invalid-call", "Idempotency-Key must have ASCII characters, and no others")
     return key
+
+
+def _report_changes(
+    request: Request, parsed: ParsedRequest, received: DataResponse
+) -> dict[str, str]:
+    """Return the headers that say how a call differed from a direct one."""
+    assert received.head is not None, "the result of a call has a head"
+    dropped = list_unforwarded_headers(request.headers.keys(), parsed.call)
+    dropped.update(received.head.dropped)
+    if parsed.operation.effect == "write":
+        dropped.discard("idempotency-key")  # The nodes apply it themselves.
+    changes = {
+        "Concordat-Dropped-Headers": sorted(dropped),
+        "Concordat-Withheld": list(dict.fromkeys(received.head.withheld)),
+    }
+    return {header: ", ".join(names) for header, names in changes.items() if names}
 
 
 def _build_response(

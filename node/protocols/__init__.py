@@ -1,11 +1,13 @@
 """Reads the HTTP messages of service calls, without any I/O.
 
-The node and the service must never read a request differently, so anything ambiguous is refused.
-The consumer's node reads a request to refuse bad input early. The provider's node reads it again,
+A call gives the same result as a direct call, or says why not. The node is strict only about what
+it must read: the operation, the persons and the withheld fields (decision record 0053). The
+consumer's node reads a request to refuse bad input early. The provider's node reads it again,
 because it does not trust the consumer's.
 
-`messages` has the types, `calls` the entry points, and `rest` and `soap` the two protocols.
-`xroad`, `multipart`, `headers`, `bodies`, `json` and `xml` read the parts of a message.
-`error_bodies` replaces or searches a service's errors.
-`subrequests` reads a call from a reverse proxy's authorization subrequest.
+A call passes through three modules: `calls` parses the request, `restrictions` applies the grant
+to it, and `responses` decides what is released. `messages` has their types.
+
+`rest` and `soap` are the two protocols, and `urls` rewrites links. `subrequests` reads a call from
+a reverse proxy's authorization subrequest. The other modules each read one part of a message.
 """

@@ -1,22 +1,14 @@
 """Reads media types, and the JSON, XML and form bodies of REST requests."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
+from itertools import chain
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from contracts.catalogue import Dataset, normalize_identifier
-from contracts.services import Operation
-from node.protocols.json import (
-    Number,
-    RequestObject,
-    parse_json,
-)
-from node.protocols.messages import (
-    InvalidResponse,
-    invalid_call,
-)
+from node.protocols.json import RequestObject, parse_json
+from node.protocols.messages import CallRefused, InvalidResponse, ResponseTooLarge, invalid_call
 from node.protocols.xml import XmlDocument
 
 _WORD = r"[\w!#$%&'*+.^`|~-]+"
@@ -27,20 +19,15 @@ _ASCII_SUPERSETS = ("us-ascii", "iso-8859-1", "windows-1252")
 # margin is for the parameters that the provider's node adds.
 _FORM_FIELDS_MAX = 950
 
+JSON_CHARSETS = ("utf-8", "gb2312", "gbk", "gb18030", *_ASCII_SUPERSETS)
+"""The charsets in which services use JSON. None has a second encoding of an ASCII character."""
+
 
 class MediaType(NamedTuple):
     """A Content-Type header (RFC 9110 §8.3.1), with the type and parameter names in lowercase."""
 
     name: str
     parameters: dict[str, str]
-
-    @property
-    def syntax(self) -> str:
-        """`json`, `xml`, `form` or `other`."""
-        if self.name in ("application/x-www-form-urlencoded", "multipart/form-data"):
-            return "form"
-        suffix = re.split("[/+]", self.name)[-1]
-        return suffix if suffix in ("json", "xml") else "other"
 
     @property
     def charset(self) -> str:
@@ -52,7 +39,7 @@ class Body(NamedTuple):
     """A request body.
 
     Attributes:
-        syntax: As in `MediaType`, or `none` if the body is empty.
+        syntax: As from `get_syntax`, or `none` if the body is empty.
         document: Parsed JSON, an `XmlDocument`, or None. A form is an object whose members are
             strings, `...` for files, or arrays for repeated fields.
     """
@@ -87,6 +74,16 @@ def get_media_type(content_type: str) -> str:
     return content_type.partition(";")[0].strip().lower()
 
 
+def get_syntax(content_type: str) -> str:
+    """Return `json`, `xml`, `form` or `other` for a Content-Type."""
+    media_type = get_media_type(content_type)
+    if media_type in ("application/x-www-form-urlencoded", "multipart/form-data"):
+        return "form"
+    suffix = re.split("[/+]", media_type)[-1]
+    is_page = media_type == "application/xhtml+xml"
+    return suffix if suffix in ("json", "xml") and not is_page else "other"
+
+
 def percent_decode(text: str) -> str:
     """Decode a part of a URL or form (RFC 3986 §2.1). Raises CallRefused if it is malformed."""
     try:
@@ -98,20 +95,22 @@ def percent_decode(text: str) -> str:
     return decoded
 
 
-def split_pairs(text: str) -> list[tuple[str, str]]:
-    """Split a query or form into decoded names and values that are still encoded."""
-    if ";" in text:
-        raise invalid_call("some services split parameters at a semicolon; write it as %3B")
-    if text.count("&") >= _FORM_FIELDS_MAX:
+def split_query(text: str) -> list[tuple[str, str]]:
+    """Split a query or form into decoded names and values that are still encoded.
+
+    Some services also split at semicolons. The parameters that only they see come last.
+    """
+    if text.count("&") + text.count(";") >= _FORM_FIELDS_MAX:
         raise invalid_call(f"send at most {_FORM_FIELDS_MAX} parameters")
-    pairs = (pair.partition("=") for pair in text.split("&") if pair)
+    pieces = [each for each in text.split("&") if each]
+    pieces += [part for each in pieces for part in each.split(";")[1:] if "=" in part]
+    pairs = (each.partition("=") for each in pieces)
     return [(percent_decode(name.replace("+", " ")), value) for name, _, value in pairs]
 
 
-def accepts(operation: Operation, media_type: MediaType) -> bool:
-    """Return whether an operation declares a request type, also by a range such as `image/*`."""
-    ranges = map(get_media_type, operation.request_types)
-    return any(fnmatchcase(media_type.name or "/", each) for each in ranges)
+def matches_media_type(media_type: str, declared: Iterable[str]) -> bool:
+    """Return whether a media type is among the declared ones, or in a range such as `image/*`."""
+    return any(fnmatchcase(media_type or "/", get_media_type(each)) for each in declared)
 
 
 def parse_body(data: bytes, content_type: str) -> Body:
@@ -119,7 +118,7 @@ def parse_body(data: bytes, content_type: str) -> Body:
     if not data:
         return Body("none")
     media_type = parse_media_type(content_type)
-    match media_type.syntax:
+    match get_syntax(content_type):
         case "json":
             return Body("json", parse_json(_decode(data, media_type), is_request=True))
         case "xml":
@@ -136,19 +135,35 @@ def parse_body(data: bytes, content_type: str) -> Body:
     return Body("other")
 
 
-def read_whole_body(chunks: Iterator[bytes], bytes_max: int) -> bytes:
-    """Read a response body that must be parsed. Raises InvalidResponse if it is too large."""
-    data = bytearray()
+def peek_body(chunks: Iterator[bytes], size_bytes: int) -> tuple[bytes, Iterator[bytes]]:
+    """Return the start of a body, and the whole body again.
+
+    The start is longer than `size_bytes`, unless it is the whole body.
+    """
+    buffer = bytearray()
     for chunk in chunks:
-        data += chunk
-        if len(data) > bytes_max:
-            raise InvalidResponse(f"the response must be parsed, but exceeds {bytes_max} bytes")
-    return bytes(data)
+        buffer += chunk
+        if len(buffer) > size_bytes:
+            break
+    start = bytes(buffer)
+    return start, chain([start], chunks)
 
 
-def parse_json_response(data: bytes, media_type: MediaType) -> Any:
+def read_whole_body(chunks: Iterator[bytes], bytes_max: int) -> bytes:
+    """Read a response body that must be parsed. Raises ResponseTooLarge."""
+    data, _ = peek_body(chunks, bytes_max)
+    if len(data) > bytes_max:
+        raise ResponseTooLarge(f"the response must be parsed, but exceeds {bytes_max} bytes")
+    return data
+
+
+def parse_json_response(data: bytes, content_type: str) -> Any:
     """Parse a response body as JSON. Raises InvalidResponse or InvalidJson."""
-    if media_type.charset not in ("utf-8", *_ASCII_SUPERSETS):
+    try:
+        media_type = parse_media_type(content_type)
+    except CallRefused as error:
+        raise InvalidResponse(error.detail) from None
+    if media_type.charset not in JSON_CHARSETS:
         raise InvalidResponse("the response's charset is not supported")
     try:
         text = data.decode(media_type.charset)
@@ -168,7 +183,9 @@ def _decode(data: bytes, media_type: MediaType) -> str:
 
 
 def _read_urlencoded(data: bytes, media_type: MediaType) -> Iterator[tuple[str, object]]:
-    for name, value in split_pairs(_decode(data, media_type)):
+    if b";" in data:
+        raise invalid_call("some services split a form at a semicolon; write it as %3B")
+    for name, value in split_query(_decode(data, media_type)):
         yield name, percent_decode(value.replace("+", " "))
 
 
@@ -208,12 +225,3 @@ def _read_multipart(data: bytes, media_type: MediaType) -> Iterator[tuple[str, o
         is_text &= part_type.charset in ("utf-8", *_ASCII_SUPERSETS)
         value = content[:-2].decode(errors="replace") if is_text else ...
         yield disposition.parameters["name"], value
-
-
-def read_found_identifier(dataset: Dataset, value: object) -> str:
-    """Normalize an identifier in a response, or return "" for none. Raises InvalidResponse."""
-    if isinstance(value, Number) and value.text.removeprefix("-").isdigit():
-        value = value.text
-    if not isinstance(value, str | None) or not (value or "").strip().isprintable():
-        raise InvalidResponse("an identifier in the response is neither text nor an integer")
-    return normalize_identifier(value, dataset.normalization) if value and value.strip() else ""

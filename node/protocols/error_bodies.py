@@ -9,15 +9,17 @@ import re
 from collections.abc import Iterable
 from http.client import responses
 
+from msgspec.structs import replace
+
 from contracts.catalogue import Dataset
 from contracts.services import Operation, ResponseHead
 from node.protocols import soap
 from node.protocols.bodies import (
+    get_syntax,
     parse_json_response,
-    parse_media_type,
-    read_found_identifier,
 )
-from node.protocols.headers import remove_body_metadata
+from node.protocols.headers import is_digest, withhold_headers
+from node.protocols.identifiers import read_found_identifier
 from node.protocols.json import (
     Number,
     find_values,
@@ -35,6 +37,7 @@ _WITHHELD = (
 _KEPT_HEADERS = ("allow", "retry-after")
 """The headers that a replaced error keeps. Any other could repeat what its body said."""
 
+_BODY_HEADERS = ("content-disposition", "content-language", "content-type")
 _LOWERCASE_WORD = re.compile(r"\s[a-z]{2}")
 
 
@@ -54,17 +57,17 @@ def replace_body(dataset: Dataset, parsed: ParsedRequest, head: ResponseHead) ->
             "detail": _WITHHELD,
         }
         body = json.dumps(problem).encode()
-    headers = [("content-type", content_type)]
-    for name, value in head.headers:
-        is_redirect_target = name == "location" and head.status < 400
-        if name in _KEPT_HEADERS or is_redirect_target:
-            headers.append((name, value))
-    return ReleasedResponse(ResponseHead(head.status, tuple(headers)), iter([body]))
+    kept = (*_KEPT_HEADERS, "location") if head.status < 400 else _KEPT_HEADERS
+    head = withhold_headers(head, lambda name: name not in kept)
+    headers = (("content-type", content_type), *head.headers)
+    head = replace(head, headers=headers, withheld=("body", *head.withheld))
+    return ReleasedResponse(head, iter([body]))
 
 
 def drop_body(head: ResponseHead) -> ReleasedResponse:
-    """Return a response with the same status and no body."""
-    return ReleasedResponse(ResponseHead(head.status, remove_body_metadata(head.headers)), iter(()))
+    """Return a response with the same status, without its body and the headers that describe it."""
+    head = withhold_headers(head, lambda name: name in _BODY_HEADERS or is_digest(name))
+    return ReleasedResponse(replace(head, withheld=("body", *head.withheld)), iter(()))
 
 
 def find_persons(
@@ -75,10 +78,9 @@ def find_persons(
     Raises:
         CallRefused, InvalidJson, InvalidResponse, InvalidXml: The body cannot be inspected.
     """
-    media_type = parse_media_type(content_type)
-    if media_type.syntax == "xml" and media_type.name != "application/xhtml+xml":
+    if get_syntax(content_type) == "xml":
         return find_persons_in_xml(dataset, operation, XmlDocument(data, content_type))
-    document = parse_json_response(data, media_type)  # Errors often have a wrong media type.
+    document = parse_json_response(data, content_type)  # Errors often have a wrong media type.
     if not isinstance(document, dict | list):
         raise InvalidResponse("the JSON is neither an object nor an array")
     values = _select_by_name(dataset, iter_members(document))

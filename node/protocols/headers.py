@@ -1,16 +1,29 @@
-"""Selects the headers that pass between a client and a service. All others are dropped."""
+"""Selects the headers that pass between a client and a service.
+
+A request keeps its standard and declared headers. The others are dropped, because a service may
+trust them to say who is calling. A response keeps all headers if the operation is granted whole.
+Reserved headers never pass.
+"""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
-from contracts.services import Operation
+from msgspec.structs import replace
+
+from contracts.services import HEADERS_MAX, Call, Operation, ResponseHead
 from node.protocols.messages import HttpRequest, InvalidResponse, invalid_call
+from node.protocols.paging import select_paging_value
 
 Headers = tuple[tuple[str, str], ...]
 
-_STANDARD_REQUEST = ("accept", "accept-language", "content-type")
-_STANDARD_RESPONSE = ("content-language", "content-type", "retry-after")
+_STANDARD_REQUEST = re.compile(
+    r"accept(-.*)?|if(-.*)?|prefer|range|(content-|repr-)?digest"
+    r"|content-(crs|disposition|language|md5|range|type)"
+    r"|odata-(max)?version|(max)?dataserviceversion"
+)
+_STANDARD_RESPONSE = ("allow", "content-language", "content-type", "odata-version", "retry-after")
 _WHOLE_BODY_HEADERS = (
+    "accept-ranges",
     "content-disposition",
     "content-range",
     "etag",
@@ -19,19 +32,26 @@ _WHOLE_BODY_HEADERS = (
 )
 # Digests and URLs of the complete body reveal something about the parts that were removed.
 _REVEALING = re.compile(r"|".join((*_WHOLE_BODY_HEADERS, "link|content-.*|.*(digest|signature).*")))
-_BODY_METADATA = re.compile(r"content-(?!range).*|.*(digest|signature).*")
+_DIGEST = re.compile(r"content-md5|.*(digest|signature).*")
 # The lines of a list can be joined without changing its meaning (RFC 9110 §5.3).
-_LISTS = ("accept", "accept-language", "if-match", "if-none-match")
+_LISTS = ("accept", "accept-language", "if-match", "if-none-match", "prefer")
 _METHOD_OVERRIDE = re.compile(r"x[-_](http[-_])?method([-_]override)?")
-# These belong to one connection or to a node, even if an operation declares them.
-_RESERVED = re.compile(
-    r"connection|keep-alive|te|trailer|transfer-encoding|upgrade|expect|host|date|server"
-    r"|content-length|(accept|content)-encoding|authorization|www-authenticate|(set-)?cookie"
-    r"|forwarded|x-(original|rewrite)-url|x-road-(client|error)|cache-control|refresh"
-    r"|traceparent|tracestate|baggage"
-    r"|x-content-type-options|strict-transport-security|clear-site-data|alt-svc"
-    r"|(concordat|proxy|x-forwarded|x-accel|access-control|content-security|cross-origin)-.*"
+# These belong to one connection or to a node. Every proxy replaces them, so that is not reported.
+_PER_HOP = re.compile(
+    r"connection|keep-alive|te|trailer|transfer-encoding|upgrade|http2-settings|expect|host|date"
+    r"|server|content-length|(accept|content)-encoding|authorization|forwarded|traceparent"
+    r"|(concordat|proxy|x-forwarded)-.*"
 )
+# These carry credentials, or instruct browsers, caches and proxies about the node's own origin.
+_RESERVED = re.compile(
+    _PER_HOP.pattern + r"|www-authenticate|(set-)?cookie2?|x-(original|rewrite)-url"
+    r"|x-road-(client|error)|(.*-)?cache-control|surrogate-control|refresh|tracestate|baggage"
+    r"|x-content-type-options|strict-transport-security|clear-site-data|alt-svc|referrer-policy"
+    r"|nel|report-to|reporting-endpoints|service-worker-allowed|x-.*send-?file.*"
+    r"|(x-accel|access-control|content-security|cross-origin)-.*"
+)
+# A service may receive these, but the response has the node's.
+_SET_BY_NODE = re.compile(r"x-request-id|idempotency-key|x-road-.*")
 _VALUE = re.compile(r"[\t -~]{0,8192}")
 _RESPONSE_VALUE = re.compile(r"(?![ \t])[\t -~\x80-\xff]{0,8192}(?<![ \t])")
 
@@ -41,16 +61,18 @@ def is_precondition(name: str) -> bool:
     return name == "if" or name.startswith("if-")
 
 
-def remove_body_metadata(headers: Headers) -> Headers:
-    """Return a response's headers without those that describe its body."""
-    return tuple((name, value) for name, value in headers if not _BODY_METADATA.fullmatch(name))
+def is_digest(name: str) -> bool:
+    """Return whether a header is a digest or signature, which a change of the body invalidates."""
+    return _DIGEST.fullmatch(name) is not None
 
 
 def check_request_headers(request: HttpRequest) -> None:
     """Raise CallRefused if a header changes the meaning of the method or the body."""
     names = [name for name, _ in request.headers]
-    if any(_METHOD_OVERRIDE.fullmatch(name) for name in names):
-        raise invalid_call("a header overrides the method; use the method itself")
+    if len(names) > HEADERS_MAX:
+        raise invalid_call(f"send at most {HEADERS_MAX} headers")
+    for name in filter(_METHOD_OVERRIDE.fullmatch, names):
+        raise invalid_call(f"the header {name} overrides the method; use the method itself")
     if names.count("content-type") > 1:
         raise invalid_call("the header content-type is repeated; give it once")
     if any(name == "content-encoding" and value != "identity" for name, value in request.headers):
@@ -61,16 +83,14 @@ def select_request_headers(
     operation: Operation, request: HttpRequest, protocol_headers: Iterable[str] = ()
 ) -> Headers:
     """Return the headers to forward, sorted. Raises CallRefused if one of them is ambiguous."""
-    allowed = {*_STANDARD_REQUEST, *protocol_headers, *operation.headers}
-    allowed.update(name for name, _ in request.headers if is_precondition(name))
+    allowed = {*protocol_headers, *operation.headers}
+    allowed.update(name for name, _ in request.headers if _STANDARD_REQUEST.fullmatch(name))
     if not request.body and not operation.request_types:
         # Some services demand the header of every POST. But a charset could change how they decode
         # the URL.
         has_parameters = any(name == "content-type" and ";" in v for name, v in request.headers)
         if has_parameters or request.method in ("GET", "HEAD"):
-            allowed.remove("content-type")
-    if operation.effect == "read" and (operation.response_subjects or operation.response_fields):
-        allowed.discard("range")  # A fragment cannot be parsed.
+            allowed.discard("content-type")
     selected: dict[str, str] = {}
     for name, value in request.headers:
         if name in allowed and not _RESERVED.fullmatch(name):
@@ -82,17 +102,60 @@ def select_request_headers(
     return tuple(sorted(selected.items()))
 
 
-def select_response_headers(
-    operation: Operation, headers: Iterable[tuple[str, str]], *, is_filtered: bool
-) -> Headers:
-    """Return the headers to release, in order. Raises InvalidResponse if they are ambiguous."""
-    allowed = {*_WHOLE_BODY_HEADERS, *operation.response_headers} - {"x-request-id"}  # The node's.
+def list_unforwarded_headers(sent: Iterable[str], call: Call) -> set[str]:
+    """Return the names of a client's headers that were meant for the service, but are left out."""
+    return {name for name in sent if not _PER_HOP.fullmatch(name)} - dict(call.headers).keys()
+
+
+def build_response_head(
+    operation: Operation, status: int, headers: Iterable[tuple[str, str]]
+) -> ResponseHead:
+    """Return the head of a response, without reserved and malformed headers.
+
+    Raises:
+        InvalidResponse: The status is not from 200 to 599, or the headers are ambiguous.
+    """
+    if not 200 <= status <= 599:
+        raise InvalidResponse(f"the response has the status {status}")
+    kept, withheld = [], []
+    for name, value in headers:
+        is_reserved = _RESERVED.fullmatch(name) or _SET_BY_NODE.fullmatch(name)
+        is_file_size = operation.method == "HEAD" and name == "content-length" and value.isdecimal()
+        if is_file_size or (not is_reserved and _RESPONSE_VALUE.fullmatch(value)):
+            kept.append((name, value))
+        elif not _PER_HOP.fullmatch(name):
+            withheld.append(name)
+    media_types = {value for name, value in kept if name == "content-type"}
+    if len(kept) + len(withheld) > HEADERS_MAX or len(media_types) > 1:
+        raise InvalidResponse("the response has too many headers, or several media types")
+    return ResponseHead(status, tuple(kept), tuple(withheld))
+
+
+def restrict_response_head(
+    operation: Operation, head: ResponseHead, *, is_filtered: bool
+) -> ResponseHead:
+    """Keep only the standard, declared and paging headers.
+
+    Args:
+        is_filtered: Whether parts of the body are removed. The headers that describe the complete
+            body are then withheld too, such as ETag and Location.
+    """
+    allowed = {*_WHOLE_BODY_HEADERS, *operation.response_headers}
     if is_filtered:
         allowed = {name for name in allowed if not _REVEALING.fullmatch(name)}
-    allowed = {*_STANDARD_RESPONSE, *(name for name in allowed if not _RESERVED.fullmatch(name))}
-    selected = tuple((name.lower(), value) for name, value in headers if name.lower() in allowed)
-    if len(selected) > 64 or len({value for name, value in selected if name == "content-type"}) > 1:
-        raise InvalidResponse("the response has too many headers, or several media types")
-    if not all(_RESPONSE_VALUE.fullmatch(value) for _, value in selected):
-        raise InvalidResponse("a header of the response is malformed or too long")
-    return selected
+    allowed.update(_STANDARD_RESPONSE)
+    kept, withheld = [], list(head.withheld)
+    for name, value in head.headers:
+        released = value if name in allowed else select_paging_value(name, value)
+        if released:
+            kept.append((name, released))
+        if released != value:
+            withheld.append(name)
+    return replace(head, headers=tuple(kept), withheld=tuple(withheld))
+
+
+def withhold_headers(head: ResponseHead, is_withheld: Callable[[str], bool]) -> ResponseHead:
+    """Remove the headers whose names satisfy a condition, and list them as withheld."""
+    names = [name for name, _ in head.headers if is_withheld(name)]
+    headers = tuple((name, value) for name, value in head.headers if name not in names)
+    return replace(head, headers=headers, withheld=tuple(dict.fromkeys([*head.withheld, *names])))

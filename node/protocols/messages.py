@@ -2,14 +2,14 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from contracts.services import Call, Operation, ResponseHead
 from node.protocols.xroad import XRoadHeader
 
 
 class CallRefused(Exception):
-    """A request must not reach the service.
+    """A request must not reach the service, or the grant does not allow its response.
 
     Attributes:
         code: An error code from `node.exchange.error_codes` or `contracts.refusals`.
@@ -30,6 +30,17 @@ def invalid_call(detail: str) -> CallRefused:
 class InvalidResponse(Exception):
     """A response cannot be searched for data subjects or filtered. The message has no data."""
 
+    public_detail = "the service's response does not match its description"
+
+
+class ResponseTooLarge(InvalidResponse):
+    """A response must be parsed, but exceeds the limit."""
+
+    public_detail = (
+        "the response is too large to search for persons or to filter; request smaller pages, or "
+        "ask the provider's operator to raise limits.result_bytes_max"
+    )
+
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
@@ -39,6 +50,7 @@ class HttpRequest:
         path: Still percent-encoded, and relative to the service's base URL.
         query: The query string, without the question mark.
         headers: In the order received, with lowercase names.
+        base_url: The service's base URL as the client sees it, or "" if links are not rewritten.
     """
 
     method: str
@@ -46,6 +58,28 @@ class HttpRequest:
     query: str
     headers: tuple[tuple[str, str], ...]
     body: bytes
+    base_url: str = ""
+
+
+class Undeclared(NamedTuple):
+    """A part of a request that its operation does not declare."""
+
+    kind: Literal["parameter", "request-type"]
+    name: str
+
+
+class OperationMatch(NamedTuple):
+    """What a protocol reads from a request.
+
+    Attributes:
+        values: Each value that a subject locator selects, not yet validated, after the locator's
+            expression.
+    """
+
+    operation: Operation
+    values: list[tuple[str, object]]
+    undeclared: tuple[Undeclared, ...] = ()
+    xroad: XRoadHeader | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +98,7 @@ class ParsedRequest:
     body: bytes
     xroad: XRoadHeader | None = None
     spellings: frozenset[str] = frozenset()
+    undeclared: tuple[Undeclared, ...] = ()
 
 
 class ReleasedResponse(NamedTuple):

@@ -6,28 +6,49 @@ import unicodedata
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from urllib.parse import unquote, unquote_plus
 
 from contracts.services import Operation, Service, SubjectLocator
 from node.protocols.bodies import (
+    JSON_CHARSETS,
     Body,
-    accepts,
+    get_media_type,
+    matches_media_type,
     parse_body,
     parse_media_type,
     percent_decode,
-    split_pairs,
+    split_query,
 )
-from node.protocols.json import Number, check_shape, find_values, fold_case, fold_name
-from node.protocols.messages import CallRefused, HttpRequest, invalid_call
+from node.protocols.json import (
+    InvalidJson,
+    Number,
+    check_shape,
+    find_values,
+    fold_case,
+    fold_name,
+    unescape_json,
+)
+from node.protocols.messages import (
+    CallRefused,
+    HttpRequest,
+    OperationMatch,
+    Undeclared,
+    invalid_call,
+)
 
 URL_LENGTH_MAX = 16_384
 """Maximum length of a call's path and query together, in characters."""
 
 _URL_CHARACTERS = re.compile(r"[!\"$-~]*")  # Printable ASCII without `#`.
 _ENCODED_ALPHANUMERIC = re.compile(r"%(?:3[0-9]|[46][1-9a-f]|[57][0-9a])", re.IGNORECASE)
-_UNSAFE_SEGMENT = re.compile(r"[/\\;?#\x00-\x1f\x7f]|%(?:[0-9a-f]{2}|u)|\A[.\s]+\Z", re.IGNORECASE)
+_UNSAFE_SEGMENT = re.compile(r"[\\;?#\x00-\x1f\x7f]|%(?:[0-9a-f]{2}|u)|\A[.\s]+\Z", re.IGNORECASE)
 _FORMAT_SUFFIX = re.compile(r"[^@]*\.(?:[A-Za-z]\w*)?")
 _TEMPLATE_PARAMETER = re.compile(r"\{([^{}]+)\}")
 _RESERVED_NAMES = ("_method", "_charset")  # As folded by `fold_name`.
+_RESERVED_UNLESS_DECLARED = re.compile(r"_(url|path|route)|restroute|accesstoken|\$httpheaders")
+"""Parameters with which frameworks override the path, the credentials or the headers."""
+_HTTP_METHOD = re.compile(r"(?i)\s*(get|head|post|put|patch|merge|delete)\s*")
+_DANGEROUS_TEXT = re.compile(r"""(?i)(\A|[&;="'])[\s+]*[_.]method\b|<!(entity|doctype(?! html>))""")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,38 +67,36 @@ class _Segment:
     rank: int
 
 
-def match_request(service: Service, request: HttpRequest) -> tuple[Operation, list[object]]:
-    """Return a request's operation, and the values where it names persons, not yet validated.
+def match_request(service: Service, request: HttpRequest) -> OperationMatch:
+    """Find a request's operation, where it names persons, and what is undeclared in it.
 
     Raises:
-        CallRefused, InvalidJson, InvalidXml: The request matches no operation, has something that
-            the operation does not declare, or could be read in more than one way.
+        CallRefused, InvalidJson, InvalidXml: The request matches no operation, or the service could
+            read another operation or other persons from it.
     """
     url = request.path + request.query
-    if len(url) > URL_LENGTH_MAX or not _URL_CHARACTERS.fullmatch(url):
-        raise invalid_call(f"the URL must be at most {URL_LENGTH_MAX} characters of plain ASCII")
+    if len(url) > URL_LENGTH_MAX or not _URL_CHARACTERS.fullmatch(url) or "%00" in url:
+        raise invalid_call(
+            f"the URL must be at most {URL_LENGTH_MAX} characters of plain ASCII, without %00"
+        )
     segments = _split_path(request.path)
     candidates = _match_path(service, request.method, segments)
-    content_type = dict(request.headers).get("content-type", "")
-    if request.body and request.method in ("GET", "HEAD"):
-        raise invalid_call(f"a {request.method} request cannot have a body")
-    body = parse_body(request.body, content_type)
+    body = _read_body(candidates, request)
     operation = _discriminate(candidates, body)
-    if request.body and not accepts(operation, parse_media_type(content_type)):
-        expected = " or ".join(operation.request_types) or "no body"
-        raise invalid_call(f"{operation.name} takes {expected}; check Content-Type")
-    query = _parse_query(operation, request.query)
+    _check_encoded_slashes(service, operation, segments)
     _check_body(operation, body)
-    values: list[object] = []
+    query = _parse_query(operation, request.query)
+    undeclared = _check_parameters(operation, candidates, query)
+    media_type = get_media_type(dict(request.headers).get("content-type", ""))
+    if request.body and not matches_media_type(media_type, operation.request_types):
+        _check_unparsed_body(request.body)  # The service may read it as the type that it expects.
+        undeclared.append(Undeclared("request-type", media_type or "*/*"))
+    values: list[tuple[str, object]] = []
     for locator in operation.request_subjects:
-        if locator.location == "path":
-            values += _find_in_path(operation, locator.expression, request.path)
-        elif locator.location == "query":
-            values += _find_in_query(operation, locator.expression, query)
-        else:
-            values += _find_in_body(locator, body)
-    _check_not_shadowed(operation, body, values)
-    return operation, values
+        found = _find_values(operation, locator, request.path, query, body)
+        values += [(locator.expression, value) for value in found]
+    _check_not_shadowed(operation, body, [value for _, value in values])
+    return OperationMatch(operation, values, tuple(undeclared))
 
 
 def _split_path(path: str) -> list[str]:
@@ -85,12 +104,31 @@ def _split_path(path: str) -> list[str]:
     segments = [percent_decode(each) for each in encoded]
     if first or "" in segments[:-1] or _ENCODED_ALPHANUMERIC.search(path):
         raise invalid_call("the path has an empty segment, or a percent-encoded letter or digit")
-    if any(_UNSAFE_SEGMENT.search(unicodedata.normalize("NFKC", each)) for each in segments):
+    if any(map(_UNSAFE_SEGMENT.search, _split_at_slashes(segments))):
         raise invalid_call(
             "the path has a dot segment, double percent-encoding, a control character, or one of "
-            "/ \\ ; ? # within a segment"
+            "\\ ; ? # within a segment"
         )
     return segments
+
+
+def _split_at_slashes(segments: Sequence[str]) -> list[str]:
+    """Return the segments as a server sees them that decodes the path before it splits it."""
+    return unicodedata.normalize("NFKC", "/".join(segments)).split("/")
+
+
+def _check_encoded_slashes(service: Service, operation: Operation, segments: Sequence[str]) -> None:
+    """Refuse a `%2F` that would lead to another operation or person if it were a separator."""
+    decoded = _split_at_slashes(segments)
+    if len(decoded) == len(segments):
+        return
+    first = next(i for i, each in enumerate(segments) if len(_split_at_slashes([each])) > 1)
+    shifted = {name for each in _compile_template(operation.path)[first:] for name in each.names}
+    for locator in operation.request_subjects:
+        if locator.location == "path" and locator.expression in shifted:
+            raise invalid_call(f"%2F in or before {locator.expression} could name another person")
+    if operation.closed or _rank_templates(service, decoded).keys() - {operation.path}:
+        raise invalid_call("the service could read %2F as a slash, and select another operation")
 
 
 @lru_cache(maxsize=4096)
@@ -126,28 +164,31 @@ def _match_path(service: Service, method: str, segments: Sequence[str]) -> list[
     Routers may ignore case, spaces, a format suffix or a trailing slash. So `/persons/Search.json`
     is refused if there is `/persons/search`, even though it matches `/persons/{id}` exactly.
     """
+    ranks = _rank_templates(service, segments)
+    best = [max(column) for column in zip(*ranks.values(), strict=True)]
+    similar = [each for each in service.operations if each.path in ranks]
+    exact = [each for each in similar if each.method == method and _is_exact(each, segments)]
+    if candidates := [each for each in exact if ranks[each.path] == best]:
+        return candidates
+    if exact and not any(ranks.get(path) == best for path in service.unpublished_paths):
+        raise invalid_call("the service could take this path for that of another operation")
+    detail = "no published operation has this method and path"
+    if closest := sorted({f"{each.method} {each.path}" for each in similar}):
+        detail += f"; the closest: {', '.join(closest[:5])}"
+    raise CallRefused("unknown-operation", detail)
+
+
+def _rank_templates(service: Service, segments: Sequence[str]) -> dict[str, list[int]]:
+    """Return the ranks of the segments of each template that some router could match to a path."""
     folded = [fold_case(each).strip() for each in segments if each]
-    ranked: list[tuple[Operation, list[int]]] = []
-    for operation in service.operations:
-        template = [each for each in _compile_template(operation.path) if each.exact.pattern]
+    ranks = {}
+    for path in {*service.unpublished_paths, *(each.path for each in service.operations)}:
+        template = [each for each in _compile_template(path) if each.exact.pattern]
         if len(template) == len(folded) and all(
             each.similar.fullmatch(text) for each, text in zip(template, folded, strict=True)
         ):
-            ranked.append((operation, [each.rank for each in template]))
-    best = [max(column) for column in zip(*(ranks for _, ranks in ranked), strict=True)]
-    candidates = [
-        operation
-        for operation, ranks in ranked
-        if ranks == best and operation.method == method and _is_exact(operation, segments)
-    ]
-    if candidates:
-        return candidates
-    if any(each.method == method and _is_exact(each, segments) for each, _ in ranked):
-        raise invalid_call("the service could take this path for that of another operation")
-    detail = "no operation has this method and path"
-    if similar := sorted({f"{each.method} {each.path}" for each, _ in ranked}):
-        detail += f"; the closest: {', '.join(similar[:5])}"
-    raise CallRefused("unknown-operation", detail)
+            ranks[path] = [each.rank for each in template]
+    return ranks
 
 
 def _is_exact(operation: Operation, segments: Sequence[str]) -> bool:
@@ -155,6 +196,27 @@ def _is_exact(operation: Operation, segments: Sequence[str]) -> bool:
     return len(template) == len(segments) and all(
         each.exact.fullmatch(text) for each, text in zip(template, segments, strict=True)
     )
+
+
+def _read_body(candidates: Sequence[Operation], request: HttpRequest) -> Body:
+    """Parse the body. A malformed one is left to the service if the node needs nothing from it."""
+    content_type = dict(request.headers).get("content-type", "")
+    charset = parse_media_type(content_type).charset if request.body else ""
+    try:
+        return parse_body(request.body, content_type)
+    except (CallRefused, InvalidJson):
+        is_needed = any(each.request_subjects or each.discriminator for each in candidates)
+        if is_needed or charset not in JSON_CHARSETS:
+            raise
+    _check_unparsed_body(request.body)
+    return Body("other")
+
+
+def _check_unparsed_body(data: bytes) -> None:
+    """Refuse a body that has a method override or a DTD if it is read as a form, JSON or XML."""
+    text = unescape_json(unquote(data.replace(b"\0", b"").decode("latin-1")))
+    if _DANGEROUS_TEXT.search(text):
+        raise invalid_call("the body may override the method with _method, or has a DTD; remove it")
 
 
 def _discriminate(candidates: Sequence[Operation], body: Body) -> Operation:
@@ -188,33 +250,102 @@ def _get_member(body: Body, name: str) -> list[object]:
         return []
 
 
-def _parse_query(operation: Operation, query: str) -> dict[str, list[str]]:
-    declared = {parameter.name: parameter for parameter in operation.parameters}
-    values: dict[str, list[str]] = {}
-    for name, value in split_pairs(query):
-        if name not in declared or fold_name(name) in _RESERVED_NAMES:
-            expected = ", ".join(declared) or "none"
-            raise invalid_call(f"a query parameter is unknown; {operation.name} has {expected}")
-        if name in values and not declared[name].repeatable:
-            raise invalid_call(f"the query parameter {name} is repeated; give it once")
-        percent_decode(value)
-        values.setdefault(name, []).append(value)
-    return values
+def _parse_query(operation: Operation, text: str) -> dict[str, list[str]]:
+    """Return the values of each parameter, still encoded."""
+    pairs = split_query(text)
+    naming = {each.expression for each in operation.request_subjects if each.location == "query"}
+    before_semicolons = len(split_query(text.replace(";", "%3B")))
+    for name, _ in pairs[before_semicolons:]:
+        if name in naming:
+            raise invalid_call(f"only some services would read {name} after a semicolon; use &")
+    query: dict[str, list[str]] = {}
+    for name, value in pairs:
+        query.setdefault(name, []).append(value)
+    return query
+
+
+def _check_parameters(
+    operation: Operation, candidates: Sequence[Operation], query: Mapping[str, Sequence[str]]
+) -> list[Undeclared]:
+    """Return the undeclared parameters. Refuse those that could override what the node reads."""
+    declared = {parameter.name for parameter in operation.parameters}
+    read = [each.discriminator.member for each in candidates if each.discriminator]
+    read += [each.expression for each in operation.request_subjects]
+    read_by_folded_name = {fold_parameter(name): name for name in read if "[" not in name}
+    undeclared = []
+    for name, values in query.items():
+        folded = fold_parameter(name)
+        if folded in _RESERVED_NAMES or (name not in declared and _is_override(folded, values)):
+            raise invalid_call(
+                f"the parameter {name[:100]!r} could override the method, path or credentials"
+            )
+        if name in declared:
+            continue
+        if original := read_by_folded_name.get(folded):
+            raise invalid_call(f"the parameter {name[:100]!r} could override {original}; remove it")
+        # A free-form parameter could name anybody, so it cannot be a part of a lookup.
+        is_free_form = re.sub(r"\[.*\]\Z", "[*]", name) in declared
+        if not is_free_form or operation.request_subjects:
+            undeclared.append(Undeclared("parameter", name))
+    return undeclared
+
+
+def _is_override(folded_name: str, values: Sequence[str]) -> bool:
+    has_method = any(_HTTP_METHOD.fullmatch(unquote_plus(each)) for each in values)
+    is_reserved = _RESERVED_UNLESS_DECLARED.fullmatch(folded_name) is not None
+    return is_reserved or (has_method and "method" in folded_name)
 
 
 def _check_body(operation: Operation, body: Body) -> None:
     """Refuse a body that overrides the method, or in which the locators could miss a person."""
-    if any(_fold_member(name) in _RESERVED_NAMES for name in body.members):
-        raise invalid_call("the body cannot override the method or charset; remove that member")
+    if any(fold_parameter(name) in _RESERVED_NAMES for name in body.members):
+        raise invalid_call("the body has the member _method or _charset; remove it")
     locations = {each.location for each in operation.request_subjects}
     searchable = locations & {"json", "xml"}
     syntax = "json" if body.syntax == "form" else body.syntax
     if searchable and syntax not in ("none", *searchable):
-        raise invalid_call(f"send {' or '.join(sorted(searchable)).upper()} to {operation.name}")
-    # Frameworks read `person[id]` and `person.id` as nested members, and some ignore Content-Type.
-    is_read_form = body.syntax == "form" and (searchable or operation.discriminator)
-    if is_read_form and not all(re.fullmatch(r"[\w-]+", name) for name in body.members):
-        raise invalid_call("a form field has a nested or unusual name; send JSON instead")
+        raise invalid_call(
+            f"the body of {operation.name} names persons, whom the node finds only in "
+            f"{' or '.join(sorted(searchable)).upper()}; check Content-Type"
+        )
+    if body.syntax == "form" and (searchable or operation.discriminator):
+        _check_form_names(operation, body)
+
+
+def _check_form_names(operation: Operation, form: Body) -> None:
+    """Frameworks read `person[id]` and `person.id` as nested members, or the form as JSON."""
+    read = [each.expression for each in operation.request_subjects]
+    read += [operation.discriminator.member] if operation.discriminator else []
+    words = set(map(fold_name, re.findall(r"[\w-]+", " ".join(read))))
+    for name in form.members:
+        if re.fullmatch(r"[\w-]+", name):
+            continue
+        parts = {fold_parameter(name), *map(fold_name, re.findall(r"[\w-]+", name))}
+        if not re.fullmatch(r"\w[\w.\[\]-]*", name) or parts & words:
+            raise invalid_call("a form field has a nested or unusual name; send JSON instead")
+
+
+def _find_values(
+    operation: Operation,
+    locator: SubjectLocator,
+    path: str,
+    query: Mapping[str, Sequence[str]],
+    body: Body,
+) -> list[object]:
+    """Return the values that a locator selects. Null and the empty string mean absent."""
+    values: list[object]
+    if locator.location == "path":
+        values = list(_find_in_path(operation, locator.expression, path))
+    elif locator.location == "query":
+        values = list(_find_in_query(operation, locator.expression, query))
+    else:
+        values = list(_find_in_body(locator, body))
+    present = [value for value in values if value not in (None, "")]
+    # Of `id=1&id=`, a service may read only the last value, and return everybody.
+    may_override = locator.location == "query" or body.syntax == "form"
+    if may_override and 0 < len(present) < len(values):
+        raise invalid_call(f"{locator.expression} is given with and without a value; remove one")
+    return present
 
 
 def _find_in_path(operation: Operation, name: str, path: str) -> Iterator[str]:
@@ -232,7 +363,10 @@ def _find_in_path(operation: Operation, name: str, path: str) -> Iterator[str]:
 def _find_in_query(
     operation: Operation, name: str, query: Mapping[str, Sequence[str]]
 ) -> Iterator[str]:
-    delimiter = next((each.delimiter for each in operation.parameters if each.name == name), "")
+    parameter = next(each for each in operation.parameters if each.name == name)
+    delimiter = parameter.delimiter
+    if len(query.get(name, ())) > 1 and not parameter.repeatable:
+        raise invalid_call(f"the parameter {name} names a person and is repeated; give it once")
     for encoded in query.get(name, ()):
         if "+" in encoded and delimiter != " ":
             raise invalid_call(f"a plus sign in {name} is ambiguous; write it as %2B")
@@ -263,8 +397,8 @@ def _check_not_shadowed(operation: Operation, body: Body, values: Sequence[objec
     named = {_to_text(value) for value in values}
     for name, value in body.members.items():
         items = value if isinstance(value, list) else [value]
-        if _fold_member(name) in names and not named.issuperset(map(_to_text, items)):
-            raise invalid_call("the body contradicts a parameter that names a person; remove it")
+        if fold_parameter(name) in names and not named.issuperset(map(_to_text, items)):
+            raise invalid_call(f"{name[:100]!r} in the body contradicts the URL; remove one")
 
 
 def _to_text(value: object) -> str:
@@ -273,6 +407,6 @@ def _to_text(value: object) -> str:
     return value if isinstance(value, str) else ""
 
 
-def _fold_member(name: str) -> str:
+def fold_parameter(name: str) -> str:
     """Fold a name like PHP too, which reads ` a.b[]` as `a_b`."""
     return fold_name(re.sub("[. ]", "_", name.partition("[")[0].strip()))

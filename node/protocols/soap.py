@@ -15,7 +15,13 @@ from lxml import etree
 
 from contracts.services import Operation, Service
 from node.protocols.bodies import get_media_type, read_whole_body
-from node.protocols.messages import CallRefused, HttpRequest, InvalidResponse, invalid_call
+from node.protocols.messages import (
+    CallRefused,
+    HttpRequest,
+    InvalidResponse,
+    OperationMatch,
+    invalid_call,
+)
 from node.protocols.multipart import InvalidMultipart, Part, parse_root, stream_root
 from node.protocols.xml import (
     Element,
@@ -96,7 +102,14 @@ def read_request(request: HttpRequest) -> SoapRequest:
         raise invalid_call(str(error)) from None
 
 
-def match_operation(service: Service, request: SoapRequest) -> Operation:
+def match_request(service: Service, request: HttpRequest) -> OperationMatch:
+    """Find a request's operation, and where it names persons. Raises CallRefused or InvalidXml."""
+    message = read_request(request)
+    operation = _match_operation(service, message)
+    return OperationMatch(operation, _find_subject_values(operation, message), xroad=message.xroad)
+
+
+def _match_operation(service: Service, request: SoapRequest) -> Operation:
     """Return the only operation that a request can mean. Raises CallRefused otherwise."""
     by_element = [each for each in service.operations if each.path == request.element]
     if not by_element:
@@ -125,9 +138,9 @@ def match_operation(service: Service, request: SoapRequest) -> Operation:
     return operation
 
 
-def find_subject_values(operation: Operation, request: SoapRequest) -> list[object]:
+def _find_subject_values(operation: Operation, request: SoapRequest) -> list[tuple[str, object]]:
     """Return the values where a request names persons. Raises InvalidXml if one is ambiguous."""
-    values: list[object] = []
+    values: list[tuple[str, object]] = []
     find = partial(request.envelope.find_identifiers, strict=True)
     for expression in (
         each.expression for each in operation.request_subjects if each.location == "xml"
@@ -136,7 +149,7 @@ def find_subject_values(operation: Operation, request: SoapRequest) -> list[obje
         # A service ignores unknown headers, so a decoy there would disguise a search as a lookup.
         if found and "Header" not in expression and not find(f"({expression})[{_IS_IN_BODY}]"):
             raise InvalidXml("a person is named in the Header only; name her in the Body")
-        values += found
+        values += [(expression, value) for value in found]
     return values
 
 

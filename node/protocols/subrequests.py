@@ -22,6 +22,15 @@ def parse_subrequest(dataset: Dataset, request: HttpRequest, *, has_body: bool) 
         raise CallRefused("not-enforceable", "only calls of a REST service can be read from a URI")
     parsed = parse_request(dataset, request)
     operation = parsed.operation
+    if parsed.call.may_name_others:
+        # The proxy forwards the request as it is, and the node sees nothing of the response.
+        names = ", ".join(repr(each.name[:100]) for each in parsed.undeclared[:10])
+        raise CallRefused(
+            "invalid-call",
+            f"{names or 'an identifier'} could name other persons. The provider's steward can "
+            f"allow a parameter with: concordat dataset declare {dataset.offer.name} "
+            f"--operation {operation.name} --parameter NAME",
+        )
     if _depends_on_bodies(operation):
         raise CallRefused(
             "not-enforceable", f"the data subjects of {operation.name} are in a message body"

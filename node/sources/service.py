@@ -48,6 +48,9 @@ class ServiceDeclaration(UpstreamSettings):
         timeout_ms: Time allowed for the response's first MiB, and for each further one.
         xroad_clients: For each consuming department, the identifiers that it may give in the
             `client` header of an X-Road SOAP request, as `instance/class/member[/subsystem]`.
+        rewrite_urls: Whether links to the service are rewritten to lead through the nodes. Turn it
+            off if the service signs its bodies.
+        public_url: The base URL in the service's own links, if it differs from `url`.
     """
 
     url: str
@@ -55,6 +58,8 @@ class ServiceDeclaration(UpstreamSettings):
     headers: dict[str, str] | None = None
     timeout_ms: Annotated[int, Meta(ge=100)] = 30_000
     xroad_clients: dict[str, list[str]] | None = None
+    rewrite_urls: bool = True
+    public_url: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +93,12 @@ class ServiceResponse:
 
 
 class ServiceSource(Source):
-    """Calls a service with the provider's credentials. It sends no request of its own."""
+    """Calls a service with the provider's credentials. It sends no request of its own.
+
+    Attributes:
+        link_base: The base URL in the service's links, or "" if they are not rewritten.
+        fixed_parameters: The query parameters of every request. The API key's value is None.
+    """
 
     def __init__(
         self, name: str, settings: ServiceDeclaration, *, base: Path, outgoing: Outgoing | None
@@ -100,6 +110,12 @@ class ServiceSource(Source):
         self.xroad_clients = settings.xroad_clients or {}
         self._url = parse_url("url", settings.url)
         self._headers = {"Accept-Encoding": "identity"} | (settings.headers or {})
+        public = parse_url("public_url", settings.public_url or settings.url)
+        link_base = str(public.copy_with(query=None, fragment=None, userinfo=b"")).rstrip("/")
+        self.link_base = link_base if settings.rewrite_urls else ""
+        self.fixed_parameters: dict[str, str | None] = dict(self._url.params)
+        if settings.api_key_parameter:
+            self.fixed_parameters[settings.api_key_parameter] = None
         self._client = UpstreamClient(
             f"sources.{name}", self._url, settings, base, outgoing or Outgoing()
         )
@@ -147,15 +163,18 @@ class ServiceSource(Source):
             failure = SourceQueryFailed if error.may_have_arrived else SourceUnavailable
             raise failure(f"{self.name}: {error}", cause=error.cause) from None
 
-    def get_fixed_header(self, name: str) -> str | None:
-        """Return the value that replaces a consumer's header, given in lowercase, or None."""
-        return {key.lower(): value for key, value in self._headers.items()}.get(name)
+    def list_replaced_headers(self, call: Call) -> list[str]:
+        """Return the names of a call's headers that the source sets to other values."""
+        fixed = {name.lower(): value for name, value in self._headers.items()}
+        return [name for name, value in call.headers if fixed.get(name, value) != value]
 
     def _build_target(self, call: Call) -> bytes:
         path, _, query = self._url.raw_path.decode().partition("?")
         if call.path:
             path = path.rstrip("/") + call.path
-        query = "&".join(filter(None, (query, call.query)))
+        # A paging link repeats the fixed parameters.
+        fixed = [each for each in query.split("&") if each not in call.query.split("&")]
+        query = "&".join(filter(None, (*fixed, call.query)))
         return (f"{path}?{query}" if query else path).encode()
 
     def _read(self, response: httpx2.Response) -> Iterator[bytes]:

@@ -6,7 +6,12 @@ The receipt is read from the consumer's own copy of the ledger, so the provider 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from contracts.access_modes import accessed_fields, classify_call, classify_query, named_subjects
+from contracts.access_modes import (
+    accessed_fields,
+    classify_query,
+    list_receipt_modes,
+    named_subjects,
+)
 from contracts.catalogue import AccessMode, Dataset, QueryRefused, get_dataset
 from contracts.exchanges import (
     FILE_MEDIA_TYPES,
@@ -23,7 +28,7 @@ from contracts.exchanges import (
 from contracts.grants import Grant, get_subject_tag_key, needs_consent
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.registry import CONTRACTS
-from contracts.services import CALL_MEDIA_TYPE, Operation, ResponseHead
+from contracts.services import CALL_MEDIA_TYPE, Operation, ResponseHead, encode_write, parse_call
 from contracts.writes import WriteOutcome, call_commitment, derive_write_id
 from ledger.errors import Malformed
 from ledger.records import parse_leaf
@@ -35,7 +40,9 @@ from node.exchange.request_query import parse_request_query
 from node.exchange.spool import SpooledResult, find_chunk_error
 from node.exchange.subject_tags import TagVerifier
 from node.protocols import calls
+from node.protocols.headers import build_response_head
 from node.protocols.messages import InvalidResponse, ParsedRequest
+from node.protocols.restrictions import CallRestrictions
 from node.runtime.node import Node
 from node.system import tracing
 
@@ -49,7 +56,7 @@ class _Expected(NamedTuple):
     """
 
     media_type: str
-    mode: AccessMode
+    modes: set[AccessMode]
     subjects: Mapping[str, frozenset[str]]
 
 
@@ -113,15 +120,11 @@ class ReceiptVerifier:
             expected = _expect_for_query(request, grant, dataset)
         else:
             by_consent = needs_consent(self._node.executed_view(), terms, dataset)
-            withhold_errors = calls.grant_withholds_errors(
-                dataset, call.operation, terms.fields, by_consent=by_consent
-            )
-            expected = _expect_for_call(
-                request, call, dataset, header, head, withhold_errors=withhold_errors
-            )
+            restrictions = CallRestrictions(dataset, call.operation, terms, by_consent)
+            expected = _expect_for_call(call, restrictions, header, head)
         if header.media_type != expected.media_type:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")
-        if line.mode != expected.mode:
+        if line.mode not in expected.modes:
             raise ExchangeRefused("receipt-mismatch", "the receipt states another access mode")
         if expected.subjects and not await self._has_subjects(expected, header, receipt, line):
             detail = "the receipt's data subjects differ from those in the query"
@@ -148,9 +151,8 @@ class ReceiptVerifier:
         record = parse_leaf(read_leaf(self._node.store.get, location.leaf_index)).header
         outcome = CONTRACTS[record.kind].body.decode(bytes(record.body))
         blinding = request.request_blinding
-        call = call_commitment(
-            self._node.first_ledger_id, grant, blinding=blinding, call=request.query
-        )
+        write = encode_write(parse_call(request.query))
+        call = call_commitment(self._node.first_ledger_id, grant, blinding=blinding, call=write)
         if not (
             isinstance(outcome, WriteOutcome)
             and outcome.request.write_id == derive_write_id(blinding)
@@ -219,28 +221,21 @@ def _expect_for_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) 
     accessed = list(accessed_fields(dataset, grant.request, request.fields, query).values())
     return _Expected(
         FILE_MEDIA_TYPES[query.file_format] if query.file_format else ROWS_MEDIA_TYPE,
-        classify_query(query),
+        {classify_query(query)},
         dict.fromkeys(named_subjects(query), accessed[0]) if len(accessed) == 1 else {},
     )
 
 
 def _expect_for_call(
-    request: ExchangeRequest,
-    call: ParsedRequest,
-    dataset: Dataset,
-    header: ReleaseHeader,
-    head: ResponseHead,
-    *,
-    withhold_errors: bool,
+    call: ParsedRequest, restrictions: CallRestrictions, header: ReleaseHeader, head: ResponseHead
 ) -> _Expected:
-    may_find_others = bool(call.operation.response_subjects)
-    if call.operation.effect == "read" and header.subjects is None:
+    dataset, operation = restrictions.dataset, call.operation
+    may_find_others = bool(operation.response_subjects)
+    if operation.effect == "read" and header.subjects is None:
         # The tags stay closed if an error quotes further persons. A write has a second receipt.
-        may_find_others = calls.may_tag_others(
-            call.operation, request.fields, head.status, withhold_errors=withhold_errors
-        )
-    subjects = {} if may_find_others else calls.named_subjects(dataset, call, request.fields)
-    return _Expected(CALL_MEDIA_TYPE, classify_call(dataset, call.call), subjects)
+        may_find_others = restrictions.may_tag_others(head.status)
+    subjects = {} if may_find_others else calls.named_subjects(dataset, call, restrictions.fields)
+    return _Expected(CALL_MEDIA_TYPE, list_receipt_modes(dataset, operation, call.call), subjects)
 
 
 def verify_call(operation: Operation, receipt: Receipt, result: SpooledResult) -> None:
@@ -251,22 +246,19 @@ def verify_call(operation: Operation, receipt: Receipt, result: SpooledResult) -
         verify_file(receipt, result, rows=1, start=1)
 
 
-def read_head(
-    request: ExchangeRequest, operation: Operation, result: SpooledResult
-) -> ResponseHead:
+def read_head(operation: Operation, result: SpooledResult) -> ResponseHead:
     """Return the head of a service's response.
 
     Raises:
-        ExchangeRefused: It is malformed, or has a header that the operation does not return, such
-            as a cookie.
+        ExchangeRefused: It is malformed, or has a reserved header, such as a cookie.
     """
     try:
         head = RESPONSE_HEAD.decode(result.chunk(0))
-        if calls.build_head(operation, head.status, head.headers, request.fields) == head:
+        if build_response_head(operation, head.status, head.headers).headers == head.headers:
             return head
     except (Malformed, InvalidResponse) as error:
         raise ExchangeRefused("malformed-response", str(error)) from None
-    raise ExchangeRefused("malformed-response", "the response has an undeclared header")
+    raise ExchangeRefused("malformed-response", "the response has a reserved header")
 
 
 def verify_file(receipt: Receipt, result: SpooledResult, *, rows: int, start: int = 0) -> None:

@@ -11,7 +11,7 @@ from typing import Literal
 import structlog
 
 from contracts.periods import period_of
-from contracts.services import encode_call
+from contracts.services import encode_write
 from contracts.writes import (
     Outcome,
     WriteState,
@@ -59,7 +59,7 @@ class WriteSender:
         """
         blinding = self.derive_blinding(derive_owner(request.application, request.actor), key)
         grant = self._consumer.get_grant(request.grant_id)
-        query = encode_call(request.parsed.call)
+        query = encode_write(request.parsed.call)
         call = call_commitment(self._node.first_ledger_id, grant, blinding=blinding, call=query)
         if blinding in self._running:
             _check_same_call(self._running[blinding], call)

@@ -4,20 +4,23 @@ import threading
 import time
 from collections.abc import Iterator
 
-from contracts.access_modes import classify_call
-from contracts.catalogue import Dataset
+from msgspec.structs import replace
+
 from contracts.exchanges import ExchangeRequest
-from contracts.services import CALL_MEDIA_TYPE, ResponseHead
+from contracts.services import CALL_MEDIA_TYPE
 from ledger.codec import encode
 from node.config import LimitsSection
 from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.provider.adapter import Adapter
+from node.exchange.provider.response_builder import Denied
 from node.exchange.provider.source_failures import describe_node_timeout
 from node.exchange.spool import FileWriter, SpooledResult
-from node.protocols import calls
-from node.protocols.messages import InvalidResponse, ParsedRequest
+from node.protocols.messages import CallRefused, InvalidResponse, ParsedRequest, ReleasedResponse
+from node.protocols.responses import ResponseReader
+from node.protocols.restrictions import CallRestrictions
+from node.protocols.urls import UrlRewriter
 from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable
-from node.sources.service import ServiceSource
+from node.sources.service import ServiceResponse, ServiceSource
 from node.system import tracing
 
 
@@ -25,13 +28,10 @@ class CallAdapter(Adapter):
     """Calls the service, and spools the head of its response and then the body. A call is one row.
 
     Args:
-        granted: The grant's fields, of all operations.
-        by_consent: Whether the grant relies on the consent of the named persons.
         stopping: Interrupts a response of more than one chunk when the node stops.
 
     Attributes:
-        head: The head of the response, once it has arrived.
-        status: Its status code, even if the head is invalid.
+        status: The response's status code, once it has arrived.
         may_have_arrived: False as long as the service certainly did not get the request.
     """
 
@@ -39,28 +39,27 @@ class CallAdapter(Adapter):
         self,
         source: ServiceSource,
         *,
-        dataset: Dataset,
         request: ExchangeRequest,
         parsed: ParsedRequest,
-        granted: tuple[str, ...],
-        by_consent: bool,
+        restrictions: CallRestrictions,
         traceparent: str,
         limits: LimitsSection,
         stopping: threading.Event,
     ) -> None:
-        mode = classify_call(dataset, parsed.call)
-        super().__init__(media_type=CALL_MEDIA_TYPE, mode=mode, timeout_s=source.timeout_s)
+        reader = ResponseReader(restrictions, parsed, parse_bytes_max=limits.result_bytes_max)
+        super().__init__(media_type=CALL_MEDIA_TYPE, mode=reader.mode, timeout_s=source.timeout_s)
         self.parsed = parsed
-        self.head: ResponseHead | None = None
         self.status: int | None = None
         self.may_have_arrived = False
         self._source = source
-        self._dataset = dataset
-        self._fields = request.fields
-        self._by_consent = by_consent
-        self._withhold_errors = calls.grant_withholds_errors(
-            dataset, parsed.operation, granted, by_consent=by_consent
-        )
+        self._reader = reader
+        self._dropped_headers = restrictions.list_dropped_headers(parsed.call)
+        self._dropped_headers.update(source.list_replaced_headers(parsed.call))
+        self._rewriter = None
+        if source.link_base and parsed.call.base_url:
+            self._rewriter = UrlRewriter(
+                service_url=source.link_base, caller_url=parsed.call.base_url
+            )
         self._limits = limits
         self._stopping = stopping
         context = {
@@ -71,8 +70,8 @@ class CallAdapter(Adapter):
             "traceparent": traceparent,
         }
         self._context = {name: value for name, value in context.items() if value}
-        self.subjects = self._found = calls.named_subjects(dataset, parsed, request.fields)
-        self.named = frozenset(self._found)
+        self.subjects = reader.subjects
+        self.named = frozenset(reader.subjects)
         self.may_find_others = bool(parsed.operation.response_subjects)
         self.must_finish = True
         self.spellings = parsed.spellings
@@ -89,41 +88,40 @@ class CallAdapter(Adapter):
         return 1
 
     def _fetch(self, result: SpooledResult) -> None:
-        parsed = self.parsed
+        call, body = self.parsed.call, self.parsed.body
+        headers = tuple(each for each in call.headers if each[0] not in self._dropped_headers)
+        call = replace(call, headers=headers)
+        if self._rewriter is not None:
+            call, body = self._rewriter.rewrite_request(call, body)
+        is_write = self.parsed.operation.effect == "write"
         writer = FileWriter(result)
-        is_write = parsed.operation.effect == "write"
-        call = calls.build_forwarded_call(parsed, self._fields, by_consent=self._by_consent)
-        with self._source.call(
-            call, parsed.body, context=self._context, is_write=is_write
-        ) as response:
+        with self._source.call(call, body, context=self._context, is_write=is_write) as response:
             self.has_data = True
             self.status = response.status if 200 <= response.status <= 599 else None
             try:
-                head = calls.build_head(
-                    parsed.operation, response.status, response.headers, self._fields
-                )
-                self.head, body = calls.read_response(
-                    self._dataset,
-                    parsed,
-                    self._fields,
-                    head,
-                    self._enforce_deadline(_translate_errors(response.body)),
-                    self._found,
-                    parse_bytes_max=self._limits.result_bytes_max,
-                    withhold_errors=self._withhold_errors,
-                )
-                if self._found.keys() - self.named:
-                    self.may_find_others = True  # An error can quote anybody.
-                for data in response.check_released([encode(self.head)]):
+                released = self._read(response)
+                for data in response.check_released([encode(released.head)]):
                     result.add(data)
-                for data in response.check_released(body):
+                for data in response.check_released(released.body):
                     writer.write(data)
+            except CallRefused as error:
+                raise Denied(error.code, error.detail) from None
             except InvalidResponse as error:
                 raise SourceDataError(
-                    f"{self._source.name}: {error}",
-                    public_detail="the service's response does not match its description",
+                    f"{self._source.name}: {error}", public_detail=error.public_detail
                 ) from None
         writer.finish()
+
+    def _read(self, response: ServiceResponse) -> ReleasedResponse:
+        body = self._enforce_deadline(_translate_errors(response.body))
+        released = self._reader.read(response.status, response.headers, body)
+        self.mode = self._reader.mode
+        if self.subjects.keys() - self.named:
+            self.may_find_others = True  # An error can quote anybody.
+        if self._rewriter is not None:
+            released = self._rewriter.rewrite_response(released)
+        head = replace(released.head, dropped=tuple(sorted(self._dropped_headers)))
+        return ReleasedResponse(head, released.body)
 
     def _enforce_deadline(self, body: Iterator[bytes]) -> Iterator[bytes]:
         deadline_s = time.monotonic() + self._limits.export_timeout_ms / 1000

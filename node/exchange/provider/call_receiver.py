@@ -9,8 +9,8 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from urllib.parse import unquote_plus
 
-from contracts.access_modes import classify_call, find_mode_refusal
 from contracts.catalogue import Dataset, get_dataset
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant, needs_consent
@@ -21,9 +21,12 @@ from node.exchange.messages import BODY_METHOD, INLINE_BODY_BYTES_MAX, CallEnvel
 from node.exchange.provider.call_adapter import CallAdapter
 from node.exchange.provider.response_builder import Denied
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.protocols.bodies import split_query
 from node.protocols.calls import parse_request
 from node.protocols.headers import is_precondition
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from node.protocols.rest import fold_parameter
+from node.protocols.restrictions import CallRestrictions
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
 from node.sources.service import ServiceSource
@@ -82,13 +85,12 @@ class CallReceiver:
                     parsed = _parse_and_verify(dataset, call, envelope.body)
                 _check_xroad_client(parsed, source, request.consumer)
                 _check_preconditions(parsed, source)
+                _check_fixed_parameters(parsed, source)
                 yield CallAdapter(
                     source,
-                    dataset=dataset,
                     request=request,
                     parsed=parsed,
-                    granted=terms.fields,
-                    by_consent=needs_consent(self._node.executed_view(), terms, dataset),
+                    restrictions=self._apply_grant(grant, dataset, parsed),
                     traceparent=envelope.traceparent,
                     limits=limits,
                     stopping=self._stopping,
@@ -96,6 +98,17 @@ class CallReceiver:
         finally:
             if fetched_bytes:
                 self._body_quota.release(request.consumer, fetched_bytes)
+
+    def _apply_grant(
+        self, grant: Grant, dataset: Dataset, parsed: ParsedRequest
+    ) -> CallRestrictions:
+        by_consent = needs_consent(self._node.executed_view(), grant.request, dataset)
+        restrictions = CallRestrictions(dataset, parsed.operation, grant.request, by_consent)
+        try:
+            restrictions.check_request(parsed)
+        except CallRefused as error:
+            raise Denied(error.code, error.detail) from None
+        return restrictions
 
     async def _fetch_body(self, sender: bytes, request: ExchangeRequest, size_bytes: int) -> bytes:
         network = self._node.network
@@ -123,12 +136,11 @@ def _check_call(
     operation = dataset.service.get_operation(call.operation)
     if operation is None or request.fields != operation.select_fields(grant.request.fields):
         raise Denied("invalid-call", "the fields are not the granted ones of the operation")
-    refusal = find_mode_refusal(grant.request, classify_call(dataset, call))
-    if refusal is not None:
-        raise Denied(refusal.code, refusal.detail)
     if call.body_bytes > body_bytes_max:
         raise Denied(
-            "body-too-large", f"the provider accepts bodies of up to {body_bytes_max} bytes"
+            "body-too-large",
+            f"the provider accepts bodies of up to {body_bytes_max} bytes; its operator can raise "
+            "limits.call_body_bytes_max",
         )
     return call
 
@@ -144,18 +156,26 @@ def _check_preconditions(parsed: ParsedRequest, source: ServiceSource) -> None:
     """Refuse a write whose precondition would not reach the service, and so lose an update."""
     if parsed.operation.effect != "write":
         return
-    for name, value in parsed.call.headers:
-        if is_precondition(name) and source.get_fixed_header(name) not in (None, value):
-            detail = f"the provider's source replaces the header {name}; ask the steward"
-            raise Denied("invalid-call", detail)
+    for name in filter(is_precondition, source.list_replaced_headers(parsed.call)):
+        detail = f"the provider's source replaces the header {name}; its operator can change that"
+        raise Denied("invalid-call", detail)
+
+
+def _check_fixed_parameters(parsed: ParsedRequest, source: ServiceSource) -> None:
+    """Refuse a parameter that would override the source's own, such as its tenant or API key."""
+    fixed = {fold_parameter(name) for name in source.fixed_parameters}
+    for name, value in split_query(parsed.call.query):
+        if fold_parameter(name) in fixed and source.fixed_parameters.get(name) != unquote_plus(
+            value
+        ):
+            raise Denied("invalid-call", f"the provider sets the parameter {name}; remove it")
 
 
 def _parse_and_verify(dataset: Dataset, call: Call, body: bytes) -> ParsedRequest:
     """Parse the request. Raises `Denied` unless the result is the call that the consumer signed."""
+    request = HttpRequest(call.method, call.path, call.query, call.headers, body, call.base_url)
     try:
-        parsed = parse_request(
-            dataset, HttpRequest(call.method, call.path, call.query, call.headers, body)
-        )
+        parsed = parse_request(dataset, request)
     except CallRefused as error:
         raise Denied(error.code, error.detail) from None
     if parsed.call != call:

@@ -200,11 +200,13 @@ class _Subjects:
         tagged: Each subject's tag, with the accessed fields about her, sorted by identifier.
         is_verifiable: Whether the query alone determines the subjects. Only then does the consumer
             get the opening, with which it could otherwise identify persons whom it did not name.
+        has_named: Whether the request names persons.
     """
 
     key: TagKey
     tagged: Sequence[tuple[SubjectTag, frozenset[str]]] = ()
     is_verifiable: bool = False
+    has_named: bool = False
 
 
 class AccessLogSource(Protocol):
@@ -387,7 +389,7 @@ class ResponseBuilder:
         """Prepare an empty response for a refusal that the data caused.
 
         Its receipt counts like any other, so refused requests cannot be used to probe the data. A
-        refused lookup keeps its tags, because the refusal reveals something about these persons.
+        request that names persons keeps its tags, because the refusal reveals something about them.
 
         Raises:
             RpcError: The spool is full or its disk is unavailable.
@@ -401,7 +403,7 @@ class ResponseBuilder:
         except (SpoolFull, Unavailable) as error:
             result.discard()
             raise _translate_error(error, grant.request.dataset) from None
-        if subjects is not None and mode != "lookup":
+        if subjects is not None and mode != "lookup" and not subjects.has_named:
             subjects = _Subjects(subjects.key)
         prepared = self._build_response(
             request, grant, mode, result, ROWS_MEDIA_TYPE, EXCHANGE_USAGE_MIN, subjects
@@ -546,7 +548,8 @@ class ResponseBuilder:
                 tag(sorted(adapter.named), proofs=True)
             raise
         is_verifiable = bool(adapter.named) and not adapter.may_find_others
-        job.subjects = _Subjects(key, list(zip(tags, fields, strict=True)), is_verifiable)
+        tagged = list(zip(tags, fields, strict=True))
+        job.subjects = _Subjects(key, tagged, is_verifiable, has_named=bool(adapter.named))
 
     def _build_response(
         self,

@@ -9,7 +9,7 @@
 
 Each marker is on disk before its step begins. A node never continues a write after a restart: it
 only certifies the marker. The response then takes the ordinary release path, under the receipt and
-the outcome's commitment. If it is about further persons, they get a second receipt first.
+the outcome's commitment. If it is or may be about further persons, it gets a second receipt first.
 """
 
 from contextlib import suppress
@@ -20,6 +20,7 @@ import msgspec
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant
 from contracts.limits import Counts
+from contracts.services import encode_write
 from contracts.writes import (
     WriteOutcome,
     WriteRequest,
@@ -135,7 +136,7 @@ class WriteExecutor:
             response = await self._send(write, prepared, adapter, deadline_ms)
             prepared.blinding = response.blinding
             prepared.denied = response.denied
-            if adapter.subjects != named.subjects:
+            if adapter.subjects != named.subjects or adapter.mode != named.mode:
                 early.second_record = await self._certify_second_receipt(response)
             self._check_still_granted(request)
         except (Denied, RpcError) as error:
@@ -147,6 +148,7 @@ class WriteExecutor:
     ) -> WriteRequest:
         blinding = request.request_blinding
         first_ledger_id = self._node.first_ledger_id
+        call = encode_write(adapter.parsed.call)
         return WriteRequest(
             write_id=derive_write_id(blinding),
             grant_id=request.grant_id,
@@ -156,7 +158,7 @@ class WriteExecutor:
             operation=adapter.parsed.operation.name,
             node_id=self._node.identity.node_id,
             exchange_id=request.exchange_id,
-            call=call_commitment(first_ledger_id, grant, blinding=blinding, call=request.query),
+            call=call_commitment(first_ledger_id, grant, blinding=blinding, call=call),
         )
 
     def _is_duplicate(self, write: WriteRequest) -> bool:

@@ -242,15 +242,16 @@ def test_neither_node_trusts_the_others_account_of_a_call(
         for name, value, complaint in lies:
 
             def lie(adapter: CallAdapter, result: Any, it: Any = (name, value)) -> int:
+                rows = fetch(adapter, result)
                 setattr(adapter, *it)
-                return fetch(adapter, result)
+                return rows
 
             with monkeypatch.context() as patch:
                 patch.setattr(CallAdapter, "fetch", lie)
                 assert complaint in (await world.refusal_of(CERTIFICATE)).detail
         cookie = encode(ResponseHead(200, (("set-cookie", "session=1"),)))
         for target, value, complaint in [
-            ("provider.call_adapter.encode", lambda _: cookie, "undeclared header"),
+            ("provider.call_adapter.encode", lambda _: cookie, "reserved header"),
             ("spool.FILE_CHUNK_BYTES", 16, "wrong size"),
         ]:
             with monkeypatch.context() as patch:

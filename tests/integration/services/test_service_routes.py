@@ -119,7 +119,7 @@ async def clients_return_the_errors_of_the_service(world: World) -> None:
             await client.save_bundle(response, path := Path(directory, "bundle.json"))
             facts = check_proof(path.read_bytes(), world.pair.consumer.node.genesis).facts
         assert (facts["case"], facts["content"]) == ("办件-8", "matches")
-        with pytest.raises(Problem, match="no operation"):
+        with pytest.raises(Problem, match="no published operation"):
             await client.call("registry/persons", "/admin")
 
 

@@ -2,7 +2,9 @@
 
 import httpx2
 import pytest
+from msgspec.structs import replace
 
+from contracts.access_modes import classify_call
 from contracts.services import Discriminator, Operation, Parameter, SubjectLocator
 from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
@@ -16,6 +18,7 @@ OPERATIONS = (
     Operation("rebuild", "write", "POST", "/persons/rebuild"),
     Operation("pdf", "read", "GET", "/files/{id}-{year}.pdf", request_subjects=IN_PATH),
     Operation("first", "read", "GET", "/a/{x}"),
+    Operation("notes", "read", "GET", "/a/{x}/notes"),
     Operation("second", "read", "GET", "/{x}/b"),
     Operation(
         "list",
@@ -108,6 +111,14 @@ def multipart(*parts: str) -> str:
             "look_up",
             ("1", "2", "3"),
         ),
+        ("GET /a/2026%2F42", "", JSON, "first", ()),
+        ("GET /persons?id=&name=%CD%F5&name=a;b", "", JSON, "list", ()),
+        ("GET /persons?id=urn:oid:1.2%7Ca1,http://example.org/id|2", "", JSON, "list", ("2", "A1")),
+        ("GET /persons?id=Patient/7", "", JSON, "list", ("7",)),
+        ("GET /persons/'7'", "", JSON, "get", ("7",)),
+        ("POST /notices", '{"id":null,"a":1,"A":2}', JSON, "file", ()),
+        ("POST /notices", "id=1&tags[]=a", FORM, "file", ("1",)),
+        ("POST /persons/rebuild", '{"a":', JSON, "rebuild", ()),
         ("POST /notices", "id=1&text=a+b&id=2", FORM, "file", ("1", "2")),
         ("POST /persons/1/photo", b"\xff\xd8", "image/jpeg", "upload", ("1",)),
         ("POST /persons/1/photo", "id=1", FORM, "upload", ("1",)),
@@ -173,16 +184,21 @@ def test_upload_names_the_person_in_its_form() -> None:
         "/persons?id=1&%69d=2",
         "/persons?ID=1",
         "/persons?id[]=1",
-        "/persons?other=1",
         "/persons?name=a;id=1",
-        "/persons?id=",
-        "/persons?id",
+        "/persons?ids=1&ids=",
+        "/persons/1?id=2",
+        "/persons?x=1;_method=DELETE",
+        "/persons?_HttpMethod=DELETE",
+        "/persons?_url=/persons/all",
+        "/persons?access_token=1",
+        "/persons?id=urn:a%7C1%7C2",
+        "/a/1%2F..%2F..%2Fpersons",
+        "/a/1%2Fnotes",
         "/persons?id=1,2",
         "/persons?ids=1,,2",
         "/persons?id=1+2",
         "/persons?ids=1|2",
         "/persons?id=%2531",
-        "/persons?name=%ff",
         "/persons?name=%00",
         "/persons?_method=DELETE",
         pytest.param("/persons?name=a" + "&" * 1000 + "id=1", id="ignored-by-express"),
@@ -245,8 +261,6 @@ def test_wrong_method_or_slash_is_told_the_closest_operation(line: str) -> None:
                 "-0",
                 "9007199254740993",
                 "true",
-                "null",
-                '""',
                 '"1,2"',
                 "{}",
                 '[["1"]]',
@@ -262,10 +276,10 @@ def test_ambiguous_json_is_refused(members: str) -> None:
 @pytest.mark.parametrize(
     ("line", "body", "media_type"),
     [
-        ("GET /persons/1", "{}", JSON),
-        ("POST /persons/rebuild", "{}", JSON),
-        ("POST /persons/1/photo", "x", "text/html"),
-        ("POST /persons/1/photo", "x", ""),
+        ("POST /persons/rebuild", '{"a":1,"a":2,"\\u005fmethod":"DELETE"}', JSON),
+        ("POST /persons/rebuild", "a=1;%5Fmethod=DELETE", FORM),
+        ("POST /persons/rebuild", '<!DOCTYPE a SYSTEM "b"><a/>'.encode("utf-16"), "text/plain"),
+        ("POST /persons?type=ByName", '{"type":"ById"}', JSON),
         ("POST /persons/1/photo", "Id=2", FORM),
         ("POST /persons/1/photo", "_method=DELETE", FORM),
         ("POST /notices", '\ufeff{"id":"1"}', JSON),
@@ -331,8 +345,38 @@ def test_only_declared_headers_are_forwarded_and_never_credentials() -> None:
         "authorization",
         "cookie",
         "cookie",
-        "range",
+        "x-user",
         "x-original-url",
     )
     call = parse("GET /persons", b"", JSON, *((name, "1") for name in names)).call
     assert (call.headers, call.subjects) == ((("accept", "1, 1"), ("x-person", "1")), ("1",))
+
+
+@pytest.mark.parametrize(
+    ("line", "body", "media_type"),
+    [
+        ("GET /persons/1?$expand=parents($top=1;$skip=1)", "", JSON),
+        ("GET /persons?id=1&id__gt=0", "", JSON),
+        ("GET /persons?id=urn:a%7C1,urn:a%7C", "", JSON),
+        ("GET /persons?ids=1,%C3%9D2", "", JSON),
+        ("GET /persons/1", "{}", JSON),
+        ("POST /persons/1/photo", "x", "text/html"),
+        ("POST /persons/1/photo", "x", ""),
+    ],
+)
+def test_request_that_could_name_others_is_a_search_and_keeps_its_person(
+    line: str, body: str, media_type: str
+) -> None:
+    call = parse(line, body, media_type).call
+    assert classify_call(DATASET, call) == "search"
+    assert "1" in call.subjects
+
+
+@pytest.mark.parametrize("path", ["/a/export", "/a/Export.csv", "/a/1%2Fhistory"])
+def test_variable_does_not_reach_an_unpublished_path(path: str) -> None:
+    assert DATASET.service is not None
+    request = HttpRequest("GET", path, "", (), b"")
+    assert parse_request(DATASET, request).operation.name == "first"
+    service = replace(DATASET.service, unpublished_paths=("/a/export", "/a/{x}/history"))
+    with pytest.raises(CallRefused):
+        parse_request(replace(DATASET, service=service), request)

@@ -18,11 +18,13 @@ from support.soap import (
 )
 
 from contracts.catalogue import Dataset, DatasetOffer
-from contracts.services import ResponseHead, Service, SubjectLocator
+from contracts.services import Service, SubjectLocator
 from node.protocols import calls
 from node.protocols.messages import CallRefused, HttpRequest, InvalidResponse, ParsedRequest
+from node.protocols.responses import ResponseReader
 from node.protocols.soap import NAMESPACES, Version, encode_fault
 from node.protocols.xroad import XRoadHeader
+from unit.node.protocols.datasets import restrict
 
 SOAP_12 = "application/soap+xml"
 XROAD = build_xroad_header()
@@ -53,16 +55,14 @@ def respond(body: bytes, content_type: str = "text/xml", status: int = 200) -> s
 def release(
     body: bytes, content_type: str, status: int, subjects: calls.Subjects, by_consent: bool = False
 ) -> Iterator[bytes]:
-    return calls.read_response(
-        build_dataset(SERVICE),
-        parse(build_envelope()),
-        ["person_details"],
-        ResponseHead(status, (("content-type", content_type),)),
-        (body[offset : offset + 100] for offset in range(0, len(body), 100)),
-        subjects,
-        parse_bytes_max=4000,
-        withhold_errors=by_consent,
-    ).body
+    parsed = parse(build_envelope())
+    restrictions = restrict(
+        build_dataset(SERVICE), parsed.operation, ("person_details",), by_consent=by_consent
+    )
+    reader = ResponseReader(restrictions, parsed, parse_bytes_max=4000)
+    reader.subjects = subjects
+    chunks = (body[offset : offset + 100] for offset in range(0, len(body), 100))
+    return reader.read(status, [("content-type", content_type)], chunks).body
 
 
 def attach(envelope: bytes, root_type: str = 'application/xop+xml; type="text/xml"') -> bytes:

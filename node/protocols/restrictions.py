@@ -1,0 +1,194 @@
+"""What a grant allows in the calls of one operation, beyond the operation itself.
+
+1. Undeclared parameters and bodies pass if the operation is granted whole, unless it is closed, the
+   service has co-approvers, or the grant limits the number of persons.
+2. In a service about people they could name anybody, so they need the mode `search`.
+3. A query cannot filter or sort by a withheld field, because the result would reveal its values.
+"""
+
+import re
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import cached_property
+
+from contracts.access_modes import classify_call
+from contracts.catalogue import Dataset
+from contracts.grants import GrantRequest
+from contracts.services import Call, Operation, ResponseField
+from node.protocols.bodies import percent_decode, split_query
+from node.protocols.headers import is_precondition
+from node.protocols.json import fold_name, list_selected_members
+from node.protocols.messages import CallRefused, ParsedRequest, invalid_call
+from node.protocols.paging import is_count_or_offset
+
+_NAMES_MAX = 10
+"""Maximum number of undeclared parameters that a refusal lists."""
+
+_FIELD_SELECTION = re.compile(r"[$_]?(fields(\[\w+\])?|select|elements|expand)=[\w.,/ -]*")
+"""A parameter that only selects members. The response is filtered whatever it lists."""
+
+_OPERATOR = re.compile(
+    r"\A(min|max|[gl]te?|eq|in|not|exclude|like|has|contains|from|to)"
+    r"|(min|max|[gl]te?|eq|ne|in|like|contains|from|to|before|after|asc|desc)\Z"
+)
+"""What frameworks add to the name of a member, as in `min_income` or `incomeFrom`."""
+
+
+@dataclass(frozen=True)
+class CallRestrictions:
+    """The restrictions of a grant on one operation.
+
+    Attributes:
+        terms: The grant's current version.
+        by_consent: Whether the grant relies on the consent of the named persons.
+    """
+
+    dataset: Dataset
+    operation: Operation
+    terms: GrantRequest
+    by_consent: bool
+
+    @cached_property
+    def fields(self) -> tuple[str, ...]:
+        """The operation's name, then its granted response fields."""
+        return self.operation.select_fields(self.terms.fields)
+
+    @cached_property
+    def is_filtered(self) -> bool:
+        """Whether parts of this operation's responses must be removed."""
+        return any(each.name not in self.fields for each in self.operation.response_fields)
+
+    @cached_property
+    def withheld_fields(self) -> list[ResponseField]:
+        """The response fields that a call must not reveal.
+
+        Nothing can be withheld from an operation without response fields, such as HEAD or one that
+        returns 204. It must therefore protect what the grant withholds from its other operations.
+        """
+        assert self.dataset.service is not None
+        granted = set(self.terms.fields)
+        operations = [self.operation]
+        if not self.operation.response_fields:
+            operations = [each for each in self.dataset.service.operations if each.name in granted]
+        fields = (field for each in operations for field in each.response_fields)
+        return [field for field in fields if field.name not in granted]
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the consumer may receive anything that the operation returns."""
+        return not (self.by_consent or self.withheld_fields)
+
+    def check_request(self, parsed: ParsedRequest) -> None:
+        """Raise CallRefused if a request breaks one of the module's rules, or lacks its mode."""
+        if parsed.undeclared and (reason := self._find_reason_to_declare()):
+            raise invalid_call(self._explain_undeclared(parsed, reason))
+        self._check_modes(parsed)
+        if self.withheld_fields:
+            self._check_query(parsed.call.query)
+
+    def list_dropped_headers(self, call: Call) -> set[str]:
+        """Return the names of a call's headers that must not reach the service."""
+        operation = self.operation
+        names = {name for name, _ in call.headers}
+        dropped = set()
+        if self.is_filtered or operation.response_subjects:
+            dropped.add("range")  # A fragment cannot be parsed.
+        if operation.effect == "read" and (self.is_filtered or self.by_consent):
+            # A condition on an ETag tests a guess of data that may not be released.
+            dropped.update(filter(is_precondition, names))
+            if "if-range" in names:
+                dropped.add("range")
+        if self.withheld_fields and not operation.response_fields:
+            dropped.add("prefer")  # `return=representation` would return a whole record.
+        return dropped & names
+
+    def may_tag_others(self, status: int) -> bool:
+        """Return whether a response's receipts may have persons whom the request does not name."""
+        releases_error_body = status >= 300 and status != 304 and self.is_whole
+        return bool(self.operation.response_subjects) or releases_error_body
+
+    def suggest_amendment(self, options: str) -> str:
+        """Return a sentence that says who can extend the grant by these command line options."""
+        return (
+            f"Your steward can ask {self.terms.provider} to allow it, by repeating the grant's "
+            f"terms in: concordat grant amend GRANT {self.terms.dataset_name} {options}"
+        )
+
+    def _find_reason_to_declare(self) -> str | None:
+        if self.operation.closed:
+            return "the provider has closed the operation"
+        if self.dataset.offer.co_approvers:
+            return "the service has co-approvers"
+        if self.by_consent:
+            return "the grant relies on consent"
+        if self.withheld_fields:
+            return "the grant withholds response fields"
+        if self.terms.limits.subjects_max:
+            return "the grant limits the number of persons"
+        return None
+
+    def _explain_undeclared(self, parsed: ParsedRequest, reason: str) -> str:
+        operation = self.operation.name
+        command = ["concordat", "dataset", "declare", self.terms.dataset, "--operation", operation]
+        labels = []
+        for kind, name in parsed.undeclared[:_NAMES_MAX]:
+            printable = "".join(filter(str.isprintable, name[:200]))
+            labels.append(f"the {kind.replace('-', ' ')} {printable}")
+            command += [f"--{kind}", printable]
+        return (
+            f"{operation} does not declare {' or '.join(labels)}, and {reason}. "
+            f"A steward of {self.terms.provider} can allow it with: {shlex.join(command)}"
+        )
+
+    def _check_modes(self, parsed: ParsedRequest) -> None:
+        call = parsed.call
+        is_search = classify_call(self.dataset, call) == "search"
+        if is_search and "search" not in self.terms.modes:
+            reason = "the grant does not allow search"
+        elif (call.subjects or not is_search) and "lookup" not in self.terms.modes:
+            reason = "the grant does not allow lookup"
+            is_search = False
+        else:
+            return
+        amendment = self.suggest_amendment("--mode lookup --mode search")
+        if is_search and call.subjects and parsed.undeclared:
+            detail = self._explain_undeclared(parsed, "so the call could name anybody")
+            raise CallRefused("mode-not-granted", f"{reason}. {amendment}. Or: {detail}")
+        if is_search and call.subjects:
+            reason = f"an identifier could match other persons, and {reason}"
+        elif is_search:
+            sources = " or ".join(each.expression for each in self.operation.request_subjects[:5])
+            reason = f"the call names no person{sources and ' in '}{sources}, and {reason}"
+        raise CallRefused("mode-not-granted", f"{reason}. {amendment}")
+
+    def _check_query(self, query: str) -> None:
+        operation = self.operation
+        granted = _index_by_member(f for f in operation.response_fields if f.name in self.fields)
+        withheld = _index_by_member(self.withheld_fields)
+        naming = {each.expression for each in operation.request_subjects}
+        for name, encoded in split_query(query):
+            value = percent_decode(encoded.replace("+", " "))
+            text = f"{name}={value}"
+            if name in naming or is_count_or_offset(name, value):
+                continue
+            if _FIELD_SELECTION.fullmatch(text):
+                continue
+            for word in map(fold_name, re.findall(r"[^\W_]+(?:[_-][^\W_]+)*", text)):
+                stems = [word[: m.start()] + word[m.end() :] for m in _OPERATOR.finditer(word)]
+                field = next((withheld[each] for each in (word, *stems) if each in withheld), None)
+                if field is not None and (word in withheld or word not in granted):
+                    raise CallRefused(
+                        "field-not-granted",
+                        f"the parameter {name} refers to {field}, which the grant withholds. "
+                        + self.suggest_amendment(f"--field {field}"),
+                    )
+
+
+def _index_by_member(fields: Iterable[ResponseField]) -> dict[str, str]:
+    """Return the names of response fields, by the folded names of the members that they select."""
+    return {
+        fold_name(member.strip("_$@")): field.name
+        for field in fields
+        for member in list_selected_members(field.path)
+    }

@@ -1,0 +1,69 @@
+"""Links lead through the nodes, and everything else keeps its bytes."""
+
+import json
+from urllib.parse import urlencode
+
+import pytest
+
+from contracts.services import Call, ResponseHead
+from node.protocols.messages import CallRefused, ReleasedResponse
+from node.protocols.urls import UrlRewriter, check_base_url
+
+SERVICE, PATH = "http://service:81/api", "/v1/services/registry/persons"
+CALLER = f"https://node{PATH}"
+REWRITER = UrlRewriter(service_url=SERVICE, caller_url=CALLER)
+AS_JSON = ("content-type", "application/hal+json")
+
+
+def rewrite(text: str, *headers: tuple[str, str]) -> tuple[ResponseHead, str]:
+    data = text.encode()
+    chunks = (data[start : start + 9973] for start in range(0, len(data), 9973))
+    head, body = REWRITER.rewrite_response(ReleasedResponse(ResponseHead(200, headers), chunks))
+    return head, b"".join(body).decode()
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (f'["{SERVICE}", "{SERVICE}?a"]', [CALLER, f"{CALLER}?a"]),
+        (r'["https:\/\/service:81\/api\/a"]', [f"{CALLER}/a"]),
+        ('{"href": "/api/a", "folder": "/api/a"}', {"href": f"{PATH}/a", "folder": "/api/a"}),
+    ],
+)
+def test_links_in_json_get_the_callers_base(text: str, expected: object) -> None:
+    head, body = rewrite(text, AS_JSON, ("digest", "sha-256=1"))
+    assert (json.loads(body), head.withheld) == (expected, ("digest",))
+
+
+def test_similar_urls_and_their_digest_stay() -> None:
+    text = f'[1.10, "{SERVICE}2", "{SERVICE}.old", "http://service:810/api", {{"href": "//api"}}]'
+    head, body = rewrite(text, AS_JSON, ("digest", "sha-256=1"))
+    assert (body, head.withheld) == (text, ())
+
+
+def test_downloaded_file_stays() -> None:
+    text = f'["{SERVICE}"]'
+    assert rewrite(text, AS_JSON, ("content-disposition", "attachment"))[1] == text
+
+
+def test_links_that_span_chunks_are_rewritten() -> None:
+    text = json.dumps([f"{SERVICE}/{number}" for number in range(50_000)])
+    assert rewrite(text, AS_JSON)[1] == text.replace(SERVICE, CALLER)
+
+
+def test_links_in_headers_get_the_callers_base() -> None:
+    head, _ = rewrite("", ("location", "/api/1"), ("link", f"</api/2>, <{SERVICE}/3>, <4>"))
+    assert dict(head.headers) == {"location": f"{PATH}/1", "link": f"<{PATH}/2>, <{CALLER}/3>, <4>"}
+
+
+def test_links_in_a_request_get_the_services_base() -> None:
+    call = Call("put", "PUT", "/", urlencode({"case": f"{CALLER}/1"}), (AS_JSON,), "", 0, ())
+    call, body = REWRITER.rewrite_request(call, f'["{CALLER}/2", "{CALLER}-old"]'.encode())
+    assert call.query == urlencode({"case": f"{SERVICE}/1"})
+    assert json.loads(body) == [f"{SERVICE}/2", f"{CALLER}-old"]
+
+
+@pytest.mark.parametrize("url", ['http://a","approved":"yes', "http://a b", "http://a/\\1", "a"])
+def test_base_url_cannot_add_content_to_a_response(url: str) -> None:
+    with pytest.raises(CallRefused):
+        check_base_url(url)
