@@ -21,7 +21,13 @@ _CONTAINERS = (
     *("properties", "additionalProperties", "items", "allOf", "anyOf", "oneOf", "schema"),
     *("content", "headers", "responses", "get", "put", "post", "patch", "delete"),
 )
-_ANNOTATIONS = {"description", "title", "example", "nullable", "format", "pattern"}
+_SMALL_OBJECTS = (
+    ({"description"}, {"title", "example", "nullable", "format", "pattern"}),
+    ({"summary", "value"}, {"description"}),
+    ({"title", "version"}, {"description", "contact", "license", "termsOfService"}),
+    ({"lang", "source"}, {"label"}),
+)
+"""Required and optional members: of a response or schema, an example, `info`, a code sample."""
 
 
 class _Unquoted(str):
@@ -151,9 +157,7 @@ class _OpenApiBundler:
             return True
         if node.get("in") in ("path", "query", "header", "cookie", "body", "formData"):
             return True
-        is_example = node.keys() - {"description"} == {"summary", "value"}
-        is_info = node.keys() - {"description", "contact", "license"} == {"title", "version"}
-        if is_example or is_info or (node and node.keys() <= _ANNOTATIONS):
+        if any(node.keys() - optional == required for required, optional in _SMALL_OBJECTS):
             return True
         if any(self._is_description(node[key]) for key in _CONTAINERS if node.get(key)):
             return True

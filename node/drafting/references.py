@@ -5,6 +5,7 @@ leaves the description's folder or origin, and its callers use a file only if it
 of a description.
 """
 
+import os
 import time
 from abc import ABC, abstractmethod
 from pathlib import Path
@@ -15,7 +16,7 @@ import httpx2
 from node.drafting.interfaces import InvalidDescription
 from node.sources.service import DESCRIPTION_BYTES_MAX
 
-FILES_MAX = 2_000
+FILES_MAX = 5_000
 """Maximum number of files of one description."""
 
 DOWNLOAD_TIMEOUT_S = 120.0
@@ -86,7 +87,10 @@ class FolderReader(FileReader):
 
     def __init__(self, file: Path) -> None:
         self._folder = file.parent.resolve()
-        super().__init__(str(self._folder / file.name))
+        # A steward allows a wider folder by publishing a symbolic link from there.
+        target = Path(os.path.realpath(file))
+        is_below = target.is_relative_to(self._folder)
+        super().__init__(str(target if is_below else self._folder / file.name))
 
     def locate(self, reference: str, base: str) -> str:
         """Resolve a relative path. A URL stands for the file that is named like its end."""
@@ -100,7 +104,7 @@ class FolderReader(FileReader):
             if is_absolute or not path.is_relative_to(self._folder):
                 raise UnusableReference(
                     "only relative paths within the description's folder are followed; "
-                    "copy the file there, and correct the reference"
+                    "correct it, or publish a link to the description from a folder that has both"
                 )
             if not path.is_file():
                 raise UnusableReference(f"there is no such file; save it as {path}")

@@ -17,6 +17,7 @@ from node.drafting.interfaces import (
     StepBudget,
     UnsupportedOperation,
     describe_missing_file,
+    split_words,
 )
 
 WSDL = "{http://schemas.xmlsoap.org/wsdl/}"
@@ -102,8 +103,8 @@ class _WsdlReader:
         self._budget = StepBudget()
         self._contents: dict[tuple[Element, str], _Contents] = {}
         self._names = [name for name in names if re.fullmatch(r"[^\W\d][\w.-]*", name)]
-        declared = {_fold(each.get("name", "")) for each in root.iter(*_DECLARATIONS)}
-        self._undeclared = [n for n in self._names if not any(_fold(n) in d for d in declared)]
+        declared = {each.get("name", "") for each in root.iter(*_DECLARATIONS)}
+        self._undeclared = [n for n in self._names if not any(_has_words(d, n) for d in declared)]
         self._headers = {each.get("part") for each in root.iter(*(f"{s}header" for s in _SOAP))}
         # Schemas that are included in others lack a namespace, so local names are more reliable.
         self._definitions: dict[tuple[str, str], list[Element]] = {}
@@ -257,8 +258,10 @@ class _WsdlReader:
         return is_simple and _strip_prefix(declaration.get("type", "")) != "boolean"
 
 
-def _fold(name: str) -> str:
-    return re.sub(r"[\W_]", "", name.lower())
+def _has_words(name: str, sought: str) -> bool:
+    """Return whether consecutive words of a name spell another, in any case convention."""
+    letters = "_?".join(map(re.escape, "".join(split_words(sought))))
+    return re.search(f"_{letters}_", f"_{'_'.join(split_words(name))}_") is not None
 
 
 def _to_locators(paths: Iterable[str]) -> tuple[SubjectLocator, ...]:
