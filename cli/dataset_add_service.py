@@ -151,11 +151,12 @@ def _complete_offers(
         first["normalization"] = [step for step in options["normalize"] if step != "none"]
     publications = []
     for index, (plan, part) in enumerate(zip(plans, offers, strict=True)):
-        offer = first | {"name": plan.name, "fields": part["fields"], "service": part["service"]}
+        offer = first | {"fields": part["fields"], "service": part["service"]}
         if index > 0:
             offer["title"] = f"{first['title'][:190]} ({index + 1})"
         if is_change := index < len(published):
             offer |= {key: options.get(key) or published[index][key] for key in OFFER_TERMS}
+        offer["name"] = plan.name
         operations = len(offer["service"]["operations"])
         contents = {"Operations": [str(operations)], "Delivery": [offer["delivery"]]}
         publications.append(Publication(plan, offer, contents, is_change))

@@ -15,10 +15,11 @@ from node.drafting.json_schemas import Node, as_list, as_node, follow_pointer, p
 from node.drafting.references import FileReader, UnusableReference
 
 _LITERAL = re.compile(r"(?i)true|false|null|-?(0|[1-9][0-9]{0,40})(\.[0-9]+)?(e[-+]?[0-9]{1,2})?")
-_TYPES = ("object", "array", "string", "integer", "number", "boolean", "file")
+_TYPES = ("object", "array", "string", "integer", "number", "boolean")
 _SECURITY_TYPES = ("apiKey", "http", "oauth2", "openIdConnect")
+_KEYWORDS = {"$ref", "allOf", "anyOf", "oneOf", "enum", "operationId"}
 _CONTAINERS = (
-    *("properties", "additionalProperties", "items", "allOf", "anyOf", "oneOf", "schema"),
+    *("properties", "additionalProperties", "items", "schema"),
     *("content", "headers", "responses", "get", "put", "post", "patch", "delete"),
 )
 _SMALL_OBJECTS = (
@@ -107,6 +108,8 @@ class _OpenApiBundler:
             if isinstance(content, dict):
                 content.update(node)
             return content
+        elif path[-2:-1] == ("examples",) and not str(node.get("$ref", "#")).startswith("#"):
+            del node["$ref"]  # generators need no examples, but fail on a missing file
         return node
 
     def _link_schema(self, node: Node, key: str, base: str) -> None:
@@ -149,9 +152,9 @@ class _OpenApiBundler:
         members = as_list(value) or list(node.values())
         self._budget.spend(1 + len(members))
         if not members:
-            return value == {}
+            return isinstance(value, dict)
         types = as_list(node.get("type")) or [node.get("type")]
-        if any(each in _TYPES for each in types) or node.keys() & {"$ref", "enum", "operationId"}:
+        if any(each in _TYPES for each in types) or node.keys() & _KEYWORDS:
             return True
         if node.get("type") in _SECURITY_TYPES and node.keys() & {"scheme", "flows"}:
             return True

@@ -91,11 +91,13 @@ def join_parts(parts: Sequence[Description]) -> Description | None:
     """Return the whole interface, with the texts of its first part. None if there is no part."""
     if not parts or parts[0].service is None:
         return next(iter(parts), None)
-    operations = tuple(each for part in parts if part.service for each in part.service.operations)
+    services = [part.service for part in parts if part.service]
+    operations = tuple(each for service in services for each in service.operations)
+    paths = tuple(path for service in services for path in service.unpublished_paths)
     return replace(
         parts[0],
         fields=tuple(field for part in parts for field in part.fields),
-        service=replace(parts[0].service, operations=operations),
+        service=replace(services[0], operations=operations, unpublished_paths=paths),
     )
 
 

@@ -72,7 +72,8 @@ def parse_wsdl(data: bytes) -> Element:
 def get_title(root: Element) -> str:
     """Return the name of a WSDL file, or else of its first service."""
     service = root.find(f"{WSDL}service")
-    return root.get("name") or ("" if service is None else service.get("name", ""))
+    service_name = "" if service is None else service.get("name", "")
+    return root.get("name") or service_name
 
 
 def resolve_name(element: Element, name: str) -> tuple[str, str]:

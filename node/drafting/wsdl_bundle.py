@@ -57,7 +57,7 @@ class _WsdlBundler:
 
     def _follow(self, link: Element, base: str, namespace: str) -> list[tuple[str, Element]] | None:
         """Return a link's location and document, nothing if it is known, or None on failure."""
-        reference = (link.get("schemaLocation") or link.get("location", "")).strip()
+        reference = (link.get("schemaLocation") or link.get("location") or "").strip()
         if not reference:
             return None
         try:

@@ -12,9 +12,10 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner, Result
 from faults.load import wait_for
-from support.descriptions import NEWER_PERSONS, PERSONS
+from support.descriptions import NEWER_PERSONS, PATHS, PERSONS, openapi
 from support.dev_consortium import PURPOSE, DevConsortium
 from support.mirrors import create_mirror
+from support.services import Reply, registry_service
 
 from cli.main import main
 
@@ -291,3 +292,25 @@ def test_service_is_added_corrected_updated_and_downloaded(
     requested = run_cli(node, "grant", "request", "registry/bus", "--field", "get_person", *basis)
     approve = ["grant", "approve", requested.stdout.split()[-1], "--version", "1", *target]
     assert "through the gateway of registry" in CliRunner().invoke(main, approve).output
+
+
+def test_large_service_is_published_and_updated_from_its_url(node: DevConsortium) -> None:
+    config = node.genesis.parents[1] / "registry" / "node.toml"
+    url = f"http://127.0.0.1:{int(node.url.rpartition(':')[2]) + 4}"
+    options = ["--config", str(config), "--url", url, "--token", "cct_dev-registry-steward"]
+    options += ["--classification", "personal", "--sharing", "conditional", "--format=json"]
+    paths = PATHS | {f"/{number:050}": {"$ref": "item.json"} for number in range(90)}
+    replies = {"/api": Reply(openapi(paths))}
+    with registry_service() as server:
+        server.respond = lambda request: replies[request.target]
+        for version, name in ("first", []), ("second", ["--name", "persons"]):
+            item = {"get": {"responses": {"200": {"description": version}}}}
+            replies["/item.json"] = Reply(item)
+            command = ["dataset", "add-service", server.url, *options, *name, "--yes"]
+            done = CliRunner().invoke(main, command)
+            assert done.exit_code == 0, done.output
+    [part] = json.loads(done.stdout)["further_parts"]
+    assert part["dataset"] == "registry/persons-part-2"
+    served = run_cli(node, "dataset", "download-description", part["dataset"]).stdout
+    assert json.loads(served)["paths"][f"/{0:050}"] == item
+    assert config.read_text().count(f'url = "{server.url.removesuffix("/api")}"') == 2
