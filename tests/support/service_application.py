@@ -42,7 +42,7 @@ def _build_operation(name: str, effect: Any, method: Any) -> Operation:
 
 
 _OPERATIONS = (_build_operation("get", "read", "GET"), _build_operation("put", "write", "PUT"))
-_SERVICE = Service("rest", services.SERVICE.description_digest, _OPERATIONS)
+SERVICE = Service("rest", services.SERVICE.description_digest, _OPERATIONS)
 
 
 @dataclass
@@ -100,7 +100,7 @@ def run_application(
     """Run the steps on one pair of nodes. `settings` are further lines of the source's table."""
 
     async def scenario(pair: Pair) -> None:
-        await services.publish_service(pair.provider, services.describe_service(_SERVICE))
+        await services.publish_service(pair.provider, services.describe_service(SERVICE))
         grant_id = await _grant(pair, kind)
         async with serve(pair, add_token(pair)) as http:
             for step in steps:
