@@ -17,9 +17,9 @@ import msgspec
 import tomlkit
 from msgspec.structs import replace
 
-from contracts.catalogue import Description
+from contracts.catalogue import FIELDS_MAX, Description
 from contracts.refusals import escape_control_characters
-from contracts.services import Operation, ResponseField, SubjectLocator
+from contracts.services import Operation, ResponseField, SubjectLocator, get_operation_name
 from node.drafting.interfaces import InvalidDescription, to_title
 from node.drafting.patterns import match_operations
 from node.drafting.reachability import block_unpublished_paths, is_batch_operation
@@ -135,7 +135,7 @@ def apply_review(proposal: ServiceProposal, reviews: Mapping[str, OperationRevie
     """Return the description to publish. An operation without a review is left out.
 
     Raises:
-        InvalidDescription: A review names no operation or has an invalid locator, or none is left.
+        InvalidDescription: A review is invalid, or the result cannot be published.
     """
     check_names(proposal, reviews)
     operations = tuple(
@@ -151,12 +151,29 @@ def apply_review(proposal: ServiceProposal, reviews: Mapping[str, OperationRevie
         service, proposal.paths, previous.service if previous else None
     )
     described = describe_service(proposal.description, service, proposal.description.subject_field)
+    _check_publishable(proposal, described)
+    return described
+
+
+def _check_publishable(proposal: ServiceProposal, described: Description) -> None:
+    """Explain the corrections that the ledger would refuse."""
+    previous, names = proposal.previous, {field.name for field in described.fields}
+    if previous and (removed := [f.name for f in previous.fields if f.name not in names]):
+        raise InvalidDescription(
+            f"{removed[0]} is published, so it cannot be left out",
+            "Keep it. Nobody can call it without a grant.",
+        )
     if previous and described.subject_field and not previous.subject_field:
         raise InvalidDescription(
             "the published service is not about people, so it cannot get subject locators",
             "Publish the file under another name, and withdraw this service.",
         )
-    return described
+    for part in proposal.parts:
+        if sum(get_operation_name(name) in part for name in names) > FIELDS_MAX:
+            raise InvalidDescription(
+                f"a service can have at most {FIELDS_MAX} operations and response fields",
+                "Add fewer fields, or publish fewer operations.",
+            )
 
 
 def check_names(proposal: ServiceProposal, names: Iterable[str]) -> None:

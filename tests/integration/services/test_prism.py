@@ -37,7 +37,7 @@ pytestmark = [
 
 COUNTS = {
     "nl-brp-personen": {"operations": 1, "requests": 7, "write": 2},
-    "nl-brk": {"operations": 18, "requests": 36, "read": 18},
+    "nl-brk": {"operations": 18, "requests": 36, "read": 17, "write": 1},
     "nl-documenten": {"operations": 33, "requests": 56, "read": 15, "write": 18},
 }
 """The operations in each file, their sample requests, and the published operations by effect.

@@ -88,3 +88,18 @@ def test_response_field_is_added_where_there_is_no_schema_and_survives() -> None
 def test_invalid_entry_is_refused(attribute: str, text: str) -> None:
     with pytest.raises(InvalidDescription, match="is not a"):
         apply_review(PROPOSAL, {"check": replace(REVIEWS["check"], **{attribute: (text,)})})
+
+
+@pytest.mark.parametrize(
+    ("bulk", "message"),
+    [
+        (BulkCorrections(omit=["check"], publish=["get_person"]), "check is published"),
+        (BulkCorrections(publish=["get_person"]), "not about people"),
+        (BulkCorrections(fields=[f"check.f{n}=$.f{n}" for n in range(255)]), "at most 256"),
+    ],
+)
+def test_impossible_change_is_explained(bulk: BulkCorrections, message: str) -> None:
+    previous = apply_review(PROPOSAL, {"check": REVIEWS["check"]})
+    newer = propose_service(PERSONS, previous=previous)
+    with pytest.raises(InvalidDescription, match=message):
+        apply_review(newer, correct_in_bulk(newer, start_review(newer), bulk))
