@@ -7,6 +7,7 @@ import json
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from node.admin.dev import write_tokens
+from node.drafting.review import BulkCorrections, apply_review, correct_in_bulk, start_review
 from node.drafting.services import ServiceProposal, propose_service
 from node.handlers.serializers import to_jsonable
 from node.server.app import make_app
@@ -184,6 +186,8 @@ def test_parent_returned_by_population_register_sees_the_access(
     name = "nl-brp-personen"
     description = locate_description(shared, name)
     proposal = propose_service(description.read_bytes())
+    reviews = correct_in_bulk(proposal, start_review(proposal), BulkCorrections(read=["Personen"]))
+    proposal = replace(proposal, description=apply_review(proposal, reviews))
     # The file has no example of a response, so the mock's copy of it gets one.
     person = {"burgerservicenummer": CHILD, "ouders": [{"burgerservicenummer": MOTHER}]}
     kind = {"type": "RaadpleegMetBurgerservicenummer"}
