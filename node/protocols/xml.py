@@ -79,12 +79,13 @@ class XmlDocument:
                 raise InvalidXml("xop:Include must refer to an attachment, as cid:CONTENT-ID")
 
     def find_identifiers(self, expression: str, *, strict: bool) -> list[str]:
-        """Return the nonempty values that an XPath 1.0 expression selects, without outer spaces.
+        """Return the nonempty values that an XPath 1.0 expression selects.
 
         Args:
             expression: Selects elements, attributes or text. Namespaces are ignored.
             strict: For requests. Also refuses what services are known to read in different ways:
                 comments or CDATA in a value, and a value that may be overridden by an empty one.
+                Only then are outer spaces kept, because a consent needs the exact identifier.
 
         Raises:
             InvalidXml: A value is not plain text, or the expression does not select nodes.
@@ -92,10 +93,11 @@ class XmlDocument:
         selected = self._select(expression)
         if strict and len(selected) > IDENTIFIERS_MAX:
             raise InvalidXml(f"name at most {IDENTIFIERS_MAX} persons in one request")
-        values = [_read_value(each, strict=strict).strip() for each in selected]
+        written = [_read_value(each, strict=strict) for each in selected]
+        values = [value.strip() for value in written]
         if strict and any(values) and not all(values):
             raise InvalidXml("an identifier is given both with and without a value; remove one")
-        return [value for value in values if value]
+        return [value if strict else value.strip() for value in written if value.strip()]
 
     def iter_members(self) -> Iterator[tuple[str, object]]:
         """Yield the local name and the own text of each element and attribute.

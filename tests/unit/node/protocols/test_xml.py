@@ -15,7 +15,7 @@ def find(xml: str, expression: str = "//id", *, strict: bool = True) -> list[str
     ("xml", "expression", "expected"),
     [
         ('<a xmlns="urn:a"><id>1</id><b:id xmlns:b="urn:b">2</b:id></a>', "/a/id", ["1", "2"]),
-        ("<a><id>\n &#49;2\n</id></a>", "//id/text()", ["12"]),
+        ("<a><id>\n &#49;2\n</id></a>", "//id/text()", ["\n 12\n"]),
         ('<a xmlns:b="urn:b" b:id="1"/>', "/a/@id", ["1"]),
         (f'<a {XSI}><id xsi:nil="true"/></a>', "//id", []),
         ("<a><id/><note><![CDATA[<!DOCTYPE html>]]></note></a>", "//id", []),
@@ -54,7 +54,7 @@ def test_an_identifier_with_two_readings_is_refused(xml: str, expression: str) -
 
 
 def test_a_response_may_have_cdata_and_empty_identifiers_but_no_references() -> None:
-    assert find("<a><id>1<!-- --><![CDATA[2]]></id><id/></a>", strict=False) == ["12"]
+    assert find("<a><id> 1<!-- --><![CDATA[2]]></id><id/></a>", strict=False) == ["12"]
     for xml in ('<id href="#x"/>', '<id href="cid:x"/>', "<id><Include/></id>"):
         with pytest.raises(InvalidXml):
             find(xml, strict=False)
