@@ -10,7 +10,7 @@ FAILURES: dict[str, Explanation] = {
     "unknown-operation": Explanation(
         "The request matches no operation that the service has published.",
         "Compare the request with the operations in `concordat dataset show`. The provider's "
-        "steward can publish others with `concordat dataset add-service --operation`.",
+        "steward can publish others with `concordat dataset add-service`.",
     ),
     "invalid-call": Explanation(
         "The request is malformed, has something that its operation does not declare, or could be "
