@@ -153,7 +153,8 @@ def share(gateway: Gateway, pair: Pair, service: str, url: str) -> str:
     fields = gateway.list_fields(service)
     if service in WITHHOLDING:
         fields = [field for field in fields if not field.endswith(f".{WITHHELD_FIELD}")]
-    grant_id = gateway.grant(service, *fields)
+    modes = [] if service in NON_PERSONAL else ["lookup", "search"]
+    grant_id = gateway.grant(service, fields, modes)
     for arguments in DECLARATIONS.get(service, []):
         gateway.run(PROVIDER, "dataset", "declare", service, *arguments.split())
     return grant_id
@@ -209,15 +210,15 @@ def test_access_logs_list_exactly_the_calls_in_which_a_person_appears(
     step_names, appearances = {}, set()
     for name, call in list_calls(trial.relayed):
         if "concordat-error" not in call.headers:
-            exchange_id = call.headers["concordat-exchange"]
-            step_names[exchange_id] = name
-            appearances |= {(name, person, exchange_id) for person in find_persons(call)}
+            receipt = call.headers["concordat-receipt"]
+            step_names[receipt] = name
+            appearances |= {(name, person, receipt) for person in find_persons(call)}
 
     persons = {person for _, call in list_calls(trial.direct) for person in find_persons(call)}
     entries = {
-        (step_names.get(exchange_id), person, exchange_id)
+        (step_names.get(receipt), person, receipt)
         for person in persons
-        for exchange_id in gateway.list_accesses(person, trial.grant_id)
+        for receipt in gateway.list_accesses(person, trial.grant_id)
     }
     assert appearances
     assert entries == appearances

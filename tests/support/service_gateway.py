@@ -4,7 +4,7 @@ The registry publishes each service with the proposed settings, and the service 
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -72,25 +72,27 @@ class Gateway:
         dataset = self._request(CONSUMER, "GET", f"/v1/datasets/{PROVIDER}/{service}")
         return [field["name"] for field in dataset["fields"]]
 
-    def grant(self, service: str, *fields: str) -> str:
-        """Request and approve these fields, by default all, and return the grant's ID."""
+    def grant(self, service: str, fields: Sequence[str], modes: Sequence[str] = ()) -> str:
+        """Request and approve a grant, by default with the proposed modes, and return its ID."""
         command = ["grant", "request", f"{PROVIDER}/{service}", "--application", "developer-app"]
         command += ["--purpose", "dpv:RequestedServiceProvision"]
         command += ["--legal-basis", "dpv:PublicInterest", "--format", "json"]
-        command += [f"--field={field}" for field in fields or self.list_fields(service)]
+        command += [f"--field={field}" for field in fields]
+        command += [f"--mode={mode}" for mode in modes]
         grant_id = json.loads(self.run(CONSUMER, *command))["record_id"]
         self.run(PROVIDER, "grant", "approve", grant_id, "--version", "1")
         return grant_id
 
     def list_accesses(self, identifier: str, grant_id: str) -> list[str]:
-        """Return the IDs of the exchanges under a grant that are in a person's access log."""
+        """Return the `Concordat-Receipt` of each entry under a grant in a person's access log."""
         self._wait_for_earlier_writes(PROVIDER)
         body = {"identifier": identifier, "reason": "a test"}
         found = self._request(PROVIDER, "POST", "/v1/subject-accesses", body)
         if found["log"] is not None:
             pytest.skip("the daily usage index was published during the test")
         assert found["is_unindexed_whole"]
-        return [each["access_id"] for each in found["unindexed"] if each["grant_id"] == grant_id]
+        entries = [each for each in found["unindexed"] if each["grant_id"] == grant_id]
+        return [each["access_id"][:64] for each in entries]
 
     def _wait_for_earlier_writes(self, department: str) -> None:
         self._request(department, "GET", f"/v1/datasets/{PROVIDER}/residents?consistent=true")
