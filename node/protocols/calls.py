@@ -52,7 +52,7 @@ def parse_request(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
     subjects = {normalize_identifier(each, dataset.normalization) for each in spellings}
     call = Call(
         operation=operation.name,
-        method=operation.method,
+        method="HEAD" if request.method == "HEAD" else operation.method,
         path="" if is_soap else request.path,
         query=request.query,
         headers=headers,

@@ -19,6 +19,10 @@ _FHIR_REFERENCE = re.compile(
     r"/([\w.-]+)(?:/_history/[\w.-]+)?"
 )
 _ODATA_STRING = re.compile(r"(?:\w+=)?'([^']+)'")
+_HYPERLINK = re.compile(
+    r"(?:https?://[\w:.@-]+)?(?:/[\w.-]+)+/([\w.-]+?)(?:\.[a-z]+)?/?(?:\?format=\w+)?"
+)
+"""A link to a person's resource, as in Django REST framework's hyperlinked relations."""
 
 
 def read_named_identifiers(dataset: Dataset, source: str, value: object) -> list[str]:
@@ -72,8 +76,8 @@ def read_found_identifier(dataset: Dataset, value: object) -> str:
 
 
 def _unwrap(text: str) -> str:
-    """Return `123` for `urn:example|123`, `Patient/123` and `'123'`, and other text unchanged."""
-    for notation in (_FHIR_TOKEN, _FHIR_REFERENCE, _ODATA_STRING):
+    """Return `123` for `urn:example|123`, `Patient/123`, `'123'` and `/persons/123/`."""
+    for notation in (_FHIR_TOKEN, _FHIR_REFERENCE, _ODATA_STRING, _HYPERLINK):
         if match := notation.fullmatch(text):
             return match[1]
     return text

@@ -170,6 +170,8 @@ def _match_path(service: Service, method: str, segments: Sequence[str]) -> list[
     exact = [each for each in similar if each.method == method and _is_exact(each, segments)]
     if candidates := [each for each in exact if ranks[each.path] == best]:
         return candidates
+    if method == "HEAD" and any(each.method == "GET" for each in similar):
+        return _match_path(service, "GET", segments)  # Few descriptions declare HEAD.
     if exact and not any(ranks.get(path) == best for path in service.unpublished_paths):
         raise invalid_call("the service could take this path for that of another operation")
     detail = "no published operation has this method and path"

@@ -4,6 +4,7 @@
    service has co-approvers, or the grant limits the number of persons.
 2. In a service about people they could name anybody, so they need the mode `search`.
 3. A query cannot filter or sort by a withheld field, because the result would reveal its values.
+4. Nor can a JSON Patch (RFC 6902) copy, move or test a value if any field is withheld.
 """
 
 import re
@@ -18,7 +19,7 @@ from contracts.grants import GrantRequest
 from contracts.services import Call, Operation, ResponseField
 from node.protocols.bodies import percent_decode, split_query
 from node.protocols.headers import is_precondition
-from node.protocols.json import fold_name, list_selected_members
+from node.protocols.json import fold_name, list_selected_members, unescape_json
 from node.protocols.messages import CallRefused, ParsedRequest, invalid_call
 from node.protocols.paging import is_count_or_offset
 
@@ -33,6 +34,9 @@ _OPERATOR = re.compile(
     r"|(min|max|[gl]te?|eq|ne|in|like|contains|from|to|before|after|asc|desc)\Z"
 )
 """What frameworks add to the name of a member, as in `min_income` or `incomeFrom`."""
+
+_READING_PATCH = re.compile(r"""(?i)\bop["']?\s*:\s*["']\s*(copy|move|test)\b""")
+"""Matches the text, because a service may accept a patch that the node cannot parse."""
 
 
 @dataclass(frozen=True)
@@ -86,6 +90,7 @@ class CallRestrictions:
         self._check_modes(parsed)
         if self.withheld_fields:
             self._check_query(parsed.call.query)
+            self._check_patch(parsed)
 
     def list_dropped_headers(self, call: Call) -> set[str]:
         """Return the names of a call's headers that must not reach the service."""
@@ -161,6 +166,18 @@ class CallRestrictions:
             sources = " or ".join(each.expression for each in self.operation.request_subjects[:5])
             reason = f"the call names no person{sources and ' in '}{sources}, and {reason}"
         raise CallRefused("mode-not-granted", f"{reason}. {amendment}")
+
+    def _check_patch(self, parsed: ParsedRequest) -> None:
+        content_type = dict(parsed.call.headers).get("content-type", "").lower()
+        if parsed.call.method != "PATCH" and "json-patch" not in content_type:
+            return
+        text = unescape_json(parsed.body.replace(b"\0", b"").decode("latin-1"))
+        if match := _READING_PATCH.search(text):
+            raise CallRefused(
+                "field-not-granted",
+                f"the patch operation {match[1]} could reveal a withheld field; use add, replace "
+                f"and remove. {self.suggest_amendment(f'--field {self.withheld_fields[0].name}')}",
+            )
 
     def _check_query(self, query: str) -> None:
         operation = self.operation

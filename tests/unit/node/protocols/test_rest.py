@@ -117,6 +117,9 @@ def multipart(*parts: str) -> str:
         ("GET /persons?id=Patient/7", "", JSON, "list", ("7",)),
         ("GET /persons/'7'", "", JSON, "get", ("7",)),
         ("POST /notices", '{"id":null,"a":1,"A":2}', JSON, "file", ()),
+        ("POST /notices", '{"id":"https://a.example:8/persons/7/"}', JSON, "file", ("7",)),
+        ("POST /notices", '{"id":"/api/persons/7.json?format=json"}', JSON, "file", ("7",)),
+        ("POST /notices", '{"id":"850101/1234"}', JSON, "file", ("850101/1234",)),
         ("POST /notices", "id=1&tags[]=a", FORM, "file", ("1",)),
         ("POST /persons/rebuild", '{"a":', JSON, "rebuild", ()),
         ("POST /notices", "id=1&text=a+b&id=2", FORM, "file", ("1", "2")),
@@ -217,7 +220,7 @@ def test_ambiguous_url_is_refused(target: str) -> None:
         ("GET /persons/", ""),
         ("GET /files/1-2-3.pdf", ""),
         ("DELETE /persons/1", ""),
-        ("HEAD /persons/1", ""),
+        ("HEAD /notices", ""),
         ("POST /persons", "{}"),
         ("POST /persons", '{"type":"byname"}'),
         ("POST /persons", '{"type":["ByName"]}'),
@@ -226,6 +229,11 @@ def test_ambiguous_url_is_refused(target: str) -> None:
 def test_undeclared_operation_is_unknown(line: str, body: str) -> None:
     with pytest.raises(CallRefused, match="unknown-operation"):
         parse(line, body)
+
+
+def test_undeclared_head_is_a_call_of_the_get_operation() -> None:
+    call = parse("HEAD /persons/1").call
+    assert (call.operation, call.method, call.subjects) == ("get", "HEAD", ("1",))
 
 
 @pytest.mark.parametrize("line", ["GET /persons/1/", "DELETE /persons/1"])

@@ -115,3 +115,30 @@ def test_headers_that_could_reveal_a_withheld_field_are_dropped(
     headers = (("if-match", "1"), ("prefer", "return=representation"), ("range", "bytes=0-9"))
     call = parse_request(DATASET, HttpRequest(operation.method, "/persons", "", headers, b"")).call
     assert restrict(DATASET, operation, fields).list_dropped_headers(call) == dropped
+
+
+@pytest.mark.parametrize("media_type", ["application/json-patch+json", "application/json"])
+@pytest.mark.parametrize(
+    "step",
+    [
+        '{"op": "copy", "from": "/income", "path": "/name"}',
+        '{"Op" : "Move", "from": "", "path": "/name"}',
+        '{"op": "t\\u0065st", "path": "/income", "value": 1}',
+        '{"op": "copy", "op": "add", "from": "/income", "path": "/name"}',
+    ],
+)
+def test_json_patch_cannot_read_a_withheld_field(media_type: str, step: str) -> None:
+    operation = replace(
+        FIND, effect="write", method="PATCH", request_types=(media_type,), request_subjects=()
+    )
+    dataset = build_dataset(operation)
+
+    def patch(step: str, fields: tuple[str, ...]) -> None:
+        headers, body = (("content-type", media_type),), f"[{step}]".encode()
+        parsed = parse_request(dataset, HttpRequest("PATCH", "/persons", "", headers, body))
+        restrict(dataset, operation, fields, modes=("lookup", "search")).check_request(parsed)
+
+    patch(step, WHOLE)
+    patch('{"op": "replace", "path": "/name", "value": "copy"}', PARTIAL)
+    with pytest.raises(CallRefused, match="field-not-granted"):
+        patch(step, PARTIAL)
