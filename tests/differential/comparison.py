@@ -2,7 +2,8 @@
 
 Two steps are identical if the client library returned the same result, and each response has the
 same status, headers and body. Only the base URL, Kinto's timestamps and nonces, and the headers of
-the connection may differ. Any other difference must be one that the node announces.
+the connection may differ, and reserved headers if the node names them. Any other difference must be
+one that the node announces.
 """
 
 import base64
@@ -22,6 +23,16 @@ CANARY = "canary"
 """Every value of the withheld field starts with this."""
 
 _CONNECTION_HEADERS = {"connection", "content-length", "date", "server", "transfer-encoding"}
+_RESERVED_HEADERS = {
+    "access-control-expose-headers",
+    "cache-control",
+    "content-security-policy",
+    "cross-origin-opener-policy",
+    "referrer-policy",
+    "x-content-type-options",
+}
+"""Browsers and caches would apply these to the node's origin, so no grant releases them."""
+
 _VOLATILE = re.compile(
     r"""
     \b \d{13} \b                              # Kinto's timestamps, in milliseconds
@@ -39,6 +50,7 @@ class Outcome(Enum):
     IDENTICAL = "identical"
     FILTERED = "identical without the withheld field and the headers in Concordat-Withheld"
     BODY_WITHHELD = "the same status, and Concordat-Withheld names the body"
+    HEADER_WITHHELD = "the client needs a header that Concordat-Withheld names"
     UNCONDITIONAL = "200 instead of 304, and Concordat-Dropped-Headers names the precondition"
     REFUSED = "an error with Concordat-Error"
 
@@ -53,8 +65,10 @@ def compare(direct: Step, relayed: Step) -> Outcome:
     """Classify two normalized steps. Raises AssertionError if they differ silently."""
     if any("concordat-error" in call.headers for call in relayed.calls):
         return Outcome.REFUSED
-    assert len(relayed.calls) == len(direct.calls)
     outcomes = set(map(_compare_calls, direct.calls, relayed.calls))
+    if Outcome.HEADER_WITHHELD in outcomes:
+        return Outcome.HEADER_WITHHELD
+    assert len(relayed.calls) == len(direct.calls)
     if Outcome.UNCONDITIONAL in outcomes:
         return Outcome.UNCONDITIONAL
     is_filtered = Outcome.FILTERED in outcomes
@@ -88,6 +102,8 @@ def _compare_calls(direct: Call, relayed: Call) -> Outcome:
     assert relayed.status == direct.status
 
     withheld = _split_header(relayed, "concordat-withheld")
+    if not direct.body and withheld & {"etag", "location"}:  # a response to HEAD, or a redirect
+        return Outcome.HEADER_WITHHELD
     if "body" in withheld:
         _compare_headers(direct, relayed, withheld | {"content-type"})
         return Outcome.BODY_WITHHELD
@@ -96,7 +112,7 @@ def _compare_calls(direct: Call, relayed: Call) -> Outcome:
         assert json.loads(relayed.body) == _remove_field(json.loads(direct.body))
     else:
         assert relayed.body == direct.body
-    return Outcome.FILTERED if withheld else Outcome.IDENTICAL
+    return Outcome.FILTERED if withheld - _RESERVED_HEADERS else Outcome.IDENTICAL
 
 
 def _compare_headers(direct: Call, relayed: Call, withheld: Collection[str]) -> None:

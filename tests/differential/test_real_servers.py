@@ -68,6 +68,7 @@ NAMES_FIELD = Outcome.REFUSED, "the request refers to the withheld field"
 DIFFERENCES: dict[str, dict[str, tuple[Outcome, str]]] = {
     "drf-personal": {"server error": HTML_ERROR},
     "kinto-withheld": {
+        "collection timestamp": (Outcome.HEADER_WITHHELD, "an ETag could be a digest of the field"),
         "get missing": QUOTING_ERROR,
         "filter with operator": UNDECLARED,
         "invalid query": QUOTING_ERROR,
@@ -75,7 +76,6 @@ DIFFERENCES: dict[str, dict[str, tuple[Outcome, str]]] = {
         "batch": (Outcome.REFUSED, "not published, because its responses have whole records"),
         "sort by diagnosis": NAMES_FIELD,
         "filter by diagnosis": NAMES_FIELD,
-        "select diagnosis": NAMES_FIELD,
         "create again": QUOTING_ERROR,
         "patch if stale": QUOTING_ERROR,
         "copy diagnosis": NAMES_FIELD,
@@ -87,7 +87,7 @@ DIFFERENCES: dict[str, dict[str, tuple[Outcome, str]]] = {
         "not acceptable": QUOTING_ERROR,
         "page out of range": QUOTING_ERROR,
         "undeclared parameter": UNDECLARED,
-        "redirect": QUOTING_ERROR,
+        "redirect": (Outcome.HEADER_WITHHELD, "a Location could contain a withheld value"),
         "server error": QUOTING_ERROR,
         "unavailable": QUOTING_ERROR,
         "sort by diagnosis": NAMES_FIELD,
@@ -207,21 +207,22 @@ def test_access_logs_list_exactly_the_calls_in_which_a_person_appears(
     gateway: Gateway, run_trial: RunTrial, service: str
 ) -> None:
     trial = run_trial(service)
-    step_names, appearances = {}, set()
-    for name, call in list_calls(trial.relayed):
-        if "concordat-error" not in call.headers:
-            receipt = call.headers["concordat-receipt"]
-            step_names[receipt] = name
-            appearances |= {(name, person, receipt) for person in find_persons(call)}
-
-    persons = {person for _, call in list_calls(trial.direct) for person in find_persons(call)}
-    entries = {
-        (step_names.get(receipt), person, receipt)
-        for person in persons
-        for receipt in gateway.list_accesses(person, trial.grant_id)
+    calls = {
+        call.headers["concordat-receipt"]: call
+        for _, call in list_calls(trial.relayed)
+        if "concordat-error" not in call.headers
     }
-    assert appearances
-    assert entries == appearances
+    persons = {person for _, call in list_calls(trial.direct) for person in find_persons(call)}
+    assert persons
+    for person in sorted(persons):
+        expected = [receipt for receipt, call in calls.items() if person in find_persons(call)]
+        entries = gateway.list_accesses(person, trial.grant_id)
+        assert [calls[each] for each in entries if each in calls and each not in expected] == []
+
+        # A person who appears only in a write's response is on a second receipt.
+        remaining = [calls[each] for each in expected if each not in entries]
+        assert all("idempotency-key" in call.headers for call in remaining), person
+        assert len(entries) == len(expected), person
 
 
 @pytest.mark.parametrize("service", WITHHOLDING)
