@@ -108,7 +108,7 @@ def list_unforwarded_headers(sent: Iterable[str], call: Call) -> set[str]:
 
 
 def build_response_head(
-    operation: Operation, status: int, headers: Iterable[tuple[str, str]]
+    method: str, status: int, headers: Iterable[tuple[str, str]]
 ) -> ResponseHead:
     """Return the head of a response, without reserved and malformed headers.
 
@@ -120,7 +120,7 @@ def build_response_head(
     kept, withheld = [], []
     for name, value in headers:
         is_reserved = _RESERVED.fullmatch(name) or _SET_BY_NODE.fullmatch(name)
-        is_file_size = operation.method == "HEAD" and name == "content-length" and value.isdecimal()
+        is_file_size = method == "HEAD" and name == "content-length" and value.isdecimal()
         if is_file_size or (not is_reserved and _RESPONSE_VALUE.fullmatch(value)):
             kept.append((name, value))
         elif not _PER_HOP.fullmatch(name):

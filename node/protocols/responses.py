@@ -97,7 +97,7 @@ class ResponseReader:
             InvalidResponse: It must be searched or filtered, but is malformed or too large.
         """
         restrictions = self._restrictions
-        head = build_response_head(self._operation, status, headers)
+        head = build_response_head(self._parsed.call.method, status, headers)
         if not restrictions.is_whole:
             head = restrict_response_head(
                 self._operation, head, is_filtered=restrictions.is_filtered
