@@ -26,26 +26,35 @@ _NUMBER = "(id|no|nr|num|number|nummer|code|list)?s?"
 _PATTERNS = {kind: re.compile(f"(?:{names}){_NUMBER}") for kind, names in _KINDS.items()}
 _CODES, _KEYS = ("code", "kood", "number"), ("id", "identifier")
 _PERSON = re.compile(
-    "(person|citizen|resident|individual|patient|subject)s?|people|soggetto|isik|isikud|omanik|omaniku|valdaja"
+    "(person|citizen|resident|individual|patient)s?|people|soggetto|isik|isikud|omanik|omaniku|valdaja"
 )
 _KEY_SUFFIX = re.compile("(id|identifier|no|nr|number|nummer|code|kood|key|pk)s?$")
 _NOT_A_VALUE = re.compile("type|kind|status|date|name|country|hash|masked|valid|verified|has|is")
+_EQUALITY_SUFFIX = re.compile(r"(__|[.:\[])(in|eq|equals|i?exact)\]?$|\[\]$")
+_GENERAL = re.compile(
+    "(code|id|identifier|item|key|kood|name|no|nr|number|nummer|pk|u?uid|value)s?"
+)
+
+
+def is_general(name: str) -> bool:
+    """Return whether a name may identify a person in one message, and anything else in the next."""
+    return _GENERAL.fullmatch(name.lower().strip("_")) is not None
 
 
 class IdentifierMatcher:
     """Decides which parameters, members and elements identify persons.
 
     Args:
-        names: Further names of identifiers, which the steward knows.
+        names: Further names of identifiers, which the steward knows. They also match at the end
+            of a longer name, unless they are general. `owner.code` is `code` inside `owner`.
         accepts_keys: Whether names such as `personId` count. If there is also a national
             identifier, they are usually surrogate keys, with which no person signs in.
     """
 
     def __init__(self, names: Sequence[str] = (), *, accepts_keys: bool = False) -> None:
         self._generic = _CODES + _KEYS if accepts_keys else _CODES
-        given = {name: re.escape("".join(split_words(name))) for name in names}
-        self._given = list(names)
-        self._patterns = {name: re.compile(text) for name, text in given.items()} | _PATTERNS
+        self._given = {name: _fold(name) for name in names}
+        self._kinds: dict[tuple[str, str], list[str]] = {}
         self._found: Counter[str] = Counter()
         self._seen: Counter[str] = Counter()
 
@@ -63,28 +72,52 @@ class IdentifierMatcher:
         """Return whether a name such as `bsn`, `parentBsn` or `codiceFiscalePadre` is one.
 
         Args:
-            parent: The name of the containing element. A bare `code` counts if that is a person.
+            parent: The name of the containing element, or the preceding segment of a path.
         """
         self._seen[name[:100]] += 1
-        words = split_words(name[:100])
-        if len(words) == 1 and words[0] in self._generic:
-            words = [*split_words(parent[:100])[-1:], *words]
-        kind = self._find_kind(words)
-        if kind is not None:
-            self._found[kind] += 1
-        return kind is not None
+        key = name, parent if self._given else ""
+        if key not in self._kinds:
+            kinds = [given for given in self._given if self._is_given(given, name, parent)]
+            known = self._find_kind(split_words(name[:100]))
+            self._kinds[key] = kinds or ([known] if known else [])
+        self._found.update(self._kinds[key])
+        return bool(self._kinds[key])
+
+    def has_matched(self, given: str) -> bool:
+        """Return whether one of the steward's names has matched anything."""
+        return given in self._found
+
+    def _is_given(self, given: str, name: str, parent: str) -> bool:
+        if name == given:
+            return True
+        name = _EQUALITY_SUFFIX.sub("", name)
+        if is_general(given):
+            return name.lower() == given.lower()
+        container, dot, member = given.rpartition(".")
+        if dot and _fold(name) == _fold(member):
+            return _fold(parent).removesuffix("s") == _fold(container.split(".")[-1]).removesuffix(
+                "s"
+            )
+        words, folded = split_words(name), self._given[given]
+        return any(
+            "".join(words[start:]) in (folded, f"{folded}s")
+            for start in range(min(len(words), 20))
+            if not (start and _NOT_A_VALUE.fullmatch(words[start - 1]))
+        )
 
     def _find_kind(self, words: list[str]) -> str | None:
-        if words == ["uid"]:  # as part of a longer name, it identifies anything
-            return "aadhaar"
         for start in range(len(words)):
             for end in range(start + 1, min(start + 5, len(words)) + 1):
                 if any(map(_NOT_A_VALUE.fullmatch, words[:start][-1:] + words[end:])):
                     continue
                 phrase = "".join(words[start:end])
-                for kind, pattern in self._patterns.items():
+                for kind, pattern in _PATTERNS.items():
                     if pattern.fullmatch(phrase):
                         return kind
         if len(words) > 1 and _PERSON.fullmatch(words[-2]) and words[-1] in self._generic:
             return "person_id"
         return None
+
+
+def _fold(name: str) -> str:
+    return "".join(split_words(name))

@@ -7,27 +7,22 @@ import json
 import re
 from collections import deque
 from collections.abc import Iterator, Sequence
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any
 from urllib.parse import unquote
 
 import yaml
 
-from node.drafting.identifiers import IdentifierMatcher
 from node.drafting.interfaces import InvalidDescription, StepBudget, describe_missing_file
 
 NESTING_MAX = 200
 """Maximum depth of a YAML document."""
 
-WALK_MEMBERS_MAX = 5_000
-"""Maximum number of members that are searched for identifiers in one message."""
-
 Node = dict[str, Any]
 
 _SCHEMAS = "#/components/schemas/"
-_ENVELOPE_MEMBER = re.compile(
-    "(?i)_?(type|links|meta|metadata|count|total.*|next.*|prev.*|page.*|pagination|limit|offset"
-    "|size|cursor|has_?more|status|success|code|msg|message|errors?|timestamp|request_?id)"
-)
+_STRUCTURE = ("properties", "items", "additionalProperties", "type", "enum", "const")
 
 
 def parse_document(data: bytes, unquoted: type[str] = str) -> Any:
@@ -121,39 +116,52 @@ def append_member(path: str, name: str) -> str:
     return f"{path}.{name}" if is_plain else f"{path}[{json.dumps(name, ensure_ascii=False)}]"
 
 
-class Shape(NamedTuple):
+@dataclass(slots=True)
+class Shape:
     """What a value may look like, with all its alternatives merged.
 
     Attributes:
+        key: Equal for shapes that were merged from the same schemas.
         members: The schemas of each member of an object.
         items: The schemas of an array's items.
         values: The schemas of the members of an object that is used as a map.
-        types: The declared types.
+        types: The declared types, and `file` for binary content.
+        type_names: The names of the schemas to which it refers.
+        is_open: Whether it may contain members that no schema names.
     """
 
-    members: dict[str, list[Any]]
-    items: list[Any]
-    values: list[Any]
-    types: set[str]
+    key: frozenset[int]
+    members: dict[str, list[Any]] = field(default_factory=dict)
+    items: list[Any] = field(default_factory=list)
+    values: list[Any] = field(default_factory=list)
+    types: set[str] = field(default_factory=set)
+    type_names: set[str] = field(default_factory=set)
+    is_open: bool = False
+
+    @property
+    def is_array(self) -> bool:
+        """Whether the value can be an array."""
+        return bool(self.items) or "array" in self.types
 
     @property
     def may_be_identifier(self) -> bool:
-        """Whether the value can be a string or a number."""
-        is_scalar = not self.types or bool(self.types & {"string", "integer", "number"})
-        return is_scalar and not (self.members or self.items)
+        """Whether the value can be a string or a number, or an array of undeclared items."""
+        is_scalar = not self.types or bool(self.types & {"string", "integer", "number", "array"})
+        return is_scalar and not (self.members or self.items or "file" in self.types)
 
 
 class SchemaReader:
     """Follows the references within one document. It never opens another.
 
     Attributes:
-        warnings: The references that cannot be followed, and the searches that were cut short.
+        warnings: The references that cannot be followed.
+        budget: Bounds all work on the document.
     """
 
-    def __init__(self, document: Node, matcher: IdentifierMatcher) -> None:
+    def __init__(self, document: Node) -> None:
         self._document = document
-        self._matcher = matcher
-        self._budget = StepBudget()
+        self._shapes: dict[tuple[int, ...], tuple[list[Any], Shape]] = {}
+        self.budget = StepBudget()
         self.warnings: list[str] = []
 
     def resolve(self, value: object) -> Node:
@@ -162,12 +170,12 @@ class SchemaReader:
         while (reference := as_text(node.get("$ref"))) and reference not in seen:
             seen.add(reference)
             node = self._look_up(reference)
-        self._budget.spend(1 + len(node))
+        self.budget.spend(1 + len(node))
         return node
 
     def _look_up(self, reference: str) -> Node:
         file, _, fragment = reference.partition("#")
-        self._budget.spend(fragment.count("/"))
+        self.budget.spend(fragment.count("/"))
         found = None if file else follow_pointer(self._document, fragment)
         if file:
             self.warnings.append(describe_missing_file(file))
@@ -181,7 +189,7 @@ class SchemaReader:
         discriminator = as_node(node.get("discriminator"))
         mapping = as_node(discriminator.get("mapping"))
         options = as_list(node.get("oneOf") or node.get("anyOf")) if discriminator else []
-        self._budget.spend(len(mapping) + len(options))
+        self.budget.spend(len(mapping) + len(options))
         references = {
             as_text(value): text if "/" in (text := as_text(name)) else _SCHEMAS + text
             for value, name in mapping.items()
@@ -194,24 +202,51 @@ class SchemaReader:
 
     def get_shape(self, schemas: Sequence[Any]) -> Shape:
         """Merge schemas with everything that they include or may stand for."""
-        shape = Shape({}, [], [], set())
-        for node in self._expand(schemas):
+        key = tuple(map(id, schemas))
+        if key not in self._shapes:
+            # Keeping the schemas prevents the reuse of their ids.
+            self._shapes[key] = list(schemas), self._merge(list(self._expand(schemas)))
+        return self._shapes[key][1]
+
+    def _merge(self, nodes: Sequence[Node]) -> Shape:
+        shape = Shape(frozenset(id(node) for node in nodes if node.keys() & _STRUCTURE))
+        for node in nodes:
             members = as_node(node.get("properties"))
             types = as_list(node.get("type")) or [node.get("type")]
-            self._budget.spend(len(members) + len(types))
+            self.budget.spend(len(members) + len(types))
             for name, member in members.items():
                 shape.members.setdefault(as_text(name), []).append(member)
+            additional = node.get("additionalProperties", False)
             shape.items.extend(filter(None, [as_node(node.get("items"))]))
-            shape.values.extend(filter(None, [as_node(node.get("additionalProperties"))]))
-            shape.types.update(filter(None, map(as_text, types)))
+            shape.values.extend(filter(None, [as_node(additional)]))
+            shape.types.update(filter(None, (as_text(each).lower() for each in types)))
+            if node.get("format") == "binary":
+                shape.types.add("file")
+            if reference := as_text(node.get("$ref")):
+                shape.type_names.add(reference.rpartition("/")[2])
+                shape.is_open |= not self._look_up(reference)
+            shape.is_open |= as_text(additional).lower() != "false"
+        if not (shape.members or shape.items):
+            shape.is_open |= not shape.types or bool(shape.types & {"object", "array"})
         return shape
+
+    @cached_property
+    def _subtypes(self) -> dict[int, list[Any]]:
+        """The named schemas that extend a schema, by its id. A discriminator need not list them."""
+        components = as_node(self._document.get("components"))
+        named = as_node(components.get("schemas") or self._document.get("definitions"))
+        subtypes: dict[int, list[Any]] = {}
+        for schema in named.values():
+            for base in filter(None, map(self.resolve, as_list(as_node(schema).get("allOf")))):
+                subtypes.setdefault(id(base), []).append(schema)
+        return subtypes
 
     def _expand(self, schemas: Sequence[Any]) -> Iterator[Node]:
         """Yield each schema. A subtype includes its base, but not the base's other subtypes."""
         queue, seen = deque((schema, False) for schema in schemas), set()
         while queue:
             schema, is_base = queue.popleft()
-            self._budget.spend()
+            self.budget.spend()
             node = as_node(schema)
             if not node or (id(node), is_base) in seen:
                 continue
@@ -224,60 +259,9 @@ class SchemaReader:
             queue.extend((each, is_base or is_subtype) for each in included)
             if "discriminator" in node and not is_base:
                 queue.extend((each, False) for each in self.get_variants(node)[1].values())
+                queue.extend((each, False) for each in self._subtypes.get(id(node), ()))
             for keyword in ("oneOf", "anyOf"):
                 queue.extend((each, False) for each in as_list(node.get(keyword)))
-
-    def find_main_object(self, schemas: Sequence[Any]) -> tuple[str, list[str]]:
-        """Look through lists and envelopes. Return the path and members of what they contain."""
-        path, shape = "$", self.get_shape(schemas)
-        for _ in range(6):
-            content = [name for name in shape.members if not _ENVELOPE_MEMBER.fullmatch(name)]
-            if shape.items and not shape.members:
-                path, shape = f"{path}[*]", self.get_shape(shape.items)
-                continue
-            inner = self.get_shape(shape.members[content[0]] if len(content) == 1 else [])
-            if not (inner.members or self.get_shape(inner.items).members):
-                break
-            path, shape = append_member(path, content[0]), inner
-        return path, list(shape.members)
-
-    def find_identifiers(self, schemas: Sequence[Any], label: str) -> dict[str, str]:
-        """Return the JSONPath of each personal identifier, with the name of its member.
-
-        Below a schema that contains itself, a descendant segment covers every depth.
-        """
-        found: dict[str, str] = {}
-        cycles: list[tuple[str, str]] = []
-        queue = deque([("$", "", "", list(schemas), dict[frozenset[int], str]())])
-        for _ in range(WALK_MEMBERS_MAX):
-            if not queue:
-                break
-            path, parent, name, current, ancestors = queue.popleft()
-            shape, key = self.get_shape(current), frozenset(id(self.resolve(s)) for s in current)
-            if shape.may_be_identifier and self._is_identifier(name, parent, current):
-                found[path] = name
-            if key in ancestors:
-                cycles.append((ancestors[key], path))
-            elif len(path) < 400:
-                below = ancestors | {key: path}
-                for member, inner in shape.members.items():
-                    queue.append((append_member(path, member), name, member, inner, below))
-                if shape.items or shape.values:
-                    queue.append((f"{path}[*]", parent, name, shape.items + shape.values, below))
-        if queue:
-            self.warnings.append(f"{label}: a message is too large to search fully for persons")
-        self._budget.spend(len(cycles) * len(found))
-        return found | {
-            f"{repeated}..{path.removeprefix(first).removeprefix('.')}": name
-            for first, repeated in cycles
-            for path, name in found.items()
-            if path != first and is_within(path, first)
-        }
-
-    def _is_identifier(self, name: str, parent: str, schemas: Sequence[Any]) -> bool:
-        """Return whether a member, or a type to which it refers, is named like an identifier."""
-        types = (as_text(node.get("$ref")).rpartition("/")[2] for node in self._expand(schemas))
-        return self._matcher.matches(name, parent) or any(map(self._matcher.matches, types))
 
 
 def is_within(path: str, ancestor: str) -> bool:

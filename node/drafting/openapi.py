@@ -1,4 +1,4 @@
-"""Reads the operations of an OpenAPI 3.0 or 3.1 description."""
+"""Reads the operations of an OpenAPI 3 or Swagger 2.0 description."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -14,6 +14,9 @@ from contracts.services import (
     ResponseField,
     SubjectLocator,
 )
+from node.drafting import conventions, swagger
+from node.drafting.body_locators import BodyLocators, Content, select_schemas
+from node.drafting.envelopes import find_layout
 from node.drafting.identifiers import IdentifierMatcher
 from node.drafting.interfaces import (
     Interface,
@@ -25,47 +28,65 @@ from node.drafting.interfaces import (
 from node.drafting.json_schemas import (
     Node,
     SchemaReader,
-    append_member,
     as_list,
     as_node,
     as_text,
     is_within,
     parse_document,
 )
+from node.drafting.schema_search import SchemaSearch
 from node.protocols.bodies import get_media_type
 
-_METHODS = ("get", "head", "post", "put", "patch", "delete", "options", "trace")
+_METHODS = ("get", "head", "post", "put", "patch", "delete", "options", "trace", "query")
 _DELIMITERS: dict[str, Literal[" ", "|"]] = {"spaceDelimited": " ", "pipeDelimited": "|"}
 _UNDECLARED_HEADERS = frozenset(
     {"accept", "authorization", "content-length", "content-type", "cookie", "host", "set-cookie"}
 )
-
-Content = list[tuple[str, Any]]
-"""The media types of a message, each with its schema."""
+_HEADER_NAME = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
 
 
-def read_openapi(data: bytes, matcher: IdentifierMatcher) -> Interface:
-    """Read an OpenAPI description in JSON or YAML. Raises InvalidDescription."""
+def read_openapi(data: bytes, matcher: IdentifierMatcher, names: Sequence[str] = ()) -> Interface:
+    """Read a description in JSON or YAML. Raises InvalidDescription.
+
+    Args:
+        names: The steward's names for identifiers, which are also sought where schemas are missing.
+    """
     document = as_node(parse_document(data))
-    if "swagger" in document:
+    if not re.match(r"[23]\b", as_text(document.get("openapi") or document.get("swagger"))):
         raise InvalidDescription(
-            "the file is a Swagger 2.0 description",
-            "Convert it to OpenAPI 3, for example with swagger2openapi.",
-        )
-    if not re.match(r"3\.[01]\b", as_text(document.get("openapi"))):
-        raise InvalidDescription(
-            "the file is not an OpenAPI 3.0, OpenAPI 3.1 or WSDL 1.1 description",
+            "the file is not an OpenAPI 3, Swagger 2.0 or WSDL 1.1 description",
             "Ask the service's developers for one of these.",
         )
-    return _OpenApiReader(document, matcher).read()
+    interface = _OpenApiReader(document, matcher, names, undeclared=()).read()
+    if undeclared := [name for name in names if not matcher.has_matched(name)]:
+        interface = _OpenApiReader(document, matcher, names, undeclared).read()
+        interface.warnings += [
+            f"the file declares no value named {name}, so it is sought in every response; "
+            "check its spelling and case"
+            for name in undeclared
+        ]
+    return interface
 
 
 class _OpenApiReader:
-    def __init__(self, document: Node, matcher: IdentifierMatcher) -> None:
+    def __init__(
+        self,
+        document: Node,
+        matcher: IdentifierMatcher,
+        names: Sequence[str],
+        undeclared: Sequence[str],
+    ) -> None:
         self._document = document
+        self._is_swagger = not as_text(document.get("openapi")).startswith("3")
         self._matcher = matcher
-        self._schemas = SchemaReader(document, matcher)
-        schemes = self._schemas.resolve(as_node(document.get("components")).get("securitySchemes"))
+        self._schemas = SchemaReader(document)
+        self._search = SchemaSearch(self._schemas, matcher)
+        self._locators = BodyLocators(self._search, names, undeclared, self._schemas.warnings)
+        self._fhir_results: dict[str, Content] = {}  # by the server's path
+        components = as_node(document.get("components"))
+        schemes = self._schemas.resolve(
+            components.get("securitySchemes") or document.get("securityDefinitions")
+        )
         self._credentials = {
             (as_text(scheme.get("in")), as_text(scheme.get("name")).lower())
             for scheme in map(self._schemas.resolve, schemes.values())
@@ -74,11 +95,10 @@ class _OpenApiReader:
     def read(self) -> Interface:
         title = as_text(as_node(self._document.get("info")).get("title"))
         server = as_node(next(iter(as_list(self._document.get("servers"))), None))
-        interface = Interface(
-            "rest", title, as_text(server.get("url")), warnings=self._schemas.warnings
-        )
+        url = swagger.get_base_url(self._document) if self._is_swagger else server.get("url")
+        interface = Interface("rest", title, as_text(url), warnings=self._schemas.warnings)
         for key, value in as_node(self._document.get("paths")).items():
-            path, item = as_text(key), self._schemas.resolve(value)
+            path, item = _normalize_path(as_text(key)), self._schemas.resolve(value)
             if not item and "$ref" in as_node(value):
                 interface.skipped.append(SkippedOperation(path, "it is described in another file"))
             for method in (each for each in _METHODS if each in item):
@@ -87,12 +107,30 @@ class _OpenApiReader:
                 except UnsupportedOperation as error:
                     label = f"{method.upper()} {path}"
                     interface.skipped.append(SkippedOperation(label, str(error)))
+        self._add_fhir_paging(interface)
         return interface
+
+    def _add_fhir_paging(self, interface: Interface) -> None:
+        routes = {(each.operation.method, each.operation.path) for each in interface.operations}
+        for base, response in self._fhir_results.items():
+            if ("GET", base) in routes:
+                continue
+            operation = self._add_bodies(conventions.build_fhir_paging(base), [], response)
+            operation = conventions.complete_fhir_search(operation)
+            interface.operations.append(OperationDraft(operation, "Further pages of a search"))
+            interface.warnings.append(
+                f"GET {base} was added for the next links of HAPI FHIR. It returns pages of any "
+                "search, so withhold the same fields from it; leave it out for other servers"
+            )
 
     def _read_operation(self, method: str, path: str, item: Node) -> Iterator[OperationDraft]:
         if method not in get_args(Method):
             raise UnsupportedOperation(f"the method {method} is not forwarded")
         node = self._schemas.resolve(item[method.lower()])
+        declared = as_list(item.get("parameters")) + as_list(node.get("parameters"))
+        node = node | {"parameters": declared}
+        if self._is_swagger:
+            node = swagger.convert_operation(node, self._document, self._schemas)
         name, summary = as_text(node.get("operationId")), as_text(node.get("summary"))
         # FastAPI appends the path and the method to the name of the function.
         name = name.removesuffix(re.sub(r"\W", "_", f"{path} {method.lower()}"))
@@ -115,21 +153,32 @@ class _OpenApiReader:
             response_headers=self._select_headers(headers),
             idempotent=method in ("PUT", "DELETE"),
         )
-        declared = as_list(item.get("parameters")) + as_list(node.get("parameters"))
-        operation = self._add_parameters(operation, declared)
+        operation = self._add_parameters(operation, node["parameters"])
+        operation = conventions.add_odata_paging(operation)
         for variant in self._split(operation, request, response):
-            yield OperationDraft(variant, summary or as_text(node.get("description")))
+            completed = self._complete_fhir_search(variant, response)
+            yield OperationDraft(completed, summary or as_text(node.get("description")))
+
+    def _complete_fhir_search(self, operation: Operation, response: Content) -> Operation:
+        base = conventions.find_fhir_base(operation, dict(response))
+        if base is None:
+            return operation
+        if "{" not in base:  # `/Patient/{id}/Observation` is a search within a compartment.
+            self._fhir_results.setdefault(base, []).extend(response)
+        return conventions.complete_fhir_search(operation)
 
     def _read_content(self, messages: Sequence[Node]) -> Content:
         return [
             (get_media_type(as_text(media_type)), as_node(media).get("schema"))
             for message in messages
             for media_type, media in self._schemas.resolve(message.get("content")).items()
+            if get_media_type(as_text(media_type))
         ]
 
     def _select_headers(self, names: Sequence[str]) -> tuple[str, ...]:
         lowercase = {as_text(name).lower() for name in names} - _UNDECLARED_HEADERS
-        return tuple(sorted(n for n in lowercase if ("header", n) not in self._credentials))
+        valid = filter(_HEADER_NAME.fullmatch, lowercase)
+        return tuple(sorted(n for n in valid if ("header", n) not in self._credentials))
 
     def _add_parameters(self, operation: Operation, declared: Sequence[Any]) -> Operation:
         """Add query parameters and headers, and the persons that they and the path name."""
@@ -168,15 +217,17 @@ class _OpenApiReader:
         shape = self._schemas.get_shape([node.get("schema")])
         style = as_text(node.get("style")) or "form"
         is_exploded = (as_text(node.get("explode")) or str(style == "form")).lower() == "true"
-        if shape.members and (is_exploded or style == "deepObject"):
+        is_free_form = style == "deepObject" and (shape.is_open or shape.is_array)
+        if is_free_form or (shape.members and (is_exploded or style == "deepObject")):
+            members = shape.members | ({"*": []} if is_free_form else {})
             return [
                 Parameter(
                     f"{name}[{member}]" if style == "deepObject" else member,
                     repeatable=bool(self._schemas.get_shape(schemas).items),
                 )
-                for member, schemas in shape.members.items()
+                for member, schemas in members.items()
             ]
-        if not shape.items and "array" not in shape.types:
+        if not shape.is_array:
             return [Parameter(name)]
         if is_exploded:
             return [Parameter(name, repeatable=True)]
@@ -184,9 +235,9 @@ class _OpenApiReader:
 
     def _split(self, operation: Operation, request: Content, response: Content) -> list[Operation]:
         """Complete an operation. Make it two if only some kinds of its requests name a person."""
-        schemas = _select(request, "json")
+        schemas = select_schemas(request, "json")
         member, variants = self._schemas.get_variants(schemas[0] if schemas else None)
-        lookups = {v for v, s in variants.items() if self._schemas.find_identifiers([s], v)}
+        lookups = {v for v, s in variants.items() if self._search.search([s]).identifiers}
         if not member or operation.request_subjects or lookups in (set(), set(variants)):
             return [self._add_bodies(operation, request, response)]
         operations = []
@@ -209,44 +260,42 @@ class _OpenApiReader:
         return narrowed
 
     def _add_bodies(self, operation: Operation, request: Content, response: Content) -> Operation:
-        """Add the response fields, and the persons in both bodies."""
-        label = f"{operation.method} {operation.path}"
-        if self._schemas.find_identifiers(_select(request, "form"), label):
-            self._schemas.warnings.append(f"{label}: persons in form data cannot be located")
-        request_subjects = (*operation.request_subjects, *self._locate(request, label))
-        subjects = self._locate(response, label)
-        main, members = self._schemas.find_main_object(_select(response, "json"))
-        fields = [ResponseField(member, append_member(main, member)) for member in members]
-        if operation.method == "HEAD" or any(
-            not _is_json(media_type) for media_type, _ in response
-        ):
-            fields = []  # they could not be withheld from a response in the other format
-        paths = {field.path for field in fields}
-        if request_subjects or any(subject.expression in paths for subject in subjects):
-            subjects = [_limit_to_field(subject, fields) for subject in subjects]
-        return replace(
+        """Add the persons in both bodies, and the structure of the response."""
+        request_subjects = self._locators.locate_in_request(operation, request)
+        operation = replace(operation, request_subjects=tuple(request_subjects))
+        if operation.method == "HEAD":
+            return operation
+        layout = find_layout(self._schemas, select_schemas(response, "json"))
+        fields = [ResponseField(name, path) for name, path in layout.fields.items()]
+        subjects = self._locators.locate_in_response(response)
+        own = [each for each in subjects if _get_member(each) in layout.fields.values()]
+        if own or (request_subjects and not layout.is_list):
+            subjects = [each if each in own else _limit_to_field(each, fields) for each in subjects]
+        operation = replace(
             operation,
-            request_subjects=request_subjects,
             response_subjects=tuple(subjects),
             response_fields=tuple(fields),
+            paging_members=tuple(layout.paging_members),
         )
-
-    def _locate(self, content: Content, label: str) -> list[SubjectLocator]:
-        in_json = self._schemas.find_identifiers(_select(content, "json"), label)
-        in_xml = self._schemas.find_identifiers(_select(content, "xml"), label)
-        names = sorted({name for name in in_xml.values() if re.fullmatch(r"[^\W\d][\w.-]*", name)})
-        return [
-            *(SubjectLocator("json", path) for path in in_json),
-            *(SubjectLocator("xml", f"//{name} | //@{name}") for name in names),
-        ]
+        if layout.is_list and subjects:
+            return operation
+        document_types = self._locators.list_document_types(operation, response)
+        return replace(operation, document_types=document_types)
 
 
-def _is_json(media_type: str) -> bool:
-    return media_type.endswith(("/json", "+json", "*/*"))
+def _normalize_path(path: str) -> str:
+    """Remove what is not sent as a part of the path, as in `/a{?b}`, `/a?b={b}` and `/a#b`."""
+    path = re.sub(r"\{[?&][^{}]*\}|#.*", "", path.strip())
+    start, _, query = path.partition("?")
+    # A constant, as in `?action=list`, selects the operation. It cannot be left out.
+    if all(each.endswith("}") for each in query.split("&") if each):
+        path = start
+    return path if path.startswith("/") else f"/{path}"
 
 
-def _select(content: Content, syntax: Literal["json", "xml", "form"]) -> list[Any]:
-    return [s for kind, s in content if (_is_json(kind) if syntax == "json" else syntax in kind)]
+def _get_member(subject: SubjectLocator) -> str:
+    """Return the query for the member that is an identifier, or has it as its `value`."""
+    return re.sub(r"(\[\*\])?\.value\Z", "", subject.expression)
 
 
 def _limit_to_field(subject: SubjectLocator, fields: Sequence[ResponseField]) -> SubjectLocator:

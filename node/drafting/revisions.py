@@ -13,13 +13,8 @@ from msgspec.structs import replace
 
 from contracts.catalogue import Description
 from contracts.services import Operation, Parameter, SubjectLocator
-from node.drafting.identifiers import IdentifierMatcher
+from node.drafting.identifiers import IdentifierMatcher, is_general
 from node.drafting.interfaces import split_words
-
-_GENERAL_NAMES = frozenset(
-    {"code", "id", "item", "key", "kood", "name", "number", "pk", "uuid", "value"}
-)
-"""Names that may identify a person in one operation, and anything else in the next."""
 
 _VARIABLE = re.compile(r"\{([^{}]+)\}")
 
@@ -142,7 +137,7 @@ def list_identifier_names(description: Description, operation: str = "") -> list
     for each in description.service.operations:
         for locator in (*each.request_subjects, *each.response_subjects):
             found = re.findall(r"[^\W\d][\w-]*", locator.expression)
-            if found and (each.name == operation or found[-1].lower() not in _GENERAL_NAMES):
+            if found and (each.name == operation or not is_general(found[-1])):
                 names.add(found[-1])
     return sorted(names)
 

@@ -86,7 +86,7 @@ def propose_service(
     """Propose a description. This call blocks, but opens no file and no connection.
 
     Args:
-        data: OpenAPI 3.0 or 3.1 in JSON or YAML, or WSDL 1.1.
+        data: OpenAPI 3 or Swagger 2.0 in JSON or YAML, or WSDL 1.1.
         identifiers: Names of personal identifiers, in addition to the well-known ones.
         operations: Patterns for the operations to propose, or empty for all.
         previous: The published description. Its operations are only extended (`revisions`).
@@ -165,7 +165,8 @@ def _read_interface(
             f"the description is larger than {DESCRIPTION_BYTES_MAX // 2**20} MiB",
             "Publish a file with fewer operations.",
         )
-    interface = read_wsdl(data, matcher, names) if is_xml(data) else read_openapi(data, matcher)
+    read = read_wsdl if is_xml(data) else read_openapi
+    interface = read(data, matcher, names)
     if len(interface.operations) > FILE_OPERATIONS_MAX:
         raise InvalidDescription(
             f"the description has more than {FILE_OPERATIONS_MAX} operations",

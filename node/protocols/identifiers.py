@@ -18,6 +18,10 @@ _FHIR_REFERENCE = re.compile(
     r"(?:https?://[\w:/.-]+/)?(?:Patient|Person|Practitioner|RelatedPerson)"
     r"/([\w.-]+)(?:/_history/[\w.-]+)?"
 )
+_FHIR_MEMBER = re.compile("_?(id|extension|use|type|system|value|period|assigner)")
+_SCHEMA_KEYWORD = re.compile(
+    "type|title|description|format|pattern|(min|max)(Length|imum)|nullable|readOnly|default|examples?"
+)
 _ODATA_STRING = re.compile(r"(?:\w+=)?'([^']+)'")
 _HYPERLINK = re.compile(
     r"(?:https?://[\w:.@-]+)?(?:/[\w.-]+)+/([\w.-]+?)(?:\.[a-z]+)?/?(?:\?format=\w+)?"
@@ -66,6 +70,10 @@ def may_match_others(spelling: str) -> bool:
 
 def read_found_identifier(dataset: Dataset, value: object) -> str:
     """Normalize an identifier in a response, or return "" for none. Raises InvalidResponse."""
+    if isinstance(value, dict) and _is_json_schema(value):
+        return ""
+    if isinstance(value, dict) and _is_fhir_identifier(value):
+        value = value.get("value")
     if isinstance(value, Number) and value.text.removeprefix("-").isdigit():
         value = value.text
     if not isinstance(value, str | None) or not (value or "").strip().isprintable():
@@ -73,6 +81,18 @@ def read_found_identifier(dataset: Dataset, value: object) -> str:
     if value is None or not value.strip():
         return ""
     return normalize_identifier(_unwrap(value), dataset.normalization)
+
+
+def _is_json_schema(value: dict[str, object]) -> bool:
+    """Recognize the declaration of an identifier, which document stores return like any data."""
+    declared = value.get("type")
+    types = declared if isinstance(declared, list) else [declared]
+    is_scalar = any(each in ("string", "integer", "number") for each in types)
+    return is_scalar and all(map(_SCHEMA_KEYWORD.fullmatch, value))
+
+
+def _is_fhir_identifier(value: dict[str, object]) -> bool:
+    return bool(value.keys() & {"system", "value"}) and all(map(_FHIR_MEMBER.fullmatch, value))
 
 
 def _unwrap(text: str) -> str:

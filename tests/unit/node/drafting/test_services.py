@@ -141,20 +141,21 @@ def test_external_references_are_never_read(tmp_path: Path) -> None:
 
 
 def test_yaml_bombs_and_odd_keys_are_harmless() -> None:
-    lines = ["openapi: 3.0.3", "? [a]\n: b", "a0: &a0 {properties: {no: {}, 1: {}}}"]
+    lines = ["openapi: 3.0.3", "? [a]\n: b", "a0: &a0 {properties: {no: {}, 1: {}, ssn: {}}}"]
     for n in range(1, 40):
         below = f"*a{n - 1} "
         lines.append(
             f"a{n}: &a{n} {{<<: [{below}, {below}], properties: {{x: {below}, y: {below}}}}}"
         )
     lines.append("paths: {/a: {get: {responses: {200: {content: {a/json: {schema: *a39 }}}}}}}")
-    assert "too large to search fully" in propose("\n".join(lines).encode()).warnings[0]
+    [operation] = propose("\n".join(lines).encode()).service.operations
+    assert expressions(operation.response_subjects) == ["$..ssn"]
 
 
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        (b'{"swagger": "2.0"}', "Swagger 2.0"),
+        (b'{"swagger": "1.2"}', "Swagger 2.0"),
         (b'<description xmlns="http://www.w3.org/ns/wsdl"/>', "WSDL 2.0"),
         (b'<!DOCTYPE a [<!ENTITY e SYSTEM "file:///etc/passwd">]><a>&e;</a>', "DTD"),
         (b"[" * 100_000, "nested too deeply"),
@@ -197,7 +198,7 @@ def test_newer_description_keeps_corrections() -> None:
 
 
 def test_wsdl_with_document_and_rpc_operations() -> None:
-    proposal = propose(WSDL.encode())
+    proposal = propose(WSDL.encode(), identifiers=["person.code"])
     find, move = proposal.service.operations
     assert (find.path, find.soap_action, find.effect) == ("{urn:t}Find", "urn:f", "write")
     assert expressions(find.request_subjects) == ["//isikukood"]
@@ -223,8 +224,8 @@ def test_suffix_that_fastapi_generates_is_removed_from_the_name() -> None:
 
 def test_identifiers_are_recognized_by_whole_words() -> None:
     matches = IdentifierMatcher().matches
-    assert all(map(matches, ["inpBsn", "codiceFiscalePadre", "UID", "national_id", "公民身份号码"]))
-    assert not any(map(matches, ["className", "documentUid", "nationalIdType", "id", "hasSsn"]))
+    assert all(map(matches, ["inpBsn", "codiceFiscalePadre", "national_id", "公民身份号码"]))
+    assert not any(map(matches, ["className", "uid", "nationalIdType", "id", "hasSsn"]))
 
 
 @pytest.mark.skipif(not REAL.is_dir(), reason="the real descriptions are not on this machine")

@@ -142,7 +142,7 @@ def test_error_is_searched_at_any_depth(body: bytes, media_type: str, quoted: se
         b'"2"',
         b'{"id": 2, "id": 3}',
         b"{}" + b" " * 200,
-        b'{"a": {"id": {"value": 2}}}',
+        b'{"a": {"id": {"digits": 2}}}',
         b'{"id": 2.0}',
         b'{"id": "2\\u200e"}',
     ],

@@ -39,8 +39,8 @@ FORM = {
 
 async def upload_and_publish(visit: ConsoleClient) -> str:
     """Publish one corrected operation, and return the entry for node.toml."""
-    page = await visit(PAGE, name="persons", upload=b'{"swagger": "2.0"}')
-    assert page.status_code == 422 and "Convert it to OpenAPI 3" in page.text
+    page = await visit(PAGE, name="persons", upload=b'{"swagger": "1.2"}')
+    assert page.status_code == 422 and "is not an OpenAPI 3" in page.text
     page = await visit(PAGE, name="persons", upload=PERSONS)
     assert "json $.parents[*].ssn -> parents" in unescape(page.text)
     assert 'value="unpad" checked' in page.text
