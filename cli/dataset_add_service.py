@@ -70,7 +70,7 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
 def dataset_add_service(
     file: str, url: str, token: str | None, yes: bool, output: Output, **options: Any
 ) -> None:
-    """Publish the REST or SOAP service that the OpenAPI 3 or WSDL 1.1 file FILE describes.
+    """Publish the REST or SOAP service that the OpenAPI, Swagger or WSDL file FILE describes.
 
     Run it on the node's machine, as a user who may edit node.toml, with a steward's token. It lists
     the operations, whether they read or write, and where persons appear, and lets you correct

@@ -41,19 +41,40 @@ def is_general(name: str) -> bool:
     return _GENERAL.fullmatch(name.lower().strip("_")) is not None
 
 
+def matches_given(given: str, name: str, parent: str) -> bool:
+    """Return whether a name in an interface is one that the steward gave.
+
+    `card` also matches `spouseCard` and `card__in`, but a general name such as `code` does not
+    match `postalCode`. `owner.code` also matches `code` if its parent is `owner` or `owners`.
+    """
+    if name == given:
+        return True
+    name = _EQUALITY_SUFFIX.sub("", name)
+    if is_general(given):
+        return name.lower() == given.lower()
+    *containers, member = map(_fold, given.split("."))
+    if containers and _fold(name) == member:
+        return _fold(parent).removesuffix("s") == containers[-1].removesuffix("s")
+    words, folded = split_words(name), _fold(given)
+    return any(
+        "".join(words[start:]) in (folded, f"{folded}s")
+        for start in range(min(len(words), 20))
+        if not (start and _NOT_A_VALUE.fullmatch(words[start - 1]))
+    )
+
+
 class IdentifierMatcher:
     """Decides which parameters, members and elements identify persons.
 
     Args:
-        names: Further names of identifiers, which the steward knows. They also match at the end
-            of a longer name, unless they are general. `owner.code` is `code` inside `owner`.
+        names: Further names of identifiers, which the steward knows. See `matches_given`.
         accepts_keys: Whether names such as `personId` count. If there is also a national
             identifier, they are usually surrogate keys, with which no person signs in.
     """
 
     def __init__(self, names: Sequence[str] = (), *, accepts_keys: bool = False) -> None:
         self._generic = _CODES + _KEYS if accepts_keys else _CODES
-        self._given = {name: _fold(name) for name in names}
+        self._given = list(names)
         self._kinds: dict[tuple[str, str], list[str]] = {}
         self._found: Counter[str] = Counter()
         self._seen: Counter[str] = Counter()
@@ -77,33 +98,22 @@ class IdentifierMatcher:
         self._seen[name[:100]] += 1
         key = name, parent if self._given else ""
         if key not in self._kinds:
-            kinds = [given for given in self._given if self._is_given(given, name, parent)]
+            kinds = [given for given in self._given if matches_given(given, name, parent)]
             known = self._find_kind(split_words(name[:100]))
             self._kinds[key] = kinds or ([known] if known else [])
         self._found.update(self._kinds[key])
         return bool(self._kinds[key])
 
+    def matches_description(self, text: str) -> bool:
+        """Return whether a description is only a well-known name, such as "Aadhaar number"."""
+        folded = _fold(text[:100]).removeprefix("idnumber")  # "ID number" describes any key.
+        kinds = [kind for kind, pattern in _PATTERNS.items() if pattern.fullmatch(folded)]
+        self._found.update(kinds)
+        return bool(kinds)
+
     def has_matched(self, given: str) -> bool:
         """Return whether one of the steward's names has matched anything."""
         return given in self._found
-
-    def _is_given(self, given: str, name: str, parent: str) -> bool:
-        if name == given:
-            return True
-        name = _EQUALITY_SUFFIX.sub("", name)
-        if is_general(given):
-            return name.lower() == given.lower()
-        container, dot, member = given.rpartition(".")
-        if dot and _fold(name) == _fold(member):
-            return _fold(parent).removesuffix("s") == _fold(container.split(".")[-1]).removesuffix(
-                "s"
-            )
-        words, folded = split_words(name), self._given[given]
-        return any(
-            "".join(words[start:]) in (folded, f"{folded}s")
-            for start in range(min(len(words), 20))
-            if not (start and _NOT_A_VALUE.fullmatch(words[start - 1]))
-        )
 
     def _find_kind(self, words: list[str]) -> str | None:
         for start in range(len(words)):

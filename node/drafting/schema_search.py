@@ -6,7 +6,14 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from node.drafting.identifiers import IdentifierMatcher, is_general
-from node.drafting.json_schemas import SchemaReader, Shape, append_member, is_within
+from node.drafting.json_schemas import (
+    SchemaReader,
+    Shape,
+    append_member,
+    as_node,
+    as_text,
+    is_within,
+)
 
 WALK_MEMBERS_MAX = 2_000
 """After this many members of a message, a schema is no longer followed along every path to it."""
@@ -101,6 +108,9 @@ class SchemaSearch:
             return parent, name
         if matches(name, parent) or any(matches(n) for n in shape.type_names if not is_general(n)):
             return (parent, name) if parent and is_general(name) else (name,)
+        descriptions = (as_text(as_node(each).get("description")) for each in member.schemas)
+        if is_general(name) and any(map(self._matcher.matches_description, descriptions)):
+            return (parent, name) if parent else (name,)
         return ()
 
 

@@ -8,7 +8,7 @@ from lxml import etree
 from lxml.etree import _Element as Element
 
 from contracts.services import Operation, SubjectLocator
-from node.drafting.identifiers import IdentifierMatcher
+from node.drafting.identifiers import IdentifierMatcher, matches_given
 from node.drafting.interfaces import (
     Interface,
     InvalidDescription,
@@ -17,7 +17,6 @@ from node.drafting.interfaces import (
     StepBudget,
     UnsupportedOperation,
     describe_missing_file,
-    split_words,
 )
 
 WSDL = "{http://schemas.xmlsoap.org/wsdl/}"
@@ -105,7 +104,7 @@ class _WsdlReader:
         self._contents: dict[tuple[Element, str], _Contents] = {}
         self._names = [name for name in names if re.fullmatch(r"[^\W\d][\w.-]*", name)]
         declared = {each.get("name", "") for each in root.iter(*_DECLARATIONS)}
-        self._undeclared = [n for n in self._names if not any(_has_words(d, n) for d in declared)]
+        self._undeclared = [n for n in self._names if not any(_declares(d, n) for d in declared)]
         self._headers = {each.get("part") for each in root.iter(*(f"{s}header" for s in _SOAP))}
         # Schemas that are included in others lack a namespace, so local names are more reliable.
         self._definitions: dict[tuple[str, str], list[Element]] = {}
@@ -203,7 +202,9 @@ class _WsdlReader:
                     names = self._names
             # A cached definition takes a fraction of the time of other steps.
             self._budget.spend(1 + sum(1 + len(self._contents[each].uses) for each in seen) // 100)
-        return _to_locators(paths.union(*((f"//{name}", f"//@{name}") for name in names)))
+        for name in names:
+            paths |= {f"//{name}", f"//@{name}", f"//{'/'.join(filter(None, name.split('.')))}"}
+        return _to_locators(paths)
 
     def _get_contents(self, definition: Element, container: str) -> _Contents:
         """Read a definition only once, however many messages can reach it."""
@@ -259,10 +260,8 @@ class _WsdlReader:
         return is_simple and _strip_prefix(declaration.get("type", "")) != "boolean"
 
 
-def _has_words(name: str, sought: str) -> bool:
-    """Return whether consecutive words of a name spell another, in any case convention."""
-    letters = "_?".join(map(re.escape, "".join(split_words(sought))))
-    return re.search(f"_{letters}_", f"_{'_'.join(split_words(name))}_") is not None
+def _declares(element: str, given: str) -> bool:
+    return matches_given(given, element, parent=given.rpartition(".")[0])
 
 
 def _to_locators(paths: Iterable[str]) -> tuple[SubjectLocator, ...]:

@@ -147,6 +147,11 @@ def test_name_that_the_file_lacks_is_sought_in_every_response() -> None:
     assert find_persons(propose(content(obj(name="string")), "card"), {"card": "1"}) == {"1"}
 
 
+def test_general_name_counts_if_it_is_described_as_an_identifier() -> None:
+    schema = obj(UID={"description": "Aadhaar number"}, id={"description": "ID number"})
+    assert find_persons(propose(content(schema)), {"UID": "1", "id": "2"}) == {"1"}
+
+
 def test_document_alone_is_not_searched() -> None:
     assert propose(content(None, "application/pdf"), "card", path="/{card}").response_subjects == ()
 

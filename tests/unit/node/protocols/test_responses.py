@@ -272,3 +272,11 @@ def test_cursor_cannot_reveal_a_withheld_value(cursor: str) -> None:
 def test_link_that_repeats_the_query_does_not_confirm_a_guess() -> None:
     page = {"results": [{"income": 52000}], "next": "/p?q=52000"}
     assert release_page(page, query="q=52000")["next"] == "/p?q=52000"
+
+
+def test_fhir_identifier_is_tagged_and_json_schema_is_not() -> None:
+    parents = [{"id": [{"system": "urn:a", "value": "2"}]}, {"id": {"type": "string"}}]
+    _, subjects = release(json.dumps({"parents": parents}).encode(), ALL)
+    assert set(subjects) == {"1", "2"}
+    with pytest.raises(InvalidResponse):
+        release(b'{"parents": [{"id": {"type": "string", "text": "2"}}]}', ALL)
