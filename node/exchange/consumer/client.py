@@ -421,7 +421,7 @@ class Consumer:
             entry.tag_proofs = header.subjects.proofs
         stored = self._store_entry(attempt, entry)
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
-        head = None if parsed is None else read_head(parsed.operation, result)
+        head = None if parsed is None else read_head(parsed.call.method, result)
         receipt, height, leaf_index = await self._verifier.verify(
             request, grant, header, timeout_s, parsed, head
         )

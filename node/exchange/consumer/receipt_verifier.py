@@ -246,15 +246,15 @@ def verify_call(operation: Operation, receipt: Receipt, result: SpooledResult) -
         verify_file(receipt, result, rows=1, start=1)
 
 
-def read_head(operation: Operation, result: SpooledResult) -> ResponseHead:
-    """Return the head of a service's response.
+def read_head(method: str, result: SpooledResult) -> ResponseHead:
+    """Return the head of a service's response to a request with this HTTP method.
 
     Raises:
         ExchangeRefused: It is malformed, or has a reserved header, such as a cookie.
     """
     try:
         head = RESPONSE_HEAD.decode(result.chunk(0))
-        if build_response_head(operation, head.status, head.headers).headers == head.headers:
+        if build_response_head(method, head.status, head.headers).headers == head.headers:
             return head
     except (Malformed, InvalidResponse) as error:
         raise ExchangeRefused("malformed-response", str(error)) from None
