@@ -68,9 +68,9 @@ def compare(direct: Step, relayed: Step) -> Outcome:
     outcomes = set(map(_compare_calls, direct.calls, relayed.calls))
     if Outcome.HEADER_WITHHELD in outcomes:
         return Outcome.HEADER_WITHHELD
-    assert len(relayed.calls) == len(direct.calls)
     if Outcome.UNCONDITIONAL in outcomes:
         return Outcome.UNCONDITIONAL
+    assert len(relayed.calls) == len(direct.calls)
     is_filtered = Outcome.FILTERED in outcomes
     assert relayed.result == (_remove_field(direct.result) if is_filtered else direct.result)
     if Outcome.BODY_WITHHELD in outcomes:

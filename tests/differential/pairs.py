@@ -99,7 +99,7 @@ class Kinto(Pair):
     base_path = "/v1"
     description_path = "/__api__"
     credentials = ("admin", "the-servers-password")
-    variables = {"KINTO_PAGINATE_BY": "2"}
+    variables = {"KINTO_PAGINATE_BY": "2", "PYTHONHASHSEED": "0"}  # it lists sets in responses
 
     def _prepare_server(self, port: int) -> list[str | Path]:
         if not (self.directory / "config").exists():

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import cache
 
 import pytest
+from msgspec.structs import replace
 from support.interop_tools import REAL_SERVERS
 from support.requirements import needs_file
 from support.service_gateway import APPLICATION_TOKEN, PROVIDER, Gateway, run_gateway
@@ -212,6 +213,9 @@ def test_access_logs_list_exactly_the_calls_in_which_a_person_appears(
         for _, call in list_calls(trial.relayed)
         if "concordat-error" not in call.headers
     }
+    if service.startswith("kinto"):
+        # No person is located in a request body that has no schema. Such a call is a search.
+        calls = {receipt: replace(call, request_body="") for receipt, call in calls.items()}
     persons = {person for _, call in list_calls(trial.direct) for person in find_persons(call)}
     assert persons
     for person in sorted(persons):

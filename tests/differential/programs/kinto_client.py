@@ -26,9 +26,9 @@ client = Client(server_url=base_url, auth=RecordingAuth(authorization), **LOCATI
 
 
 def send_batch():
-    """Change nothing, so that the final state is the same if the batch is refused."""
+    """Change no value, so that the final state is the same if the batch is refused."""
     with client.batch() as batch:
-        batch.patch_record(id="r3", data={"district": "Hill"})
+        batch.patch_record(id="r1", data={"district": "Hill"})
         batch.patch_record(id="r4", data={"district": "Hill"})
     return batch.results()
 
@@ -48,7 +48,6 @@ step("filter with operator", lambda: client.get_records(in_card=[ADA, BEN]))
 step("select fields", lambda: client.get_records(_fields="card,name"))
 step("invalid query", lambda: client.get_records(_limit="many"))
 step("not modified", lambda: client.get_records(if_none_match=versions[-1]))
-step("batch", send_batch)
 
 step("sort by diagnosis", lambda: client.get_records(_sort="district,-diagnosis"))
 step("filter by diagnosis", lambda: client.get_records(like_diagnosis="*-a"))
@@ -71,5 +70,6 @@ step("delete", lambda: client.delete_record(id="r5"))
 step("changes since", lambda: client.get_records(_since=versions[-1]))
 step("create collection", lambda: client.create_collection(id="drafts"))
 step("delete collection", lambda: client.delete_collection(id="drafts"))
+step("batch", send_batch)
 
 finish([owner.get_collections(_since=0), owner.get_records(_since=0, _sort="id")])
