@@ -63,7 +63,8 @@ def normalize(run: Run) -> Run:
 
 def compare(direct: Step, relayed: Step) -> Outcome:
     """Classify two normalized steps. Raises AssertionError if they differ silently."""
-    if any("concordat-error" in call.headers for call in relayed.calls):
+    if errors := [call for call in relayed.calls if "concordat-error" in call.headers]:
+        assert errors[0].status in (400, 403, 404), "a failure of a node is not a refusal"
         return Outcome.REFUSED
     outcomes = set(map(_compare_calls, direct.calls, relayed.calls))
     if Outcome.HEADER_WITHHELD in outcomes:
