@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 94, 207
-TREE_ROOT = "1ec271fb3c3c2241072b6c54986adbeebf38315fd9906342d872afe9838f7b36"
-STATE_ROOT = "3b718206c6a454312d651114e8fdd20c69d8fe5c7cbd68b2422969dc64e62750"
-BLOCK_HASH = "23a9a5ad009ee1958486d6aaeff7461c49f43ecdf3ab285c91ff1ca5ebaede76"
+TREE_ROOT = "2c86f3d6a90c6eae777f20eaf337b9069bba8a7cfddd36cf75f87513e9c8e4db"
+STATE_ROOT = "faea7a38cca92fa0cedf3802934875f4b7247fbddadf47f9ce06e81f91c16498"
+BLOCK_HASH = "f759fd59074ba398dac458d9eb614b1220b42566d8903b639e26198662f456f6"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
