@@ -46,12 +46,10 @@ def classify_call(dataset: Dataset | Description, call: Call) -> AccessMode:
     return "lookup" if names_all_subjects or dataset.subject_field is None else "search"
 
 
-def list_receipt_modes(
-    dataset: Dataset | Description, operation: Operation, call: Call
-) -> set[AccessMode]:
+def list_receipt_modes(dataset: Dataset | Description, call: Call) -> set[AccessMode]:
     """Return the access modes that a call's receipt may state, depending on its response."""
     mode = classify_call(dataset, call)
-    return {mode, "search"} if operation.response_subjects else {mode}
+    return {mode} if dataset.subject_field is None else {mode, "search"}
 
 
 def naming_conditions(query: Query) -> list[Condition]:

@@ -426,7 +426,7 @@ def _read_call(request: RequestOpening, description: Description, terms: GrantRe
     # An opening does not show whether the response was an error, which can quote anybody.
     may_release_errors = all(each.name in request.fields for each in operation.response_fields)
     has_further_persons = bool(operation.response_subjects) or may_release_errors
-    modes = list_receipt_modes(description, operation, call)
+    modes = list_receipt_modes(description, call)
     return _Access(modes, frozenset(call.subjects), has_further_persons)
 
 

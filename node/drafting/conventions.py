@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from contracts.services import Operation, Parameter, SubjectLocator
-from node.drafting.envelopes import BUNDLE_MEMBERS
+from node.drafting.envelopes import FHIR_BUNDLE_MEMBERS
 from node.drafting.json_schemas import append_member
 
 _ODATA_OPTIONS = {"$filter", "$top", "$skip", "$orderby", "$count", "$inlinecount"}
@@ -15,7 +15,7 @@ _ODATA_PAGING = ("$skip", "$skiptoken")
 _FHIR_SEARCH = re.compile("(.*)/[A-Z][A-Za-z]+(/_search)?")
 _FHIR_OPTIONS = ("_count", "_elements", "_format", "_offset", "_sort", "_summary", "_total")
 _HAPI_PAGING = ("_bundletype", "_getpages", "_getpagesoffset", "_pretty")
-_BUNDLE_PATHS = tuple(append_member("$", name) for name in BUNDLE_MEMBERS)
+_BUNDLE_PATHS = tuple(append_member("$", name) for name in FHIR_BUNDLE_MEMBERS)
 
 
 def add_odata_paging(operation: Operation) -> Operation:

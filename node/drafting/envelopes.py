@@ -45,7 +45,7 @@ class _Convention(NamedTuple):
     paging: tuple[str, ...]
 
 
-BUNDLE_MEMBERS = ("resourceType", "type", "total", "link")
+FHIR_BUNDLE_MEMBERS = ("resourceType", "type", "total", "link")
 """The paging members of a FHIR Bundle."""
 
 _SPRING_MEMBERS = (
@@ -54,7 +54,7 @@ _SPRING_MEMBERS = (
 )
 _ODATA_MEMBERS = ("@odata.nextLink", "@odata.count", "@odata.context", "@odata.deltaLink")
 _CONVENTIONS = (
-    _Convention("entry", ("resourceType", "link"), BUNDLE_MEMBERS),
+    _Convention("entry", ("resourceType", "link"), FHIR_BUNDLE_MEMBERS),
     _Convention("content", ("totalElements", "totalPages", "pageable", "last"), _SPRING_MEMBERS),
     _Convention("data", ("included", "jsonapi"), _UNDECLARED),
     _Convention("value", (), (*_ODATA_MEMBERS, "odata.nextLink", "nextLink")),

@@ -13,6 +13,7 @@ from node.protocols.xml import XmlDocument
 
 _WORD = r"[\w!#$%&'*+.^`|~-]+"
 _PARAMETER = re.compile(rf'[ \t]*;[ \t]*(?:({_WORD})=(?:({_WORD})|"([^"\\]*)"))?')
+_CHARSET_MENTION = re.compile(r"(?i)charset[\s*\d]*=")  # Also as in RFC 2231, or inside quotes.
 _MALFORMED_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _ASCII_SUPERSETS = ("us-ascii", "iso-8859-1", "windows-1252")
 # Express and PHP ignore what follows the first 1,000 parameters, and Express counts empty ones. The
@@ -66,6 +67,8 @@ def parse_media_type(header: str) -> MediaType:
         position = match.end()
     if position < len(header) or not re.fullmatch(f"(?:{_WORD}(?:/{_WORD})?)?", name):
         raise invalid_call("a media type is malformed or repeats a parameter")
+    if len(_CHARSET_MENTION.findall(header)) > ("charset" in parameters):
+        raise invalid_call("some services would read another charset; write charset=utf-8 once")
     return MediaType(name.lower(), parameters)
 
 

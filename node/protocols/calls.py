@@ -8,7 +8,11 @@ from contracts.exchanges import QUERY_BYTES_MAX
 from contracts.services import Call, Operation, SubjectLocator, encode_call
 from node.protocols import rest, soap
 from node.protocols.headers import check_request_headers, select_request_headers
-from node.protocols.identifiers import may_match_others, read_named_identifiers
+from node.protocols.identifiers import (
+    get_exact_identifier,
+    may_match_others,
+    read_named_identifiers,
+)
 from node.protocols.json import InvalidJson
 from node.protocols.messages import HttpRequest, ParsedRequest, invalid_call
 from node.protocols.urls import check_base_url
@@ -38,10 +42,10 @@ def parse_request(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
         raise invalid_call(str(error)) from None
     operation = match.operation
     headers = select_request_headers(operation, request, ["soapaction"] if is_soap else [])
-    naming = {
+    subject_headers = {
         each.expression.lower() for each in operation.request_subjects if each.location == "header"
     }
-    values = [*match.values, *((name, value) for name, value in headers if name in naming)]
+    values = [*match.values, *((name, value) for name, value in headers if name in subject_headers)]
     spellings = {
         spelling
         for source, value in values
@@ -64,9 +68,8 @@ def parse_request(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
     )
     if len(encode_call(call)) > QUERY_BYTES_MAX:
         raise invalid_call(f"the URL, headers and identifiers exceed {QUERY_BYTES_MAX} bytes")
-    return ParsedRequest(
-        operation, call, request.body, match.xroad, frozenset(spellings), match.undeclared
-    )
+    exact = frozenset(get_exact_identifier(value) for _, value in values) - {""}
+    return ParsedRequest(operation, call, request.body, match.xroad, exact, match.undeclared)
 
 
 def named_subjects(dataset: Dataset, parsed: ParsedRequest, fields: Sequence[str]) -> Subjects:

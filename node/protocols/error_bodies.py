@@ -38,7 +38,7 @@ _KEPT_HEADERS = ("allow", "retry-after")
 """The headers that a replaced error keeps. Any other could repeat what its body said."""
 
 _BODY_HEADERS = ("content-disposition", "content-language", "content-type")
-_LOWERCASE_WORD = re.compile(r"\s[a-z]{2}")
+_SENTENCE = re.compile(r"\s[a-z]{2}|\A\D+[.!。]\Z")
 
 
 def replace_body(dataset: Dataset, parsed: ParsedRequest, head: ResponseHead) -> ReleasedResponse:
@@ -136,4 +136,4 @@ def _read_identifiers(dataset: Dataset, values: Iterable[object]) -> set[str]:
 
 def _is_message(value: object) -> bool:
     """Recognize a message in an identifier's place, such as "This field is required."."""
-    return isinstance(value, str) and _LOWERCASE_WORD.search(value.strip()) is not None
+    return isinstance(value, str) and _SENTENCE.search(value.strip()) is not None

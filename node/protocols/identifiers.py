@@ -22,9 +22,9 @@ _FHIR_MEMBER = re.compile("_?(id|extension|use|type|system|value|period|assigner
 _SCHEMA_KEYWORD = re.compile(
     "type|title|description|format|pattern|(min|max)(Length|imum)|nullable|readOnly|default|examples?"
 )
-_ODATA_STRING = re.compile(r"(?:\w+=)?'([^']+)'")
+_ODATA_STRING = re.compile(r"'([^']+)'")
 _HYPERLINK = re.compile(
-    r"(?:https?://[\w:.@-]+)?(?:/[\w.-]+)+/([\w.-]+?)(?:\.[a-z]+)?/?(?:\?format=\w+)?"
+    r"(?:https?://[\w:.@-]+)?(?:/[\w.-]+)+/([\w.-]+?)(?:\.(?:json|xml|api|html|csv|yaml))?/?(?:\?format=\w+)?"
 )
 """A link to a person's resource, as in Django REST framework's hyperlinked relations."""
 
@@ -45,6 +45,8 @@ def read_named_identifiers(dataset: Dataset, source: str, value: object) -> list
     if isinstance(value, Number) and value.text.isdigit() and value <= _EXACT_INTEGER_MAX:
         value = value.text
     if isinstance(value, str):
+        if value.startswith(f"{source}='"):  # OData's long form of a key
+            value = value.removeprefix(f"{source}=")
         tokens = value.split(",")
         if not all(map(_FHIR_TOKEN.fullmatch, tokens)):
             tokens = [value]
@@ -55,6 +57,11 @@ def read_named_identifiers(dataset: Dataset, source: str, value: object) -> list
         f"{source} names a person: write the identifier as one string without spaces, commas or "
         "wildcards, and a numeric one in plain digits"
     )
+
+
+def get_exact_identifier(value: object) -> str:
+    """Return what a consent must match. With a system or type, `123` may be somebody else."""
+    return value.text if isinstance(value, Number) else str(value).strip("'")
 
 
 def may_match_others(spelling: str) -> bool:

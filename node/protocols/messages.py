@@ -90,14 +90,14 @@ class ParsedRequest:
         call: What is committed to and forwarded. It has only the allowed headers.
         body: The request body, unchanged.
         xroad: The X-Road headers in a SOAP envelope, if it has any.
-        spellings: The identifiers of `call.subjects` as they are written, before normalization.
+        raw_identifiers: `call.subjects` as they are written, before normalization.
     """
 
     operation: Operation
     call: Call
     body: bytes
     xroad: XRoadHeader | None = None
-    spellings: frozenset[str] = frozenset()
+    raw_identifiers: frozenset[str] = frozenset()
     undeclared: tuple[Undeclared, ...] = ()
 
 

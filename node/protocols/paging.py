@@ -6,7 +6,7 @@ a safeguard and not a proof: it misses short values, and those in another format
 
 import base64
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from urllib.parse import unquote, unquote_plus
 
@@ -22,17 +22,20 @@ _PAGING_HEADER = re.compile(
     r"(x-)?(wp-|ms-)?(total(-?(count|records|objects|results|items|pages))?|pagination(-.*)?"
     r"|(next|prev|previous|current|per)-(page|cursor)|page(-(size|count|number))?|continuation)"
 )
-_COUNT_OR_OFFSET = re.compile(r"(?i)count|total|(getpages)?offset|skip|pages?|size|limit|top|index")
-_CURSOR = re.compile(r"(?i)token|cursor|after|before")
+_COUNT_OR_OFFSET = re.compile(
+    "(x|xwp|odata)?(page|pagination|getpages|per|next|prev|previous|current|last)?"
+    "(page|size|number|limit|offset|skip|top|count|start(index)?"
+    "|total(count|pages|items|elements|results|records|objects)?)"
+)
+"""Whole names without their punctuation, because `total_income` is no count."""
 _LINK = re.compile(r'<([^<>]*)>((?:[^,"<]|"[^"]*")*)')
 _PAGING_RELATION = re.compile(r'(?i);\s*rel="?(next|prev|previous|first|last)(?![\w-])')
 
 
 def is_count_or_offset(name: str, value: str) -> bool:
     """Return whether a parameter, header or member is a number such as `offset=20`."""
-    words = re.findall(r"[A-Z]?[a-z]+", name)
-    has_name = any(map(_COUNT_OR_OFFSET.fullmatch, words)) and not _CURSOR.search(name)
-    return has_name and value.isdigit()
+    letters = re.sub(r"[\W_]", "", name.lower())
+    return value.isdigit() and _COUNT_OR_OFFSET.fullmatch(letters) is not None
 
 
 def select_paging_value(name: str, value: str) -> str:
@@ -45,32 +48,40 @@ def select_paging_value(name: str, value: str) -> str:
 
 
 def reveals_value(
-    paging: Iterable[tuple[str, str]], withheld: Iterable[str], *, request: str
+    paging: Iterable[tuple[str, str]], withheld: Collection[str], *, request_url: str
 ) -> bool:
     """Return whether a link or cursor contains one of the withheld values.
 
     Args:
         paging: The names and values of a response's paging headers and paging members.
-        request: The request's URL and body. Their values are ignored, because links repeat them: a
-            refusal would tell the consumer that it has guessed a withheld value.
+        request_url: The path and query. What a link repeats from them in the same parameter is
+            ignored: a refusal would tell the consumer that it has guessed a withheld value.
     """
-    cursors = _decode("\n".join(_iter_cursors(paging)))
-    found = [value for value in withheld if _contains(cursors, value)]
-    sent = _decode(request).casefold() if found else ""
-    return any(value.casefold() not in sent for value in found)
+    sent = _split_url(request_url)
+    for name, cursor in set(_iter_cursors(paging)):
+        decoded = _decode(cursor)
+        found = [value for value in withheld if _contains(decoded, value)]
+        repeated = _decode("\n".join(value for each, value in sent if each == name)).casefold()
+        if any(value.casefold() not in repeated for value in found):
+            return True
+    return False
 
 
-def _iter_cursors(paging: Iterable[tuple[str, str]]) -> Iterator[str]:
-    """Yield the values that are not counts. Of a URL, these are its parameters and last segment."""
+def _iter_cursors(paging: Iterable[tuple[str, str]]) -> Iterator[tuple[str, str]]:
+    """Yield the names and values that are not counts, with each link split into its parts."""
     for name, value in paging:
-        if is_count_or_offset(name, value) or name == "content-range":
+        if name == "content-range":
             continue
         for text in [url for url, _ in _LINK.findall(value)] or [value]:
-            path, _, query = text.partition("?")
-            yield path.rpartition("/")[2] if query or "://" in path else path
-            for parameter, _, cursor in (pair.partition("=") for pair in query.split("&")):
-                if not is_count_or_offset(parameter, cursor):
-                    yield cursor
+            parts = _split_url(text) if "?" in text or "://" in text else [(name, text)]
+            yield from (part for part in parts if not is_count_or_offset(*part))
+
+
+def _split_url(url: str) -> list[tuple[str, str]]:
+    """Return a URL's last segment under the name `/`, and its parameters with encoded values."""
+    path, _, query = url.partition("?")
+    pairs = (pair.partition("=") for pair in query.split("&"))
+    return [("/", path.rpartition("/")[2]), *((unquote(name), value) for name, _, value in pairs)]
 
 
 def _decode(text: str) -> str:

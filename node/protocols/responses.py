@@ -21,7 +21,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from contracts.access_modes import classify_call
-from contracts.services import ResponseHead, SubjectLocator
+from contracts.services import ResponseHead, SubjectLocator, get_operation_name
 from node.protocols import error_bodies, paging, soap
 from node.protocols.bodies import (
     get_media_type,
@@ -33,7 +33,7 @@ from node.protocols.bodies import (
     read_whole_body,
 )
 from node.protocols.calls import get_fields_about, named_subjects
-from node.protocols.headers import build_response_head, restrict_response_head
+from node.protocols.headers import build_response_head, restrict_response_head, withhold_headers
 from node.protocols.identifiers import read_found_identifier
 from node.protocols.json import (
     FilteredJson,
@@ -51,6 +51,7 @@ from node.protocols.xml import InvalidXml, XmlDocument
 _DEFAULT_TYPES = ("", "text/html", "text/plain")
 """What frameworks send if the program sets no media type, whether for a message or for JSON."""
 
+_NOT_JSON = object()
 _UNREADABLE = (CallRefused, InvalidJson, InvalidResponse, InvalidXml)
 
 
@@ -98,15 +99,17 @@ class ResponseReader:
         """
         restrictions = self._restrictions
         head = build_response_head(self._parsed.call.method, status, headers)
-        if not restrictions.is_whole:
+        if not restrictions.is_unrestricted:
             head = restrict_response_head(
                 self._operation, head, is_filtered=restrictions.is_filtered
             )
+        if restrictions.withheld_fields and self._parsed.call.method == "HEAD":
+            head = _withhold_cursors(head)
         if status == 304:  # It has no body, and its headers describe the client's copy.
             return ReleasedResponse(head, iter(()))
-        if status >= 300 and not restrictions.is_whole:
+        if status >= 300 and not restrictions.is_unrestricted:
             return error_bodies.replace_body(self._dataset, self._parsed, head)
-        if self._dataset.subject_field is None and not restrictions.is_filtered:
+        if self._dataset.subject_field is None and not restrictions.withheld_fields:
             return ReleasedResponse(head, body)
         try:
             return self._inspect(head, body)
@@ -123,9 +126,14 @@ class ResponseReader:
             return self._read_error(head, body)
         if self._dataset.service.protocol == "soap":
             return self._read_soap(head, body)
-        if self._locators or self._restrictions.is_filtered:
+        if self._locators or self._restrictions.is_filtered or self._is_undeclared_page(head):
             return self._read_rest(head, body)
         return ReleasedResponse(head, body)
+
+    def _is_undeclared_page(self, head: ResponseHead) -> bool:
+        """A framework can render any response as a page, with forms that list other records."""
+        media_type = get_media_type(head.content_type)
+        return "html" in media_type and media_type not in self._operation.document_types
 
     def _only_accompanies_status(self, head: ResponseHead) -> bool:
         is_message = get_media_type(head.content_type) in _DEFAULT_TYPES
@@ -146,30 +154,37 @@ class ResponseReader:
             return ReleasedResponse(head, iter([data]))
         if locations == {"xml"}:
             return self._release_unread(head, body)
-        document: Any = ""
-        if syntax == "json":
-            data = read_whole_body(body, self._parse_bytes_max)
-            document, body = parse_json_response(data, content_type), iter([data])
-        elif get_media_type(content_type) in _DEFAULT_TYPES:
-            data, body = peek_body(body, self._parse_bytes_max)
-            with suppress(*_UNREADABLE):
-                if len(data) <= self._parse_bytes_max:
-                    document = parse_json_response(data, content_type)
-        if not isinstance(document, dict | list | bool | None):
-            return self._release_unread(head, body)
+        document, body = self._try_parse_json(content_type, body)
         if isinstance(document, dict | list):
             self._tag_json(document)
-            if is_filtered:
-                return self._filter(head, document)
-        return ReleasedResponse(head, body)
+            return self._filter(head, document) if is_filtered else ReleasedResponse(head, body)
+        if isinstance(document, bool | None):
+            return ReleasedResponse(head, body)
+        return self._release_unread(head, body)
+
+    def _try_parse_json(
+        self, content_type: str, body: Iterator[bytes]
+    ) -> tuple[Any, Iterator[bytes]]:
+        """Return the document or `_NOT_JSON`, and the whole body again."""
+        if get_syntax(content_type) == "json":
+            data = read_whole_body(body, self._parse_bytes_max)
+            return parse_json_response(data, content_type), iter([data])
+        if get_media_type(content_type) in _DEFAULT_TYPES:
+            data, body = peek_body(body, self._parse_bytes_max)
+            if len(data) <= self._parse_bytes_max:
+                with suppress(*_UNREADABLE):
+                    return parse_json_response(data, content_type), body
+        return _NOT_JSON, body
 
     def _release_unread(self, head: ResponseHead, body: Iterator[bytes]) -> ReleasedResponse:
         """Release a body that no locator can read, or raise CallRefused."""
         restrictions, operation = self._restrictions, self._operation
         media_type = get_media_type(head.content_type)[:100]
         problem = f"the node cannot read this response ({media_type or 'no media type'})"
-        if restrictions.is_filtered:
-            amendment = restrictions.suggest_amendment(f"--field {operation.name}")
+        may_have_withheld = restrictions.is_filtered or self._is_undeclared_page(head)
+        if restrictions.withheld_fields and may_have_withheld:
+            filtered_operation = get_operation_name(restrictions.withheld_fields[0].name)
+            amendment = restrictions.suggest_amendment(f"--field {filtered_operation}")
             detail = f"{problem} to remove the withheld fields; accept JSON instead. {amendment}"
             raise CallRefused("field-not-granted", detail)
         if restrictions.by_consent:
@@ -210,8 +225,8 @@ class ResponseReader:
         removed = (text for _, text in iter_texts(filtered.removed_from_items))
         withheld = {text for text in removed if granted[text] <= 0}
         call = self._parsed.call
-        request = f"{call.path}?{call.query}\n{self._parsed.body.decode(errors='replace')}"
-        if paging.reveals_value([*in_head, *in_body], withheld, request=request):
+        url = f"{call.path}?{call.query}"
+        if paging.reveals_value([*in_head, *in_body], withheld, request_url=url):
             raise CallRefused(
                 "field-not-granted",
                 "the service's paging link contains a withheld value; sort by a granted field. "
@@ -224,7 +239,7 @@ class ResponseReader:
             head.content_type, body, parse_bytes_max=self._parse_bytes_max
         )
         if envelope and soap.is_fault(envelope):
-            if not (self._restrictions.is_whole and self._tag_fault(envelope)):
+            if not (self._restrictions.is_unrestricted and self._tag_fault(envelope)):
                 return error_bodies.replace_body(self._dataset, self._parsed, head)
         elif envelope:
             self._tag_xml(envelope)
@@ -270,6 +285,16 @@ class ResponseReader:
         for value in values:
             if identifier := read_found_identifier(self._dataset, value):
                 self.subjects[identifier] = self.subjects.get(identifier, about) | about
+
+
+def _withhold_cursors(head: ResponseHead) -> ResponseHead:
+    """Without the items, the node cannot tell whether a cursor has one of their withheld values."""
+    cursors = {
+        name
+        for name, value in head.headers
+        if paging.select_paging_value(name, value) and not paging.is_count_or_offset(name, value)
+    }
+    return withhold_headers(head, lambda name: name in cursors and name != "content-range")
 
 
 def _encode_json(text: str, charset: str) -> bytes:

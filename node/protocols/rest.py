@@ -127,7 +127,9 @@ def _check_encoded_slashes(service: Service, operation: Operation, segments: Seq
     for locator in operation.request_subjects:
         if locator.location == "path" and locator.expression in shifted:
             raise invalid_call(f"%2F in or before {locator.expression} could name another person")
-    if operation.closed or _rank_templates(service, decoded).keys() - {operation.path}:
+    if operation.closed:
+        raise invalid_call(f"the provider's steward has closed {operation.name}, so %2F is refused")
+    if _rank_templates(service, decoded).keys() - {operation.path}:
         raise invalid_call("the service could read %2F as a slash, and select another operation")
 
 
@@ -203,7 +205,9 @@ def _is_exact(operation: Operation, segments: Sequence[str]) -> bool:
 def _read_body(candidates: Sequence[Operation], request: HttpRequest) -> Body:
     """Parse the body. A malformed one is left to the service if the node needs nothing from it."""
     content_type = dict(request.headers).get("content-type", "")
-    charset = parse_media_type(content_type).charset if request.body else ""
+    charset = parse_media_type(content_type).charset
+    if request.query and charset not in JSON_CHARSETS:
+        raise invalid_call("some services decode the query in the body's charset; use UTF-8")
     try:
         return parse_body(request.body, content_type)
     except (CallRefused, InvalidJson):
@@ -255,10 +259,12 @@ def _get_member(body: Body, name: str) -> list[object]:
 def _parse_query(operation: Operation, text: str) -> dict[str, list[str]]:
     """Return the values of each parameter, still encoded."""
     pairs = split_query(text)
-    naming = {each.expression for each in operation.request_subjects if each.location == "query"}
+    subject_parameters = {
+        each.expression for each in operation.request_subjects if each.location == "query"
+    }
     before_semicolons = len(split_query(text.replace(";", "%3B")))
     for name, _ in pairs[before_semicolons:]:
-        if name in naming:
+        if name in subject_parameters:
             raise invalid_call(f"only some services would read {name} after a semicolon; use &")
     query: dict[str, list[str]] = {}
     for name, value in pairs:
@@ -324,7 +330,7 @@ def _check_form_names(operation: Operation, form: Body) -> None:
             continue
         parts = {fold_parameter(name), *map(fold_name, re.findall(r"[\w-]+", name))}
         if not re.fullmatch(r"\w[\w.\[\]-]*", name) or parts & words:
-            raise invalid_call("a form field has a nested or unusual name; send JSON instead")
+            raise invalid_call(f"the form field {name[:100]!r} could name a person; send JSON")
 
 
 def _find_values(

@@ -29,6 +29,8 @@ _NAMES_MAX = 10
 _FIELD_SELECTION = re.compile(r"[$_]?(fields(\[\w+\])?|select|elements|expand)=[\w.,/ -]*")
 """A parameter that only selects members. The response is filtered whatever it lists."""
 
+_EXPRESSION_PARAMETER = re.compile("(?i)sort|order|filter|where|query|select|field|group")
+
 _OPERATOR = re.compile(
     r"\A(min|max|[gl]te?|eq|in|not|exclude|like|has|contains|from|to)"
     r"|(min|max|[gl]te?|eq|ne|in|like|contains|from|to|before|after|asc|desc)\Z"
@@ -79,7 +81,7 @@ class CallRestrictions:
         return [field for field in fields if field.name not in granted]
 
     @property
-    def is_whole(self) -> bool:
+    def is_unrestricted(self) -> bool:
         """Whether the consumer may receive anything that the operation returns."""
         return not (self.by_consent or self.withheld_fields)
 
@@ -110,7 +112,7 @@ class CallRestrictions:
 
     def may_tag_others(self, status: int) -> bool:
         """Return whether a response's receipts may have persons whom the request does not name."""
-        releases_error_body = status >= 300 and status != 304 and self.is_whole
+        releases_error_body = status >= 300 and status != 304 and self.is_unrestricted
         return bool(self.operation.response_subjects) or releases_error_body
 
     def suggest_amendment(self, options: str) -> str:
@@ -147,25 +149,24 @@ class CallRestrictions:
         )
 
     def _check_modes(self, parsed: ParsedRequest) -> None:
-        call = parsed.call
-        is_search = classify_call(self.dataset, call) == "search"
-        if is_search and "search" not in self.terms.modes:
-            reason = "the grant does not allow search"
-        elif (call.subjects or not is_search) and "lookup" not in self.terms.modes:
-            reason = "the grant does not allow lookup"
-            is_search = False
-        else:
-            return
+        mode = classify_call(self.dataset, parsed.call)
         amendment = self.suggest_amendment("--mode lookup --mode search")
-        if is_search and call.subjects and parsed.undeclared:
-            detail = self._explain_undeclared(parsed, "so the call could name anybody")
-            raise CallRefused("mode-not-granted", f"{reason}. {amendment}. Or: {detail}")
-        if is_search and call.subjects:
-            reason = f"an identifier could match other persons, and {reason}"
-        elif is_search:
-            sources = " or ".join(each.expression for each in self.operation.request_subjects[:5])
-            reason = f"the call names no person{sources and ' in '}{sources}, and {reason}"
-        raise CallRefused("mode-not-granted", f"{reason}. {amendment}")
+        if (parsed.call.subjects or mode == "lookup") and "lookup" not in self.terms.modes:
+            raise CallRefused("mode-not-granted", f"the grant does not allow lookup. {amendment}")
+        if mode not in self.terms.modes:
+            detail = f"the grant does not allow search. {amendment}. {self._explain_search(parsed)}"
+            raise CallRefused("mode-not-granted", detail)
+
+    def _explain_search(self, parsed: ParsedRequest) -> str:
+        if parsed.undeclared and parsed.call.subjects:
+            cause = self._explain_undeclared(parsed, "so it could name anybody")
+        elif parsed.call.subjects:
+            cause = "an identifier could match other persons"
+        elif sources := [each.expression for each in self.operation.request_subjects[:5]]:
+            cause = f"it names no person in {' or '.join(sources)}"
+        else:
+            cause = "it names no person"
+        return f"The call is a search because {cause}"
 
     def _check_patch(self, parsed: ParsedRequest) -> None:
         content_type = dict(parsed.call.headers).get("content-type", "").lower()
@@ -183,11 +184,14 @@ class CallRestrictions:
         operation = self.operation
         granted = _index_by_member(f for f in operation.response_fields if f.name in self.fields)
         withheld = _index_by_member(self.withheld_fields)
-        naming = {each.expression for each in operation.request_subjects}
+        subject_parameters = {each.expression for each in operation.request_subjects}
         for name, encoded in split_query(query):
             value = percent_decode(encoded.replace("+", " "))
-            text = f"{name}={value}"
-            if name in naming or is_count_or_offset(name, value):
+            # The value of a filter on a granted field is data, even if it reads like a name.
+            is_filter = fold_name(name) in granted and not _EXPRESSION_PARAMETER.search(name)
+            text = name if is_filter else f"{name}={value}"
+            is_paging = is_count_or_offset(name, value) and "total" not in name.lower()
+            if name in subject_parameters or is_paging:
                 continue
             if _FIELD_SELECTION.fullmatch(text):
                 continue

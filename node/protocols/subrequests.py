@@ -1,8 +1,7 @@
 """Reads a REST call from the subrequest of a reverse proxy, which shows neither body."""
 
-import re
-
 from contracts.catalogue import Dataset
+from contracts.service_rules import erase_variable_names
 from contracts.services import Call, Operation, Service
 from node.protocols.bodies import get_media_type
 from node.protocols.calls import parse_request
@@ -67,4 +66,4 @@ def _may_be_changed_by_body(service: Service, operation: Operation) -> bool:
 
 
 def _get_route(operation: Operation) -> tuple[str, str]:
-    return operation.method, re.sub(r"\{[^{}]*\}", "{}", operation.path)
+    return operation.method, erase_variable_names(operation.path)

@@ -235,7 +235,7 @@ def _expect_for_call(
         # The tags stay closed if an error quotes further persons. A write has a second receipt.
         may_find_others = restrictions.may_tag_others(head.status)
     subjects = {} if may_find_others else calls.named_subjects(dataset, call, restrictions.fields)
-    return _Expected(CALL_MEDIA_TYPE, list_receipt_modes(dataset, operation, call.call), subjects)
+    return _Expected(CALL_MEDIA_TYPE, list_receipt_modes(dataset, call.call), subjects)
 
 
 def verify_call(operation: Operation, receipt: Receipt, result: SpooledResult) -> None:

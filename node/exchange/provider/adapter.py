@@ -15,7 +15,7 @@ class Adapter(ABC):
     Attributes:
         timeout_s: How long `fetch` may take.
         named: The identifiers that the request names.
-        spellings: For a service call, the same before normalization. Each needs its own consent.
+        raw_identifiers: For a service call, the same as written. Each needs its own consent.
         subjects: The accessed fields about each data subject found so far, by identifier.
         may_find_others: Whether a request that names persons can have further data subjects.
         has_data: Whether the source has returned data, after which a failure needs a receipt.
@@ -28,7 +28,7 @@ class Adapter(ABC):
         self.mode: AccessMode = mode
         self.timeout_s = timeout_s
         self.named: frozenset[str] = frozenset()
-        self.spellings: frozenset[str] = frozenset()
+        self.raw_identifiers: frozenset[str] = frozenset()
         self.subjects: Mapping[str, frozenset[str]] = {}
         self.may_find_others = False
         self.has_data = False

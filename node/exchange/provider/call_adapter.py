@@ -74,7 +74,7 @@ class CallAdapter(Adapter):
         self.named = frozenset(reader.subjects)
         self.may_find_others = bool(parsed.operation.response_subjects)
         self.must_finish = True
-        self.spellings = parsed.spellings
+        self.raw_identifiers = parsed.raw_identifiers
 
     @tracing.traced("call service")
     def fetch(self, result: SpooledResult) -> int:

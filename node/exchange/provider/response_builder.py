@@ -295,7 +295,7 @@ class ResponseBuilder:
             adapter = await self._create_adapter(request, grant, dataset)
         if not needs_consent(self._node.executed_view(), grant.request, dataset):
             return await self._read(request, grant, dataset, adapter)
-        named = adapter.named if dataset.service is None else adapter.spellings
+        named = adapter.named if dataset.service is None else adapter.raw_identifiers
         try:
             consents = await self._consents.find_active(grant, named)
         except Unavailable as error:

@@ -66,7 +66,7 @@ class _NamedSubjects(Adapter):
     def __init__(self, call: CallAdapter) -> None:
         super().__init__(media_type=call.media_type, mode=call.mode, timeout_s=call.timeout_s)
         self.named = call.named
-        self.spellings = call.spellings
+        self.raw_identifiers = call.raw_identifiers
         self.subjects = dict(call.subjects)
         self.may_find_others = call.may_find_others
 

@@ -234,12 +234,12 @@ def test_neither_node_trusts_the_others_account_of_a_call(
 
     async def dishonest_provider(world: World) -> None:
         fetch = CallAdapter.fetch
-        lies: list[tuple[str, Any, str]] = [
-            ("mode", "search", "access mode"),
-            ("media_type", "text/csv", "media type"),
-            ("subjects", {UNKNOWN: frozenset(["get_certificate"])}, "data subjects"),
+        lies: list[tuple[str, str, Any, str]] = [
+            ("/persons?name=Sample", "mode", "lookup", "access mode"),
+            (CERTIFICATE, "media_type", "text/csv", "media type"),
+            (CERTIFICATE, "subjects", {UNKNOWN: frozenset(["get_certificate"])}, "data subjects"),
         ]
-        for name, value, complaint in lies:
+        for url, name, value, complaint in lies:
 
             def lie(adapter: CallAdapter, result: Any, it: Any = (name, value)) -> int:
                 rows = fetch(adapter, result)
@@ -248,7 +248,7 @@ def test_neither_node_trusts_the_others_account_of_a_call(
 
             with monkeypatch.context() as patch:
                 patch.setattr(CallAdapter, "fetch", lie)
-                assert complaint in (await world.refusal_of(CERTIFICATE)).detail
+                assert complaint in (await world.refusal_of(url)).detail
         cookie = encode(ResponseHead(200, (("set-cookie", "session=1"),)))
         for target, value, complaint in [
             ("provider.call_adapter.encode", lambda _: cookie, "reserved header"),

@@ -264,7 +264,7 @@ def test_withheld_member_is_removed_from_an_undeclared_structure() -> None:
 def test_cursor_cannot_reveal_a_withheld_value(cursor: str) -> None:
     page, url = {"results": [{"income": 52000}]}, f"http://service/p?cursor={cursor}"
     with pytest.raises(CallRefused, match="paging link"):
-        release_page(page | {"next": url})
+        release_page(page | {"next": url}, query="guesses=51000,52000")
     with pytest.raises(CallRefused, match="paging link"):
         release_page(page, link=f"<{url}>; rel=next")
 
@@ -280,3 +280,15 @@ def test_fhir_identifier_is_tagged_and_json_schema_is_not() -> None:
     assert set(subjects) == {"1", "2"}
     with pytest.raises(InvalidResponse):
         release(b'{"parents": [{"id": {"type": "string", "text": "2"}}]}', ALL)
+
+
+def test_response_to_head_keeps_its_counts_but_no_cursor() -> None:
+    reader = build_reader(replace(LIST, method="HEAD"), ("get", "get.name"))
+    head, _ = reader.read(200, [("next-page", "/p?after=52000"), ("total-records", "3")], iter(()))
+    assert head.headers == (("total-records", "3"),)
+
+
+def test_undeclared_page_is_no_lookup_even_without_response_locators() -> None:
+    reader = build_reader(replace(GET, response_subjects=(), response_fields=()), ("get",))
+    with pytest.raises(CallRefused, match="mode-not-granted"):
+        reader.read(200, [("content-type", "text/html")], iter([b"<option>2</option>"]))

@@ -296,6 +296,9 @@ def test_ambiguous_json_is_refused(members: str) -> None:
         ("POST /notices", '{"id":"1"}', f"{JSON}; charset=utf-7; charset=utf-8"),
         ("POST /notices", '{"id":"1"}', f"{JSON}, {FORM}"),
         ("POST /notices", '{"id":"1"}', "text/plain"),
+        ("POST /notices", '{"id":"1","+AGk-d":"2"}', f"{JSON}; charset*=utf-8''utf-7"),
+        ("POST /notices", '{"id":"1","+AGk-d":"2"}', f'{JSON}; x="; charset=utf-7;"'),
+        ("POST /notices?sort=%2BAGk-ncome", "", f"{JSON}; charset=utf-7"),
         ("POST /notices", '"{\\"id\\":\\"1\\"}"', JSON),
         ("POST /notices", '[{"id":"1"}]', JSON),
         ("POST /notices", '{"id":"1","x":"&id=2&"}', FORM),
@@ -388,3 +391,9 @@ def test_variable_does_not_reach_an_unpublished_path(path: str) -> None:
     service = replace(DATASET.service, unpublished_paths=("/a/export", "/a/{x}/history"))
     with pytest.raises(CallRefused):
         parse_request(replace(DATASET, service=service), request)
+
+
+@pytest.mark.parametrize("value", ["urn:passport|7", "Practitioner/7", "/persons/7/"])
+def test_qualified_identifier_is_tagged_but_does_not_use_a_consent(value: str) -> None:
+    parsed = parse(f"GET /persons?id={value}")
+    assert (parsed.call.subjects, parsed.raw_identifiers) == (("7",), {value})

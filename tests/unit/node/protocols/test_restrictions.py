@@ -11,7 +11,17 @@ from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest
 from unit.node.protocols.datasets import build_dataset, restrict
 
-NAMES = ("id", "sort", "$filter", "fields", "page_size", "min_income", "income__gt", "name")
+NAMES = (
+    "id",
+    "sort",
+    "$filter",
+    "fields",
+    "page_size",
+    "min_income",
+    "income__gt",
+    "income.total",
+    "name",
+)
 FIND = Operation(
     "find",
     "read",
@@ -80,6 +90,7 @@ def test_undeclared_parameter_does_not_disguise_a_lookup_as_a_search() -> None:
         "$filter=%49ncome+gt+5",
         "min_income=5",
         "income__gt=5",
+        "income.total=5",
         "fields=a:income",
     ],
 )
@@ -89,13 +100,13 @@ def test_query_cannot_use_a_withheld_field(query: str, method: str) -> None:
 
 
 def test_query_can_name_persons_page_and_select_members_despite_withheld_fields() -> None:
-    assert check("id=1&sort=name&page_size=2&fields=name,income", PARTIAL) is None
+    assert check("id=1&name=Income&sort=name&page_size=2&fields=name,income", PARTIAL) is None
 
 
 def test_operation_without_response_fields_protects_what_another_withholds() -> None:
-    assert not restrict(DATASET, COUNT, PARTIAL).is_whole
-    assert restrict(DATASET, COUNT, WHOLE).is_whole
-    assert restrict(DATASET, COUNT, ("count",)).is_whole
+    assert not restrict(DATASET, COUNT, PARTIAL).is_unrestricted
+    assert restrict(DATASET, COUNT, WHOLE).is_unrestricted
+    assert restrict(DATASET, COUNT, ("count",)).is_unrestricted
 
 
 def test_only_a_released_error_body_can_add_persons_to_a_receipt() -> None:
