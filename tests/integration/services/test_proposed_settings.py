@@ -1,6 +1,7 @@
 """Services that are published with the proposed settings behave as they do when called directly.
 
-The tests share one consortium, and use only public commands and HTTP.
+The tests share one consortium, and use only public commands and HTTP. Those of OData and FHIR are
+marked `interop` only to save time in CI.
 """
 
 import json
@@ -26,8 +27,6 @@ from integration.services.sample_servers import (
     parameter,
     record,
 )
-
-pytestmark = pytest.mark.slow
 
 _service_numbers = count(1)
 
@@ -97,6 +96,7 @@ def api(gateway: Gateway, tmp_path: Path) -> Iterator[Api]:
             yield api
 
 
+@pytest.mark.slow
 def test_pdf_that_is_declared_beside_xml_passes_and_is_logged(api: Api) -> None:
     xml = f"<Licence><ssn>{ADA}</ssn></Licence>".encode()
     bodies = {"application/pdf": PDF, "application/xml": xml}
@@ -118,6 +118,7 @@ def test_pdf_that_is_declared_beside_xml_passes_and_is_logged(api: Api) -> None:
     assert api.count_accesses(ADA) == [4]
 
 
+@pytest.mark.slow
 def test_undeclared_link_header_leads_to_the_next_page(api: Api) -> None:
     link = {"Content-Type": "application/json", "Link": '<permits?page=2>; rel="next"'}
     replies = {
@@ -132,6 +133,7 @@ def test_undeclared_link_header_leads_to_the_next_page(api: Api) -> None:
     assert pages == [[{"ssn": ADA}], [{"ssn": BEN}]]
 
 
+@pytest.mark.slow
 def test_hal_link_survives_when_a_field_is_withheld(api: Api) -> None:
     def find_next(page: httpx2.Response) -> str | None:
         return page.json().get("_links", {}).get("next", {}).get("href")
@@ -145,6 +147,7 @@ def test_hal_link_survives_when_a_field_is_withheld(api: Api) -> None:
     assert not any("value" in house for house in houses)
 
 
+@pytest.mark.slow
 def test_person_is_found_in_a_schema_beside_the_wsdl(api: Api) -> None:
     headers = {"Content-Type": "text/xml; charset=utf-8"}
     api.server.respond = lambda _: Reply(sample_servers.SOAP_RESPONSE, headers=headers)
@@ -158,6 +161,7 @@ def test_person_is_found_in_a_schema_beside_the_wsdl(api: Api) -> None:
     assert api.count_accesses(ADA) == [1]
 
 
+@pytest.mark.slow
 def test_null_identifier_deep_object_and_encoded_slash_pass(api: Api) -> None:
     result = content(record("name"))
     permit = record("company", bsn={"type": ["string", "null"]})
@@ -176,6 +180,7 @@ def test_null_identifier_deep_object_and_encoded_slash_pass(api: Api) -> None:
     api.assert_same("GET", "/cases/2026%2F42")
 
 
+@pytest.mark.slow
 def test_parameter_can_be_added_while_a_grant_exists(api: Api) -> None:
     resident = operation("get_resident", content(record("name", "age")), parameter("ssn", "path"))
     api.publish({"/residents/{ssn}": {"get": resident}})
@@ -189,6 +194,7 @@ def test_parameter_can_be_added_while_a_grant_exists(api: Api) -> None:
     assert api.server.received[-1].target.endswith("?language=nl")
 
 
+@pytest.mark.slow
 def test_identifier_in_another_case_is_logged(api: Api) -> None:
     api.server.respond = lambda _: Reply(PDF, headers={"Content-Type": "application/pdf"})
     certificate = operation("get_certificate", sample_servers.PDF_CONTENT, parameter("ssn", "path"))
@@ -198,6 +204,7 @@ def test_identifier_in_another_case_is_logged(api: Api) -> None:
     assert api.count_accesses(ADA) == [1]
 
 
+@pytest.mark.slow
 def test_post_is_not_repeated_when_its_response_is_lost(api: Api) -> None:
     visit = operation("countVisit", content(record("name")), body=record("ssn"))
     api.publish({"/visits": {"post": visit}})
@@ -222,6 +229,7 @@ def find_next_link(page: httpx2.Response) -> str | None:
     return page.json().get("@odata.nextLink")
 
 
+@pytest.mark.interop
 def test_odata_lookups_and_searches_pass_and_are_logged(odata: Api) -> None:
     odata.grant()
     odata.assert_same("GET", f"/Persons('{ADA}')?$select=Name")
@@ -232,6 +240,7 @@ def test_odata_lookups_and_searches_pass_and_are_logged(odata: Api) -> None:
 
 
 @pytest.mark.parametrize("withheld", [(), (".income", ".other")], ids=["whole", "partial"])
+@pytest.mark.interop
 def test_odata_next_link_leads_through_the_nodes(odata: Api, withheld: tuple[str, ...]) -> None:
     odata.grant(without=withheld)
     pages = odata.list_pages("/Persons?$filter=District eq 'Old Town'&$count=true", find_next_link)
@@ -249,6 +258,7 @@ def fhir(api: Api) -> Api:
     return api
 
 
+@pytest.mark.interop
 def test_fhir_lookups_and_searches_pass_and_are_logged(fhir: Api) -> None:
     token = f"{sample_servers.FHIR_SYSTEM}|{ADA}"
     fhir.assert_same("GET", "/Patient", params={"identifier": token})
@@ -260,6 +270,7 @@ def test_fhir_lookups_and_searches_pass_and_are_logged(fhir: Api) -> None:
     assert fhir.count_accesses(ADA, BEN, CLEO) == [4, 2, 1]
 
 
+@pytest.mark.interop
 def test_fhir_next_link_to_the_base_url_leads_through_the_nodes(fhir: Api) -> None:
     def find_next(page: httpx2.Response) -> str | None:
         return {link["relation"]: link["url"] for link in page.json()["link"]}.get("next")
