@@ -36,6 +36,7 @@ from cli.write_options import Writer, write_command
 from contracts.access_modes import ALL_MODES
 from contracts.calendars import DAY_MS
 from contracts.row_filters import InvalidRowFilter, parse_row_condition
+from contracts.services import get_operation_name
 from ledger.timestamps import format_time
 
 VersionOption = click.option(
@@ -328,6 +329,27 @@ def grant_amend(
         if options["row_filter"]:
             raise click.UsageError("--all-rows and --where are mutually exclusive")
         body["row_filter"] = []
+    _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id)
+
+
+@grant.command("widen")
+@click.argument("grant_id", type=normalize_id)
+@click.option("--field", "names", multiple=True, help="Add this field or operation; repeatable.")
+@_mode_option("Add this access mode; repeatable.")
+@write_command
+def grant_widen(
+    writer: Writer, grant_id: str, names: tuple[str, ...], modes: tuple[str, ...]
+) -> None:
+    """Request an amendment that only adds fields or modes, as the consumer."""
+    if not (names or modes):
+        raise click.UsageError("give at least one --field or --mode")
+    current = writer.client.get(f"/v1/grants/{grant_id}")
+    kept = ["provider", "dataset", "purpose", "description", "legal_basis", "legal_reference"]
+    body = {key: current[key] for key in (*kept, "valid_until_ms", "limits", "onward")}
+    # An operation stands for all its response fields only if none of them is listed.
+    fields = [name for name in current["fields"] if get_operation_name(name) not in names]
+    body["fields"] = sorted({*fields, *names})
+    body["modes"] = sorted({*current["modes"], *modes})
     _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id)
 
 

@@ -1,7 +1,7 @@
 """Adds what OData and FHIR services accept, but usually leave out of their descriptions."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -22,6 +22,17 @@ def add_odata_paging(operation: Operation) -> Operation:
     """Declare the parameters of next links, if an operation has OData's query options."""
     is_odata = any(each.name in _ODATA_OPTIONS for each in operation.parameters)
     return _declare(operation, _ODATA_PAGING) if is_odata else operation
+
+
+def build_odata_metadata(operations: Sequence[Operation]) -> Operation | None:
+    """Return the operation from which OData clients read the schema, if it is missing."""
+    collections = [each.path for each in operations if Parameter("$skiptoken") in each.parameters]
+    if not collections or any(each.path.endswith("/$metadata") for each in operations):
+        return None
+    root = min((path.rpartition("/")[0] for path in collections), key=len)
+    if "{" in root:
+        return None
+    return _declare(Operation("get metadata", "read", "GET", f"{root}/$metadata"), ["$format"])
 
 
 def find_fhir_base(operation: Operation, response_types: Iterable[str]) -> str | None:

@@ -108,6 +108,9 @@ class _OpenApiReader:
                     label = f"{method.upper()} {path}"
                     interface.skipped.append(SkippedOperation(label, str(error)))
         self._add_fhir_paging(interface)
+        operations = [draft.operation for draft in interface.operations]
+        if metadata := conventions.build_odata_metadata(operations):
+            interface.operations.append(OperationDraft(metadata, "The schema of the OData service"))
         return interface
 
     def _add_fhir_paging(self, interface: Interface) -> None:

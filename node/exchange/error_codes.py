@@ -10,7 +10,8 @@ FAILURES: dict[str, Explanation] = {
     "unknown-operation": Explanation(
         "The request matches no operation that the service has published.",
         "Compare the request with the operations in `concordat dataset show`. The provider's "
-        "steward can publish others with `concordat dataset add-service`.",
+        "steward can publish others with `concordat dataset add-service`, after adding them to the "
+        "description file if it lacks them.",
     ),
     "invalid-call": Explanation(
         "The request is malformed, has something that its operation does not declare, or could be "

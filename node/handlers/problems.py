@@ -121,7 +121,8 @@ PROBLEMS: dict[str, ProblemType] = {
         404,
         "The service has published no such operation.",
         "Compare the request with the operations in `concordat dataset show`. The provider's "
-        "steward can publish others with `concordat dataset add-service`.",
+        "steward can publish others with `concordat dataset add-service`, after adding them to the "
+        "description file if it lacks them.",
     ),
     "body-too-large": ProblemType(
         413, "The request body exceeds this node's limit.", "Send less data per request."

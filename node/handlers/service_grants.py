@@ -74,9 +74,12 @@ def select_grant(node: Node, grants: list[Grant], service: str, operation: str) 
     covering = [grant for grant in grants if operation in grant.request.fields]
     if not covering:
         detail = f"no grant for this token covers the operation {operation}"
+        command = f"request {service} --application NAME --purpose TERM --legal-basis TERM"
+        if approved := [grant for grant in grants if grant.status == "approved"]:
+            command = f"widen {approved[0].grant_id.hex()[:16]}"
         detail += (
-            ". Your steward can ask the provider for one with: concordat grant request "
-            f"{service} --field {operation} --application NAME --purpose TERM --legal-basis TERM"
+            ". Your steward can ask the provider for it with: "
+            f"concordat grant {command} --field {operation}"
         )
         raise Problem("denied", detail, code="field-not-granted")
     view = node.executed_view()

@@ -50,13 +50,17 @@ def get_header(request: Request, name: str) -> str:
 
 
 async def read_request(request: Request, path: str) -> HttpRequest:
-    """Return a request exactly as it arrived, with `path` relative to the service's base URL."""
+    """Return a request as it arrived, with `path` relative to the service's base URL."""
     query = request.scope["query_string"].decode("latin-1")
     headers = tuple(request.headers.items())
     scope = request.scope
     base_path = quote(scope["raw_path"].removesuffix(path.encode("latin-1")), safe="/%").rstrip("/")
     host = request.headers.get("host") or request.url.netloc
-    base_url = f"{scope['scheme']}://{host}{scope['root_path']}{base_path}"
+    base_path = scope["root_path"] + base_path
+    base_url = f"{scope['scheme']}://{host}{base_path}"
+    # Some clients append a rewritten link that begins with a slash to their base URL.
+    if path.startswith(f"{base_path}/"):
+        path = path.removeprefix(base_path)
     return HttpRequest(request.method, path, query, headers, await request.body(), base_url)
 
 

@@ -173,7 +173,9 @@ class FilteredJson(NamedTuple):
     removed_from_items: list[Any]
 
 
-def filter_json(document: Any, *, keep: Sequence[str], remove: Sequence[str]) -> FilteredJson:
+def filter_json(
+    document: Any, *, keep: Sequence[str], remove: Sequence[str], everywhere: bool = False
+) -> FilteredJson:
     """Return the parts that the queries in `keep` select, without those in `remove`.
 
     The objects and arrays on the path to a kept part stay, so a list keeps its length even if an
@@ -181,6 +183,9 @@ def filter_json(document: Any, *, keep: Sequence[str], remove: Sequence[str]) ->
 
     `$` keeps what no other query selects, except members that are named like a removed one: a
     response may have another structure than its description, or repeat a record elsewhere.
+
+    Args:
+        everywhere: Whether such members are also removed from inside the other kept parts.
     """
     kept, removed = (
         {match.parts for each in queries for match in _select(document, _compile(each))}
@@ -197,8 +202,9 @@ def filter_json(document: Any, *, keep: Sequence[str], remove: Sequence[str]) ->
         children = {}
         for key, child in value.items() if isinstance(value, dict) else enumerate(value):
             below = (*location, key)
-            is_selected = is_kept or below in kept
-            is_other = () in kept and key not in removed_names
+            has_removed_name = key in removed_names
+            is_selected = below in kept or (is_kept and not (everywhere and has_removed_name))
+            is_other = () in kept and not has_removed_name
             if below not in removed and (is_selected or is_other or below in containers):
                 children[key] = copy(child, below, is_selected)
             elif any(isinstance(part, int) for part in below):

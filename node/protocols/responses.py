@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
+from urllib.parse import unquote
 
 from msgspec.structs import replace
 
@@ -51,6 +52,7 @@ from node.protocols.xml import InvalidXml, XmlDocument
 _DEFAULT_TYPES = ("", "text/html", "text/plain")
 """What frameworks send if the program sets no media type, whether for a message or for JSON."""
 
+_EMBEDS_RESOURCES = re.compile("(?i)expand|embed|include|populate")
 _NOT_JSON = object()
 _UNREADABLE = (CallRefused, InvalidJson, InvalidResponse, InvalidXml)
 
@@ -126,9 +128,15 @@ class ResponseReader:
             return self._read_error(head, body)
         if self._dataset.service.protocol == "soap":
             return self._read_soap(head, body)
-        if self._locators or self._restrictions.is_filtered or self._is_undeclared_page(head):
+        if self._locators or self._may_have_withheld(head) or self._is_undeclared_page(head):
             return self._read_rest(head, body)
         return ReleasedResponse(head, body)
+
+    def _may_have_withheld(self, head: ResponseHead) -> bool:
+        """Of an operation without response fields, documents such as PDF are granted whole."""
+        has_records = get_syntax(head.content_type) == "json" or self._is_undeclared_page(head)
+        restrictions = self._restrictions
+        return restrictions.is_filtered or (has_records and bool(restrictions.withheld_fields))
 
     def _is_undeclared_page(self, head: ResponseHead) -> bool:
         """A framework can render any response as a page, with forms that list other records."""
@@ -152,13 +160,17 @@ class ResponseReader:
             data = read_whole_body(body, self._parse_bytes_max)
             self._tag_xml(XmlDocument(data, content_type))
             return ReleasedResponse(head, iter([data]))
-        if locations == {"xml"}:
+        is_fragment = dict(head.headers).get("content-range", "").startswith("bytes")
+        if locations == {"xml"} or is_fragment:
             return self._release_unread(head, body)
         document, body = self._try_parse_json(content_type, body)
         if isinstance(document, dict | list):
             self._tag_json(document)
-            return self._filter(head, document) if is_filtered else ReleasedResponse(head, body)
-        if isinstance(document, bool | None):
+            if self._restrictions.withheld_fields:
+                return self._filter(ReleasedResponse(head, body), document)
+            return ReleasedResponse(head, body)
+        has_nothing_to_find = syntax == "json" and not (locations or is_filtered)
+        if isinstance(document, bool | None) or has_nothing_to_find:
             return ReleasedResponse(head, body)
         return self._release_unread(head, body)
 
@@ -181,8 +193,7 @@ class ResponseReader:
         restrictions, operation = self._restrictions, self._operation
         media_type = get_media_type(head.content_type)[:100]
         problem = f"the node cannot read this response ({media_type or 'no media type'})"
-        may_have_withheld = restrictions.is_filtered or self._is_undeclared_page(head)
-        if restrictions.withheld_fields and may_have_withheld:
+        if self._may_have_withheld(head):
             filtered_operation = get_operation_name(restrictions.withheld_fields[0].name)
             amendment = restrictions.suggest_amendment(f"--field {filtered_operation}")
             detail = f"{problem} to remove the withheld fields; accept JSON instead. {amendment}"
@@ -196,18 +207,25 @@ class ResponseReader:
             raise CallRefused(
                 "mode-not-granted",
                 f"{problem} to find the persons in it, so it needs the mode search and no limit on "
-                f"persons. {restrictions.suggest_amendment('--mode lookup --mode search')}",
+                f"persons. {restrictions.suggest_amendment('--mode search')}",
             )
         self.mode = "search"
         return ReleasedResponse(head, body)
 
-    def _filter(self, head: ResponseHead, document: Any) -> ReleasedResponse:
-        operation = self._operation
+    def _filter(self, response: ReleasedResponse, document: Any) -> ReleasedResponse:
+        operation, head = self._operation, response.head
         granted = [each.path for each in operation.response_fields if each.name in self._fields]
-        withheld = [each.path for each in self._restrictions.withheld_fields if each.path != "$"]
         filtered = filter_json(
-            document, keep=[*granted, *operation.paging_members], remove=withheld
+            document,
+            keep=[*granted, *operation.paging_members] if operation.response_fields else ["$"],
+            remove=[each.path for each in self._restrictions.withheld_fields if each.path != "$"],
+            # `$expand=notes($expand=person)` repeats a record inside one of its granted fields.
+            everywhere=_EMBEDS_RESOURCES.search(unquote(self._parsed.call.query)) is not None,
         )
+        if not operation.response_fields:
+            if filtered.document == document:
+                return response
+            head = restrict_response_head(operation, head, is_filtered=True)
         self._check_paging(head, filtered)
         text = serialize_json(filtered.document)
         data = _encode_json(text, parse_media_type(head.content_type).charset)
@@ -230,7 +248,7 @@ class ResponseReader:
             raise CallRefused(
                 "field-not-granted",
                 "the service's paging link contains a withheld value; sort by a granted field. "
-                + self._restrictions.suggest_amendment("--field SORT_FIELD"),
+                + self._restrictions.suggest_amendment(f"--field {self._operation.name}"),
             )
 
     def _read_soap(self, head: ResponseHead, body: Iterator[bytes]) -> ReleasedResponse:

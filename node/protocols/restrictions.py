@@ -52,6 +52,7 @@ class CallRestrictions:
 
     dataset: Dataset
     operation: Operation
+    grant_id: bytes
     terms: GrantRequest
     by_consent: bool
 
@@ -62,15 +63,15 @@ class CallRestrictions:
 
     @cached_property
     def is_filtered(self) -> bool:
-        """Whether parts of this operation's responses must be removed."""
+        """Whether any of the operation's own response fields is withheld."""
         return any(each.name not in self.fields for each in self.operation.response_fields)
 
     @cached_property
     def withheld_fields(self) -> list[ResponseField]:
         """The response fields that a call must not reveal.
 
-        Nothing can be withheld from an operation without response fields, such as HEAD or one that
-        returns 204. It must therefore protect what the grant withholds from its other operations.
+        An operation without response fields, such as a PATCH that declares 204, can still return a
+        record. It therefore protects what the grant withholds from its other operations.
         """
         assert self.dataset.service is not None
         granted = set(self.terms.fields)
@@ -106,7 +107,8 @@ class CallRestrictions:
             dropped.update(filter(is_precondition, names))
             if "if-range" in names:
                 dropped.add("range")
-        if self.withheld_fields and not operation.response_fields:
+        may_return_record = self.withheld_fields and not operation.response_fields
+        if may_return_record and "prefer" not in operation.headers:
             dropped.add("prefer")  # `return=representation` would return a whole record.
         return dropped & names
 
@@ -118,8 +120,8 @@ class CallRestrictions:
     def suggest_amendment(self, options: str) -> str:
         """Return a sentence that says who can extend the grant by these command line options."""
         return (
-            f"Your steward can ask {self.terms.provider} to allow it, by repeating the grant's "
-            f"terms in: concordat grant amend GRANT {self.terms.dataset_name} {options}"
+            f"Your steward can ask {self.terms.provider} to allow it with: "
+            f"concordat grant widen {self.grant_id.hex()[:16]} {options}"
         )
 
     def _find_reason_to_declare(self) -> str | None:
@@ -150,10 +152,11 @@ class CallRestrictions:
 
     def _check_modes(self, parsed: ParsedRequest) -> None:
         mode = classify_call(self.dataset, parsed.call)
-        amendment = self.suggest_amendment("--mode lookup --mode search")
         if (parsed.call.subjects or mode == "lookup") and "lookup" not in self.terms.modes:
+            amendment = self.suggest_amendment("--mode lookup")
             raise CallRefused("mode-not-granted", f"the grant does not allow lookup. {amendment}")
         if mode not in self.terms.modes:
+            amendment = self.suggest_amendment("--mode search")
             detail = f"the grant does not allow search. {amendment}. {self._explain_search(parsed)}"
             raise CallRefused("mode-not-granted", detail)
 
@@ -187,6 +190,8 @@ class CallRestrictions:
         subject_parameters = {each.expression for each in operation.request_subjects}
         for name, encoded in split_query(query):
             value = percent_decode(encoded.replace("+", " "))
+            if name == "$filter":
+                value = re.sub("'[^']*'", "''", value)  # OData's string literals are data.
             # The value of a filter on a granted field is data, even if it reads like a name.
             is_filter = fold_name(name) in granted and not _EXPRESSION_PARAMETER.search(name)
             text = name if is_filter else f"{name}={value}"

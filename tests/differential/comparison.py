@@ -104,6 +104,7 @@ def _compare_calls(direct: Call, relayed: Call) -> Outcome:
 
     withheld = _split_header(relayed, "concordat-withheld")
     if not direct.body and withheld & {"etag", "location"}:  # a response to HEAD, or a redirect
+        _compare_headers(direct, relayed, withheld)
         return Outcome.HEADER_WITHHELD
     if "body" in withheld:
         _compare_headers(direct, relayed, withheld | {"content-type"})

@@ -120,7 +120,9 @@ class ReceiptVerifier:
             expected = _expect_for_query(request, grant, dataset)
         else:
             by_consent = needs_consent(self._node.executed_view(), terms, dataset)
-            restrictions = CallRestrictions(dataset, call.operation, terms, by_consent)
+            restrictions = CallRestrictions(
+                dataset, call.operation, grant.grant_id, terms, by_consent
+            )
             expected = _expect_for_call(call, restrictions, header, head)
         if header.media_type != expected.media_type:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")

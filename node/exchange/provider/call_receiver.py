@@ -103,7 +103,9 @@ class CallReceiver:
         self, grant: Grant, dataset: Dataset, parsed: ParsedRequest
     ) -> CallRestrictions:
         by_consent = needs_consent(self._node.executed_view(), grant.request, dataset)
-        restrictions = CallRestrictions(dataset, parsed.operation, grant.request, by_consent)
+        restrictions = CallRestrictions(
+            dataset, parsed.operation, grant.grant_id, grant.request, by_consent
+        )
         try:
             restrictions.check_request(parsed)
         except CallRefused as error:

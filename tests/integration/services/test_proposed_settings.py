@@ -5,6 +5,7 @@ marked `interop` only to save time in CI.
 """
 
 import json
+import re
 import uuid
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -13,7 +14,7 @@ from typing import Any
 
 import httpx2
 import pytest
-from support.service_gateway import APPLICATION_TOKEN, Gateway, run_gateway
+from support.service_gateway import APPLICATION_TOKEN, CONSUMER, PROVIDER, Gateway, run_gateway
 from support.services import PDF, Received, RegistryService, Reply, registry_service
 
 from integration.services import sample_servers
@@ -248,6 +249,18 @@ def test_odata_next_link_leads_through_the_nodes(odata: Api, withheld: tuple[str
     assert pages[0]["@odata.count"] == 3
     assert ("Income" in json.dumps(pages)) == (not withheld)
     assert odata.relayed.get("/Persons?$filter=Income eq 'low'").is_success == (not withheld)
+
+
+def test_refusal_names_a_command_that_adds_the_field_and_keeps_the_others(odata: Api) -> None:
+    odata.grant(without=(".income",))
+    target = "/Persons?$filter=Income eq 'low'&$top=1"
+    [command] = re.findall("concordat (.*)", odata.relayed.get(target).json()["detail"])
+    odata.gateway.run(CONSUMER, *command.split())
+    odata.gateway.run(PROVIDER, "grant", "approve", odata.grant_id, "--version", "2")
+    odata.assert_same("GET", target)
+    assert "Income" not in odata.relayed.get(f"/Persons('{ADA}')").raise_for_status().json()
+    odata.server.respond = lambda _: Reply(b"<Edmx/>", headers={"Content-Type": "application/xml"})
+    odata.assert_same("GET", "/$metadata")
 
 
 @pytest.fixture

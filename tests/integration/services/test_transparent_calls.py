@@ -54,6 +54,14 @@ async def write_is_not_repeated_under_another_base_url(app: Application) -> None
     assert (second.status_code, len(app.service.received)) == (201, 1)
 
 
+async def link_can_be_resolved_or_appended_to_the_base_url(app: Application) -> None:
+    app.set_reply(Reply({"next": "/api/residents/2"}))
+    link = (await app.http.get(URL)).json()["next"]
+    for url in (link, BASE + link):
+        await app.http.get(url)
+    assert [each.target for each in app.service.received[1:]] == ["/api/residents/2"] * 2
+
+
 async def parameter_of_the_source_cannot_be_overridden(app: Application) -> None:
     assert "the parameter KEY" in (await app.http.get(f"{URL}?KEY=mine")).json()["detail"]
     assert not app.service.received
@@ -80,6 +88,7 @@ def test_calls_under_a_whole_grant(tmp_path: Path) -> None:
         undeclared_parameter_is_a_search_that_keeps_its_person,
         removed_headers_are_named,
         write_is_not_repeated_under_another_base_url,
+        link_can_be_resolved_or_appended_to_the_base_url,
         parameter_of_the_source_cannot_be_overridden,
         unreadable_response_is_a_search,
         settings=SETTINGS,

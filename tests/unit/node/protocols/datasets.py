@@ -44,4 +44,4 @@ def restrict(
         onward=False,
         modes=modes,
     )
-    return CallRestrictions(dataset, operation, terms, by_consent)
+    return CallRestrictions(dataset, operation, bytes(32), terms, by_consent)

@@ -292,3 +292,22 @@ def test_undeclared_page_is_no_lookup_even_without_response_locators() -> None:
     reader = build_reader(replace(GET, response_subjects=(), response_fields=()), ("get",))
     with pytest.raises(CallRefused, match="mode-not-granted"):
         reader.read(200, [("content-type", "text/html")], iter([b"<option>2</option>"]))
+
+
+def test_expansion_does_not_repeat_a_withheld_member_inside_a_granted_one() -> None:
+    page = {"results": [{"name": {"bearer": {"income": 1}}}]}
+    assert release_page(page, query="%24expand=name") == {"results": [{"name": {"bearer": {}}}]}
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"), [(b'{"a": 1, "income": 2}', b'{"a":1}'), (b'{"a": 1}', b'{"a": 1}')]
+)
+def test_operation_without_response_fields_loses_what_another_withholds(
+    body: bytes, expected: bytes
+) -> None:
+    patch = Operation("patch", "write", "PATCH", "/persons/{id}")
+    dataset = build_dataset(LIST, patch)
+    parsed = parse_request(dataset, HttpRequest("PATCH", "/persons/1", "", (), b""))
+    restrictions = restrict(dataset, patch, ("get", "get.name", "patch"))
+    reader = ResponseReader(restrictions, parsed, parse_bytes_max=200)
+    assert b"".join(reader.read(200, AS_JSON, iter([body])).body) == expected
