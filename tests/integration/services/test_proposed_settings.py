@@ -251,6 +251,7 @@ def test_odata_next_link_leads_through_the_nodes(odata: Api, withheld: tuple[str
     assert odata.relayed.get("/Persons?$filter=Income eq 'low'").is_success == (not withheld)
 
 
+@pytest.mark.slow
 def test_refusal_names_a_command_that_adds_the_field_and_keeps_the_others(odata: Api) -> None:
     odata.grant(without=(".income",))
     target = "/Persons?$filter=Income eq 'low'&$top=1"
