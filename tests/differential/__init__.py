@@ -1,1 +1,1 @@
-"""Differential tests: real clients call real servers, directly and through two nodes."""
+"""Differential tests: what arrives through the nodes is what a direct client or reader gets."""

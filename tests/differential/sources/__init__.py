@@ -1,0 +1,1 @@
+"""Each kind of source delivers the values that an independent reader finds in it."""
