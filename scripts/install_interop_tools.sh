@@ -1,8 +1,8 @@
 #!/bin/bash
-# Install Keycloak, OpenAPI Generator, Tessera's fsck, Helm and a Kubernetes control plane for
-# `make test-interop` in the user's cache, where all checkouts share them. The tests then need no
-# network. A JDK, Maven, Go, nginx and PgBouncer are installed with apt-get if they are missing
-# and this runs as root.
+# Install Keycloak, OpenAPI Generator, Tessera's fsck, MySQL, Helm and a Kubernetes control plane
+# for `make test-interop` in the user's cache, where all checkouts share them. The tests then need no
+# network. A JDK, Maven, Go, nginx, PgBouncer and Firebird are installed with apt-get if they are
+# missing and this runs as root.
 set -euo pipefail
 
 keycloak_version=26.4.0  # also in tests/support/interop_tools.py
@@ -10,6 +10,7 @@ generator_version=7.16.0 # likewise
 tessera_version=1.0.4    # likewise
 go_version=1.26.8
 kubernetes_version=1.34.3 # also in tests/support/interop_tools.py
+mysql_version=9.6.0       # likewise
 helm_version=4.2.0
 etcd_version=3.4.16
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/concordat"
@@ -22,6 +23,17 @@ if ! type javac mvn go nginx pgbouncer >/dev/null 2>&1; then
     fi
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "${packages[@]}"
+fi
+
+# These packages have Firebird's embedded engine, and no service.
+if ! compgen -G '/usr/lib/*/firebird/*/plugins/libEngine*.so' >/dev/null; then
+    if [ "$(id -u)" = 0 ] && type apt-get >/dev/null 2>&1; then
+        apt-get update -qq
+        DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends \
+            '^firebird[0-9.]+-server-core$' libfbclient2
+    else
+        echo "The tests of Firebird will be skipped (Debian 12: firebird3.0-server-core)." >&2
+    fi
 fi
 
 # The container tests need root, and are skipped without it.
@@ -77,6 +89,11 @@ build_kubernetes() {
     cp environment/bin/{etcd,helm,kubectl,kube-apiserver,kube-controller-manager} "$1/bin"
 }
 
+build_mysql() {
+    micromamba create --quiet --yes --prefix "$PWD/$1" --override-channels -c conda-forge \
+        "mysql-server=$mysql_version"
+}
+
 # install_tool NAME BUILDER: unless the cache has NAME, let BUILDER create that directory.
 install_tool() (
     [ -d "$cache/$1" ] && exit 0
@@ -91,9 +108,10 @@ install_tool() (
 install_tool "keycloak-$keycloak_version" build_keycloak
 install_tool "openapi-generator-$generator_version" build_generator
 install_tool "tessera-$tessera_version" build_tessera
-if [ -d "$cache/kubernetes-$kubernetes_version" ] || type micromamba >/dev/null 2>&1; then
+if type micromamba >/dev/null 2>&1; then
     install_tool "kubernetes-$kubernetes_version" build_kubernetes
-else
-    echo "The Helm chart's tests will be skipped. To run them, install micromamba, which" \
-        "downloads Helm and Kubernetes from conda-forge, and run this again." >&2
+    install_tool "mysql-$mysql_version" build_mysql
+elif [ ! -d "$cache/kubernetes-$kubernetes_version" ] || [ ! -d "$cache/mysql-$mysql_version" ]; then
+    echo "The tests of MySQL and the Helm chart will be skipped. To run them, install micromamba," \
+        "which downloads their programs from conda-forge, and run this again." >&2
 fi

@@ -1,5 +1,6 @@
 """Temporary database servers. Tests that need a server that is not installed are skipped."""
 
+import getpass
 import shutil
 import socket
 import subprocess
@@ -13,7 +14,8 @@ from urllib.parse import urlsplit
 
 from demo.cluster import free_ports
 
-from support.requirements import needs_package, needs_root, needs_tool, skip_or_fail
+from support.interop_tools import MYSQL
+from support.requirements import needs_file, needs_package, needs_root, needs_tool, skip_or_fail
 
 STARTUP_TIMEOUT_S = 60
 
@@ -78,42 +80,64 @@ def mariadb() -> Iterator[str]:
     needs_tool("mariadbd", "mariadb-install-db")
     needs_package("pymysql")
     needs_root()
+    with _temporary_directory("mysql") as directory:
+        options = ["--no-defaults", "--user=mysql"]
+        install, serve = ["mariadb-install-db", *options], ["mariadbd", *options]
+        with _run_mysql_server(directory, install, serve) as port:
+            yield f"mariadb://gateway@127.0.0.1:{port}/registry"
+
+
+@contextmanager
+def mysql() -> Iterator[str]:
+    """Like `mariadb`, for the MySQL server that `make test-interop` installs."""
+    program = str(MYSQL / "bin" / "mysqld")
+    needs_file(program)
+    needs_package("pymysql")
+    with tempfile.TemporaryDirectory(prefix="concordat-mysql-") as directory:
+        command = [program, "--no-defaults", f"--basedir={MYSQL}", f"--user={getpass.getuser()}"]
+        command += ["--skip-log-bin", "--innodb-flush-method=nosync"]
+        install, serve = [*command, "--initialize-insecure"], [*command, "--mysqlx=0"]
+        with _run_mysql_server(Path(directory), install, serve) as port:
+            yield f"mysql://gateway@127.0.0.1:{port}/registry"
+
+
+@contextmanager
+def _run_mysql_server(directory: Path, install: list[str], serve: list[str]) -> Iterator[int]:
+    """Create and start a MariaDB or MySQL server with these commands, and yield its port."""
     import pymysql
 
-    with _temporary_directory("mysql") as directory:
-        data = directory / "data"
-        common = [f"--datadir={data}", "--user=mysql", "--innodb-use-native-aio=0"]
-        install = ["mariadb-install-db", "--no-defaults", *common]
-        result = subprocess.run(install, capture_output=True, text=True)
-        assert result.returncode == 0, result.stdout + result.stderr
-        (directory / "init.sql").write_text(
-            "CREATE DATABASE registry CHARACTER SET utf8mb4;\n"
-            "CREATE USER gateway@'%';\n"
-            "GRANT ALL ON *.* TO gateway@'%' WITH GRANT OPTION;\n"
-        )
-        [port] = free_ports(1)
-        server = subprocess.Popen(
-            [
-                *["mariadbd", "--no-defaults", *common],
-                *[f"--port={port}", "--bind-address=127.0.0.1", f"--socket={directory / 'socket'}"],
-                *[f"--init-file={directory / 'init.sql'}", "--innodb-flush-log-at-trx-commit=0"],
-                *["--skip-name-resolve", f"--log-error={directory / 'log'}"],
-            ]
-        )
-        try:
-            deadline = time.monotonic() + STARTUP_TIMEOUT_S
-            while True:
-                try:
-                    pymysql.connect(host="127.0.0.1", port=port, user="gateway").close()
-                    break
-                except pymysql.Error:
-                    is_starting = server.poll() is None and time.monotonic() < deadline
-                    assert is_starting, (directory / "log").read_text(errors="replace")[-2000:]
-                    time.sleep(0.05)
-            yield f"mariadb://gateway@127.0.0.1:{port}/registry"
-        finally:
-            server.kill()
-            server.wait()
+    common = [f"--datadir={directory / 'data'}", "--innodb-use-native-aio=0"]
+    result = subprocess.run([*install, *common], capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
+    (directory / "init.sql").write_text(
+        "CREATE DATABASE registry CHARACTER SET utf8mb4;\n"
+        "CREATE USER gateway@'%';\n"
+        "GRANT ALL ON *.* TO gateway@'%' WITH GRANT OPTION;\n"
+    )
+    [port] = free_ports(1)
+    server = subprocess.Popen(
+        [
+            *serve,
+            *common,
+            *[f"--port={port}", "--bind-address=127.0.0.1", f"--socket={directory / 'socket'}"],
+            *[f"--init-file={directory / 'init.sql'}", "--innodb-flush-log-at-trx-commit=0"],
+            *["--skip-name-resolve", f"--log-error={directory / 'log.err'}"],
+        ]
+    )
+    try:
+        deadline = time.monotonic() + STARTUP_TIMEOUT_S
+        while True:
+            try:
+                pymysql.connect(host="127.0.0.1", port=port, user="gateway").close()
+                break
+            except pymysql.Error:
+                is_starting = server.poll() is None and time.monotonic() < deadline
+                assert is_starting, (directory / "log.err").read_text(errors="replace")[-2000:]
+                time.sleep(0.05)
+        yield port
+    finally:
+        server.kill()
+        server.wait()
 
 
 @contextmanager

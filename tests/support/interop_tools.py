@@ -25,5 +25,8 @@ TESSERA = _CACHE / "tessera-1.0.4"
 KUBERNETES = _CACHE / "kubernetes-1.34.3"
 """Its `bin` has Helm, kubectl, etcd, the API server and the controller manager."""
 
+MYSQL = _CACHE / "mysql-9.6.0"
+"""Its `bin` has the MySQL server."""
+
 QUICK_JVM = "-XX:TieredStopAtLevel=1"
 """A JVM option that speeds up short runs."""

@@ -1,7 +1,7 @@
 """Reads MariaDB and MySQL databases with PyMySQL.
 
 These servers report a truncated value or an incomplete result as a warning after the last row, so
-any warning fails the read.
+a warning fails the read unless it is known not to concern the data.
 """
 
 from collections.abc import Iterator
@@ -20,13 +20,23 @@ from node.sources.drivers.base import CONNECT_TIMEOUT_S, Driver, Password, RawRo
 UNREAD_ROWS_MAX = 100
 """Number of unwanted rows that are skipped to keep a connection, since reconnecting is slow."""
 
+WARNINGS_MAX = 65_535
+"""The most warnings that a server can count and list for one statement."""
+
 _SETTINGS = (
     f"sql_select_limit = {2**64 - 1}",
     f"group_concat_max_len = {64 * 1024 * 1024}",
+    f"max_error_count = {WARNINGS_MAX}",
     "sql_auto_is_null = 0",
     "sql_mode = 'ERROR_FOR_DIVISION_BY_ZERO'",
 )
 """Overrides for the variables that change a result. The time zone stays: views may depend on it."""
+
+_DEPRECATION_WARNINGS = frozenset([1287, 1681, 3090, 3135, 3719, 3720, 3778])
+"""MySQL's warnings about features that it will change, such as `utf8mb3` in a view.
+
+Our `sql_mode` causes 3135. The strict modes that would avoid it alter zero dates in views.
+"""
 
 _STRING_TYPES = (FIELD_TYPE.DATE, FIELD_TYPE.TIME, FIELD_TYPE.DATETIME, FIELD_TYPE.TIMESTAMP)
 """Types that are read as strings, because Python's types cannot represent `0000-00-00`."""
@@ -73,13 +83,22 @@ class MariadbDriver(Driver):
                 if not is_finished:
                     _abandon(cursor, connection)
             if is_finished and cursor.warning_count:
-                raise self._warning_error(cursor)
+                self._check_warnings(cursor)
 
-    def _warning_error(self, cursor: Any) -> SourceDataError:
-        """Build the error for a warning. Its message is omitted, because it may quote data."""
-        cursor.execute("SHOW WARNINGS LIMIT 1")
-        code = "".join(f" {code}" for _, code, _ in cursor.fetchall())
-        return SourceDataError(
+    def _check_warnings(self, cursor: Any) -> None:
+        """Raise an error unless all warnings are harmless. It omits their text, which has data."""
+        total = cursor.warning_count
+        cursor.execute(f"SHOW WARNINGS LIMIT {total}")
+        listed = cursor.fetchall()
+        codes = [
+            code
+            for level, code, _ in listed
+            if level != "Note" and code not in _DEPRECATION_WARNINGS
+        ]
+        if not codes and len(listed) == total < WARNINGS_MAX:
+            return
+        code = f" {codes[0]}" if codes else "s"
+        raise SourceDataError(
             f"{self._source}: the database gave warning{code}, so the result may be incomplete or "
             "altered; select from the table as the node's user, run SHOW WARNINGS and fix the cause"
         )
