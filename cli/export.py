@@ -31,7 +31,15 @@ from rich.progress import (
 
 from audit.id_prefix import normalize_id
 from cli.client import TIMEOUT_S, node_options
-from cli.output import CommandError, ExitCode, Output, console, error_console, format_option
+from cli.output import (
+    CommandError,
+    ExitCode,
+    Output,
+    collapse_whitespace,
+    console,
+    error_console,
+    format_option,
+)
 from common.ca_bundle import load_ca_bundle
 from common.click_types import ExistingFile
 from common.proxy import select_proxy
@@ -117,6 +125,8 @@ def export(
             progress=progress,
         )
     output.result(asdict(result), lambda: _print_result(result))
+    for warning in result.warnings:
+        error_console.print(f"warning: {collapse_whitespace(warning)}")
 
 
 def _print_result(result: ExportResult) -> None:

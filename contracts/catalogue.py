@@ -397,7 +397,8 @@ class Condition(NamedTuple):
 
     Attributes:
         value: A tuple if the operator is `in`, otherwise a single value. Text is in the form of
-            `normalize_text`.
+            `normalize_text`. `=` with None selects nulls in the change column. No request can
+            express that: it is for the provider's own use.
     """
 
     field: SourceField

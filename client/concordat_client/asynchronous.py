@@ -490,7 +490,8 @@ class AsyncClient:
             case: The department's case number, by which the exchange can be looked up later.
             fields: The fields to export. Defaults to all granted fields.
             format: Defaults to the extension of `path`.
-            since: Export only rows whose change column is at least this value.
+            since: Export only rows whose change column is at least this value. The result has
+                `warnings` if that column has nulls.
             actor: A pseudonym of the acting official or service. Defaults to the token's name.
             progress: Called repeatedly while the export runs. An exception cancels the export.
             idempotency_key: 1 to 64 printable characters. The job is then left on the node, for up
@@ -511,7 +512,7 @@ class AsyncClient:
                 raise ResponseMismatch("it is not an export job")
             job_path = f"/v1/exports/{job['export_id']}"
             try:
-                result = _parse_export_result(path, await self._await_file(job_path, progress))
+                result = _parse_export_result(path, await self._await_job(job_path, progress))
                 if self._trust is not None:
                     receipt = await self._retry_on_lag(partial(self._fetch_receipt, result))
                     verify_request_commitment(result, query, fields, receipt)
@@ -527,13 +528,13 @@ class AsyncClient:
                 if idempotency_key is None:
                     await self._delete_job(job_path)
 
-    async def _await_file(self, job_path: str, progress: Callable[[ExportProgress], object]) -> Any:
-        """Poll a job until it is ready, and return its `file`. Raises `Problem` if it fails."""
+    async def _await_job(self, job_path: str, progress: Callable[[ExportProgress], object]) -> Any:
+        """Poll a job until it is ready, and return it. Raises `Problem` if it fails."""
         delay_s = 0.01
         while True:
             match await self._get_json(job_path):
-                case {"state": "ready", "file": file}:
-                    return file
+                case {"state": "ready"} as job:
+                    return job
                 case {"error": {"code": str(code), "detail": str(detail), "remedy": str(remedy)}}:
                     raise Problem(200, "export-failed", detail, code=code, remedy=remedy)
                 case {"state": "preparing"}:
@@ -1171,8 +1172,10 @@ def _build_export_query(
     return query
 
 
-def _parse_export_result(path: Path, content: Any) -> ExportResult:
-    file = content if isinstance(content, dict) else {}
+def _parse_export_result(path: Path, job: dict[str, Any]) -> ExportResult:
+    if not isinstance(job.get("file"), dict) or not isinstance(job.get("warnings"), list):
+        raise ResponseMismatch("it is not the result of an export")
+    file = job["file"] | {"warnings": job["warnings"]}
     names = [name for name in ExportResult.__slots__ if name not in ("path", "receipt")]
     values: dict[str, Any] = {name: file.get(name) for name in names}
     has_numbers = all(type(values[name]) is int for name in ("rows", "size_bytes", "leaf_index"))

@@ -45,6 +45,8 @@ class ExportResult:
         leaf_index: The position of the receipt's record on the ledger.
         response_blinding: Opens the receipt's commitment to the media type and the file.
         request_blinding: Opens the receipt's commitment to the request.
+        warnings: What the file leaves out, as the provider states it: with `since`, rows whose
+            change column is null.
         receipt: The verified receipt, or None if the client has no genesis file.
     """
 
@@ -59,6 +61,7 @@ class ExportResult:
     leaf_index: int
     response_blinding: str
     request_blinding: str
+    warnings: list[str]
     receipt: dict[str, Any] | None = field(default=None, compare=False)
 
 

@@ -95,6 +95,7 @@ class ReleaseHeader(Format, frozen=True):
             response in place of the receipt.
         second_record: For a write, the id of the record with the receipt for further persons.
         consents: The consumer's node stops delivering the content once one of them ends.
+        warnings: What an export leaves out, in English. The receipt does not commit to them.
     """
 
     receipt_record: Hash
@@ -108,6 +109,7 @@ class ReleaseHeader(Format, frozen=True):
     outcome_record: Hash | None = None
     second_record: Hash | None = None
     consents: ConsentSet = NO_CONSENTS
+    warnings: Annotated[tuple[Annotated[str, Meta(max_length=500)], ...], Meta(max_length=4)] = ()
 
 
 class Resume(Format, frozen=True):

@@ -71,6 +71,7 @@ def export_view(job: ExportJob) -> ExportView:
         expires_at_ms=job.expires_at_ms,
         file=None,
         error=None,
+        warnings=[],
     )
     if job.failure is not None:
         view.state = "failed"
@@ -78,6 +79,7 @@ def export_view(job: ExportJob) -> ExportView:
     elif job.response is not None:
         view.state = "ready"
         view.file = _describe_file(job.request, job.response)
+        view.warnings = list(job.response.warnings)
     return view
 
 

@@ -221,14 +221,17 @@ Matcher = Callable[[Value], bool]
 
 
 def build_matchers(query: Query) -> list[tuple[str, Matcher]]:
-    """Return the field name and a matcher for each condition of the query. None never matches.
+    """Return the field name and a matcher for each condition of the query.
 
+    None matches only the condition `= None`.
     A matcher raises QueryRefused if its result depends on a time zone that one side omits.
     """
     return [(condition.field.name, _build_matcher(condition)) for condition in query.conditions]
 
 
 def _build_matcher(condition: Condition) -> Matcher:
+    if condition.value is None:
+        return lambda value: value is None
     field, operator = condition.field, condition.operator
     operands = condition.value if operator == "in" else (condition.value,)
     if field.type == "timestamp":

@@ -31,8 +31,10 @@ from node.sources.base import (
 from node.sources.coercion import (
     ASCII_WHITESPACE,
     DAY,
+    CoercionError,
     float_bounds,
     fold_identifiers,
+    to_value,
     unicode_variants,
 )
 from node.sources.drivers.base import CONNECT_TIMEOUT_S
@@ -429,6 +431,7 @@ class Predicate(NamedTuple):
         operator: A comparison, `in`, or `between` for pairs of values. The suffix `+` also accepts
             all non-ASCII strings. The prefix `text` compares the column as a string. `folded` is
             `in` on the column in lowercase and without whitespace.
+            The prefix `null or` also accepts nulls.
         is_exact: Whether it accepts only rows that match the original condition.
     """
 
@@ -535,13 +538,45 @@ def _is_uuid(text: str) -> bool:
         return False
 
 
+def push_down_null(
+    dialect: str, field: SourceField, column: str, kind: ColumnKind, null_values: Iterable[str]
+) -> Predicate | None:
+    """Build a predicate that accepts every value of a change column that is read as null.
+
+    It can use the same index as a comparison, and is None if no comparison can be pushed down.
+    """
+    valid = []
+    invalid = [""] if dialect == "sqlite" else []  # any column of SQLite can hold a blank string
+    for placeholder in filter(None, null_values):
+        try:
+            valid.append(to_value(field, placeholder))
+        except CoercionError:
+            if _is_special_value(dialect, kind, placeholder):
+                invalid.append(placeholder)
+    predicate = push_down(dialect, Condition(field, "in", tuple(valid)), column, kind, "utf-8")
+    if predicate is None:
+        return None
+    values = predicate.values
+    for text in invalid:
+        values += (text, text) if predicate.operator == "between" else (text,)
+    return Predicate(column, f"null or {predicate.operator}", values, is_exact=not values)
+
+
+def _is_special_value(dialect: str, kind: ColumnKind, text: str) -> bool:
+    """Return whether a typed column can hold a value that is invalid for its field."""
+    if kind in ("date", *_TIMESTAMPS):
+        pattern = r"\d{4}-\d\d-\d\d.*" if dialect == "mysql" else "-?infinity"  # as 0000-00-00
+    else:
+        pattern = r"-?\d+\.\d+|nan|-?inf(inity)?"
+    return kind not in _INTEGERS and re.fullmatch(pattern, text.lower()) is not None
+
+
 def _range_predicate(operator: str, column: str, ranges: Sequence[tuple[Any, Any]]) -> Predicate:
     """Build a predicate in which each value is widened to a (low, high) range."""
-    low, high = ranges[0]
     if operator in ("<", "<="):
-        return Predicate(column, "<=", (high,))
+        return Predicate(column, "<=", tuple(high for _, high in ranges))
     if operator in (">", ">="):
-        return Predicate(column, ">=", (low,))
+        return Predicate(column, ">=", tuple(low for low, _ in ranges))
     return Predicate(column, "between", tuple(bound for pair in ranges for bound in pair))
 
 
@@ -647,6 +682,9 @@ def _binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:
 def _where_clause(
     dialect: str, column: Any, kind: ColumnKind, predicate_operator: str, binds: Sequence[Any]
 ) -> Any:
+    if predicate_operator.startswith("null or "):
+        rest = predicate_operator.removeprefix("null or ")
+        return sqlalchemy.or_(column.is_(None), _where_clause(dialect, column, kind, rest, binds))
     if not binds:
         return sqlalchemy.false()
     left = column

@@ -23,7 +23,7 @@ from typing import Any
 
 import duckdb
 
-from contracts.catalogue import Query, SourceField
+from contracts.catalogue import Condition, Query, SourceField
 from node.sources import csv_files, json_files
 from node.sources.base import (
     NO_NOTATIONS,
@@ -41,7 +41,8 @@ from node.sources.base import (
     get_codec,
     required_fields,
 )
-from node.sources.file_filters import push_down
+from node.sources.casts import build_cast
+from node.sources.file_filters import Clause, push_down
 from node.sources.file_tables import (
     UNSUPPORTED_TYPES,
     FileKind,
@@ -125,14 +126,16 @@ class FileSource(Source):
             columns = self._find_fields(file.table, required)
             selected = [_select_losslessly(field, columns[field.name]) for field in required]
             clauses = [
-                push_down(condition, columns[condition.field.name], self._notations.may_be_rounded)
+                self._push_down(condition, columns[condition.field.name])
                 for condition in query.conditions
             ]
             pushed = [clause for clause in clauses if clause is not None]
             where = " AND ".join(f"({clause.sql})" for clause in pushed) or "true"
             values = [value for clause in pushed for value in clause.parameters]
-            # A condition already excludes blank rows.
-            rows = file.table.relation if clauses else self._without_blank_rows(file.table)
+            excludes_blank_rows = any(each.value is not None for each in query.conditions)
+            rows = (
+                file.table.relation if excludes_blank_rows else self._without_blank_rows(file.table)
+            )
             statement = f"FROM {rows} SELECT {', '.join([*selected, 'number'])} WHERE {where}"
             if all(each and each.is_exact and not self._notations.null_values for each in clauses):
                 statement += " LIMIT ?"
@@ -211,6 +214,12 @@ class FileSource(Source):
                 table.expression(index, field, notation), declared, notation
             )
         return columns
+
+    def _push_down(self, condition: Condition, column: SnapshotColumn) -> Clause | None:
+        if condition.value is None:
+            cast = build_cast(condition.field, column, null_values=self._notations.null_values)
+            return Clause(cast.is_null, ())
+        return push_down(condition, column, self._notations.may_be_rounded)
 
     def _find_column(self, table: FileTable, column: str) -> int:
         """Return a column's index. The error has a hint if the delimiter may be wrong."""

@@ -118,6 +118,8 @@ class RequestTemplate:
         """
         choices: dict[tuple[str, str], list[Condition]] = {}
         for source_field, operator, value in conditions:
+            if value is None:  # APIs have no common syntax for null
+                continue
             name, is_match = source_field.name, operator in ("=", "in")
             if not (self.can_match(name) if is_match else operator in self._filters.get(name, ())):
                 continue

@@ -248,7 +248,14 @@ class SqlSource(Source):
         for condition in query.conditions:
             column = by_field[condition.field.name]
             kind, codec = table.kinds[column], table.codec(column)
-            predicates.append(dialects.push_down(self._dialect, condition, column, kind, codec))
+            if condition.value is None:
+                placeholders = self._notations.null_values
+                predicate = dialects.push_down_null(
+                    self._dialect, condition.field, column, kind, placeholders
+                )
+            else:
+                predicate = dialects.push_down(self._dialect, condition, column, kind, codec)
+            predicates.append(predicate)
         return [predicate for predicate in predicates if predicate is not None]
 
     @contextmanager

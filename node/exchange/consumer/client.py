@@ -151,6 +151,7 @@ class DataResponse:
         rows: The number of rows in a file, as the provider states it.
         head: The status and headers of a service's response. The body starts with chunk 1.
         consents: The consents on which the provider relied.
+        warnings: What a file leaves out, as the provider states it.
     """
 
     exchange_id: bytes
@@ -167,6 +168,7 @@ class DataResponse:
     rows: int = 0
     head: ResponseHead | None = None
     consents: ConsentSet = NO_CONSENTS
+    warnings: tuple[str, ...] = ()
 
     @property
     def size_bytes(self) -> int:
@@ -457,6 +459,7 @@ class Consumer:
             header.rows,
             head,
             header.consents,
+            header.warnings,
         )
 
     async def _acknowledge_second_receipt(

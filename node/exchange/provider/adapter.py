@@ -21,6 +21,7 @@ class Adapter(ABC):
         has_data: Whether the source has returned data, after which a failure needs a receipt.
         must_finish: Whether `fetch` enforces its own timeouts, and is never abandoned once it has
             started. `timeout_s` then limits only the wait for a thread.
+        warnings: What the consumer should know about the content. They are released with it.
     """
 
     def __init__(self, *, media_type: str, mode: AccessMode, timeout_s: float) -> None:
@@ -33,6 +34,7 @@ class Adapter(ABC):
         self.may_find_others = False
         self.has_data = False
         self.must_finish = False
+        self.warnings: tuple[str, ...] = ()
 
     @abstractmethod
     def fetch(self, result: SpooledResult) -> int:

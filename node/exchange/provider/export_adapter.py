@@ -1,13 +1,15 @@
 """The adapter for exports: one snapshot of a source, as a Parquet or CSV file."""
 
 import threading
+import time
 from collections.abc import Sequence
+from contextlib import closing
 
-from contracts.catalogue import Condition, FileFormat, SourceField
+from contracts.catalogue import Condition, FileFormat, Query, QueryRefused, SourceField
 from contracts.exchanges import FILE_MEDIA_TYPES
 from node.exchange.provider.adapter import Adapter
 from node.exchange.spool import FileWriter, SpooledResult
-from node.sources.base import Source
+from node.sources.base import Source, SourceDataError, SourceUnavailable
 from node.sources.export import write_export
 from node.system import tracing
 
@@ -16,7 +18,8 @@ class ExportAdapter(Adapter):
     """Cuts the file into chunks. It has no data subjects, because an export is shown to everybody.
 
     Args:
-        conditions: The grant's row filter, followed by the condition for `since`, if any.
+        row_filter: The conditions of the grant.
+        since: The condition on the change column, or None for a complete export.
     """
 
     def __init__(
@@ -24,7 +27,8 @@ class ExportAdapter(Adapter):
         source: Source,
         *,
         fields: Sequence[SourceField],
-        conditions: tuple[Condition, ...],
+        row_filter: tuple[Condition, ...],
+        since: Condition | None,
         file_format: FileFormat,
         timeout_s: float,
     ) -> None:
@@ -32,13 +36,16 @@ class ExportAdapter(Adapter):
         super().__init__(media_type=media_type, mode="export", timeout_s=timeout_s)
         self._source = source
         self._fields = fields
-        self._conditions = conditions
+        self._row_filter = row_filter
+        self._since = since
         self._file_format: FileFormat = file_format
         self._cancelled = threading.Event()
 
     @tracing.traced("export source")
     def fetch(self, result: SpooledResult) -> int:
         """Spool the file and return its number of rows. Blocking."""
+        deadline_s = time.monotonic() + self.timeout_s
+        since = self._since
         writer = FileWriter(result)
 
         def write(data: bytes) -> None:
@@ -48,14 +55,37 @@ class ExportAdapter(Adapter):
         rows = write_export(
             self._source,
             fields=self._fields,
-            conditions=self._conditions,
+            conditions=self._row_filter if since is None else (*self._row_filter, since),
             file_format=self._file_format,
             write=write,
             cancelled=self._cancelled,
             timeout_s=self.timeout_s,
         )
         writer.finish()
+        if since is not None:
+            # Half of the remaining time, so that a slow check does not fail a finished export.
+            timeout_s = max(0.0, deadline_s - time.monotonic()) / 2
+            self.warnings = self._check_nulls(since.field, timeout_s)
         return rows
+
+    def _check_nulls(self, field: SourceField, timeout_s: float) -> tuple[str, ...]:
+        """Return a warning unless every row within the row filter has a value in the change column.
+
+        `since` needs a grant to export that column, so a complete export would show the same.
+        """
+        query = Query((*self._row_filter, Condition(field, "=", None)), limit=1, select_all=True)
+        try:
+            rows = self._source.stream_snapshot(fields=[field], query=query, timeout_s=timeout_s)
+            with self._source.cancel_on(self._cancelled), closing(rows):
+                if next(rows, None) is None:
+                    return ()
+            finding = "are missing from this export"
+        except (QueryRefused, SourceDataError, SourceUnavailable):
+            finding = "may be missing from this export: the provider could not check for them"
+        return (
+            f"Rows whose change column ({field.name}) is null {finding}. "
+            "Only a complete export contains such rows.",
+        )
 
     def cancel(self) -> None:
         """Interrupt the read."""

@@ -159,6 +159,7 @@ class PreparedResponse:
     media_type: str = ROWS_MEDIA_TYPE
     early: EarlyReceipt | None = None
     consents: ConsentSet = NO_CONSENTS
+    warnings: tuple[str, ...] = ()
 
     @property
     def exact_amount(self) -> Counts:
@@ -462,7 +463,8 @@ class ResponseBuilder:
             return ExportAdapter(
                 source,
                 fields=fields,
-                conditions=row_filter + query.conditions,
+                row_filter=row_filter,
+                since=query.conditions[0] if query.conditions else None,
                 file_format=query.file_format,
                 timeout_s=self._limits.export_timeout_ms / 1000,
             )
@@ -519,6 +521,7 @@ class ResponseBuilder:
             request, grant, adapter.mode, result, adapter.media_type, amount, job.subjects
         )
         prepared.row_count = row_count
+        prepared.warnings = adapter.warnings
         return prepared
 
     def _tag_subjects(self, grant: Grant, key: TagKey | None, job: _ReadJob) -> None:

@@ -557,6 +557,7 @@ class Provider:
                 outcome_record=None if prepared.early is None else prepared.early.outcome_record,
                 second_record=None if prepared.early is None else prepared.early.second_record,
                 consents=exchange.gate.consents,
+                warnings=prepared.warnings,
             )
         )
         step = result.count if result.is_small else 1

@@ -70,6 +70,8 @@ class ExportView(BaseModel):
         expires_at_ms: When this node deletes the job. Null until it is ready or has failed.
         file: Null unless the job is ready.
         error: Null unless the job has failed.
+        warnings: What the file leaves out, as the provider states it: with `since`, rows whose
+            change column is null. Empty unless the job is ready.
     """
 
     export_id: Hex32
@@ -80,3 +82,4 @@ class ExportView(BaseModel):
     expires_at_ms: int | None = Field(json_schema_extra={"format": "int64"})
     file: ExportFile | None
     error: ExchangeFailure | None
+    warnings: list[str]

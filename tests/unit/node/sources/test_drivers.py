@@ -15,11 +15,18 @@ import duckdb
 import pytest
 import sqlalchemy
 from support import databases
+from support.incremental_exports import export_warning
 
 from contracts.catalogue import Condition, Query, SourceField
 from node.errors import ConfigInvalid
 from node.server.source_monitor import find_source_errors
-from node.sources.base import Source, SourceConfigError, SourceDataError, SourceUnavailable
+from node.sources.base import (
+    Source,
+    SourceConfigError,
+    SourceDataError,
+    SourceUnavailable,
+    convert_and_filter,
+)
 from node.sources.config import load_sources
 from node.sources.export import ExportCancelled, FileFormat, write_export
 
@@ -280,6 +287,55 @@ def test_no_state_is_left_behind_pgbouncer(postgresql: Database) -> None:
                 assert read(source, [ID], Condition(ID, "=", 1)) == [(1,)]
             assert export(source, [ID]) == [("1",)]
             assert pooler.run(state) == before
+
+
+@pytest.mark.parametrize(
+    ("database", "column", "field_type", "null"),
+    [
+        ("postgresql", "date", "date", None),
+        ("postgresql", "date", "date", "1900-01-01"),
+        ("postgresql", "timestamp", "timestamp", "-infinity"),
+        ("postgresql", "timestamptz", "timestamp", "1970-01-01 00:00:00+00:00"),
+        ("postgresql", "bigint", "integer", "-1"),
+        ("postgresql", "text", "date", " "),
+        ("mariadb", "timestamp NULL", "timestamp", None),
+        ("mariadb", "timestamp(6) NULL", "timestamp", "0000-00-00 00:00:00"),
+        ("mariadb", "date", "date", "0000-00-00"),
+        ("mariadb", "datetime", "timestamp", "1900-01-01 00:00:00"),
+        ("sqlite", "integer", "integer", " "),
+        ("sqlite", "", "integer", None),
+        ("sqlite", "text", "date", "n/a"),
+    ],
+    indirect=["database"],
+)
+def test_incremental_export_finds_nulls_without_reading_other_rows(
+    database: Database,
+    monkeypatch: pytest.MonkeyPatch,
+    column: str,
+    field_type: str,
+    null: str | None,
+) -> None:
+    old = "5" if field_type == "integer" else "'2024-01-31'"
+    database.run(
+        "DROP TABLE IF EXISTS changes",
+        f"CREATE TABLE changes (id int, changed {column})",
+        f"INSERT INTO changes VALUES (1, {old})",
+    )
+    transferred = []
+
+    def record(fields: Any, raw: Any, **options: Any) -> Any:
+        rows = list(raw)
+        transferred.extend(rows)
+        return convert_and_filter(fields, rows, **options)
+
+    monkeypatch.setattr("node.sources.sql.convert_and_filter", record)
+    null_values = [null, "unknown", "-9"] if null and null.strip() else []
+    with database.source("changes", null_values=null_values) as source:
+        assert export_warning(source, field_type) == ""
+        assert not transferred or column == "text"  # only the node can compare dates in strings
+        database.run(f"INSERT INTO changes VALUES (2, {repr(null) if null else 'NULL'})")
+        assert "are missing" in export_warning(source, field_type)
+        assert export_warning(source, field_type, Condition(ID, "<", 2)) == ""
 
 
 @pytest.mark.parametrize("mode", ["ORACLE,EMPTY_STRING_IS_NULL", "ANSI,NO_BACKSLASH_ESCAPES"])
