@@ -13,6 +13,7 @@ SETTINGS: dict[str, tuple[Any, str]] = {
     "encoding": (click.STRING, "The encoding of a CSV file, such as gb18030."),
     "delimiter": (click.STRING, r"The delimiter of a CSV file; \t for a tab."),
     "sheet": (click.STRING, "The sheet of a workbook."),
+    "rows": (click.STRING, "The path to the rows of a JSON file, such as '$.features'."),
     "header_lines": (click.IntRange(min=0), "Number of lines above the column names."),
     "footer_lines": (click.IntRange(min=0), "Number of lines below the rows."),
     "column_names": (click.STRING, "Comma-separated names if the file has none, or '' if it has."),

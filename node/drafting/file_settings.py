@@ -1,7 +1,7 @@
 """Suggests the settings of a file source. A setting that a person has given is never changed."""
 
-import codecs
 import io
+import json
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -17,6 +17,7 @@ from node.drafting import layouts
 from node.drafting.datasets import read_cells
 from node.drafting.encodings import find_encodings
 from node.drafting.field_types import find_notations, infer_type, suggest_null_values
+from node.drafting.json_rows import find_row_paths
 from node.drafting.layouts import Record
 from node.sources.base import Source, SourceConfigError, get_codec
 from node.sources.config import load_sources
@@ -84,6 +85,11 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
             skipped, last_row = _suggest_layout(settings, *_read_text(path, settings))
         elif settings["kind"] in SPREADSHEET_KINDS:
             skipped, last_row = _suggest_layout(settings, *_read_workbook(path, settings))
+        elif settings["kind"] == "json" and "rows" not in settings:
+            choices = find_row_paths(path)
+            if len(choices) > 1:
+                raise AmbiguousSetting("rows", choices)
+            settings["rows"] = next(iter(choices), None)
     except (InvalidFile, CalamineError, LookupError, UnicodeError) as error:
         raise SourceConfigError(f"{path.name}: {error}") from None
     with open_source(_without_empty(settings), base) as source:
@@ -103,7 +109,7 @@ def _suggest_kind(path: Path) -> str:
         return "parquet"
     if start.startswith(b"\xd0\xcf\x11\xe0"):
         return "xls"
-    text = start.removeprefix(codecs.BOM_UTF8).lstrip()
+    text = start.decode(json.detect_encoding(start), "replace").encode().lstrip()
     if text.removeprefix(b"[").lstrip().startswith(b"{") or path.suffix.lower() == ".json":
         return "json"
     if start.startswith(b"PK\3\4"):

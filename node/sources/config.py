@@ -79,9 +79,16 @@ class ServiceSettings(ServiceDeclaration):
 
 @dataclass(frozen=True, kw_only=True)
 class FileSettings(SourceSettings):
-    """Settings of a Parquet or JSON file."""
+    """Settings of a file of any format."""
 
     path: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class JsonSettings(FileSettings):
+    """Settings of a JSON file."""
+
+    rows: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -114,7 +121,7 @@ _SCHEMAS: dict[str, type[SourceSettings | ServiceSettings]] = {
     "service": ServiceSettings,
     "csv": CsvSettings,
     "parquet": FileSettings,
-    "json": FileSettings,
+    "json": JsonSettings,
     "xlsx": SpreadsheetSettings,
     "xls": SpreadsheetSettings,
     "ods": SpreadsheetSettings,

@@ -47,6 +47,7 @@ class FileTable:
         path: The only file that `relation` reads. It may be a temporary one.
         has_typed_cells: Whether `n0`, `n1` ... tell which strings stand for a number of the file
             format, to which no declared notation applies.
+        text_columns: The indexes of the VARCHAR columns that the file itself marks as text.
     """
 
     names: tuple[str, ...]
@@ -54,6 +55,7 @@ class FileTable:
     relation: str
     path: Path
     has_typed_cells: bool = False
+    text_columns: frozenset[int] = frozenset()
 
     def expression(self, index: int, field: SourceField, notation: Notation | None) -> str:
         """Return the SQL for a column. Typed numbers are spelled so that `notation` reads them."""
@@ -78,7 +80,6 @@ UNSUPPORTED_TYPES = {
         "has times of type INT96, which have no defined time zone; write it as TIMESTAMP_MICROS "
         "(in Spark: spark.sql.parquet.outputTimestampType)"
     ),
-    "NESTED": "has objects or arrays; write each of their values under a key of its own",
 }
 """The types of columns that cannot be read, each with the reason and the remedy."""
 

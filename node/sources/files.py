@@ -24,7 +24,7 @@ from typing import Any
 import duckdb
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.sources import csv_files, json_files
+from node.sources import csv_files
 from node.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
@@ -51,6 +51,8 @@ from node.sources.file_tables import (
     Layout,
     create_database,
 )
+from node.sources.json_documents import parse_location
+from node.sources.json_files import load_json
 from node.sources.parquet_files import get_field_type, open_parquet
 from node.sources.snapshots import FileSnapshot, SnapshotColumn
 from node.sources.spreadsheets import load_sheet
@@ -78,9 +80,11 @@ class FileSource(Source):
         delimiter: Of a CSV file, like `encoding`.
         header_lines: See `Layout`, also for `footer_lines` and `column_names`.
         sheet: The name of a workbook's sheet. It is required if there are several.
+        rows: The JSONPath to the rows of a JSON file, if they are not at its top level.
 
     Raises:
         LookupError: The encoding is unknown.
+        ValueError: `rows` is not a path to one value.
     """
 
     def __init__(
@@ -96,6 +100,7 @@ class FileSource(Source):
         footer_lines: int = 0,
         column_names: tuple[str, ...] | None = None,
         sheet: str | None = None,
+        rows: str | None = None,
         notations: Notations = NO_NOTATIONS,
     ) -> None:
         self.name = name
@@ -106,6 +111,7 @@ class FileSource(Source):
         self._encoding = get_codec(encoding)
         self._layout = Layout(header_lines, footer_lines, column_names)
         self._sheet = sheet
+        self._rows = None if rows is None else parse_location(rows)
         self._notations = replace(notations, may_be_rounded=file_format not in ("parquet", "json"))
         self._lock = threading.Lock()
         self._cached: _OpenFile | None = None
@@ -158,7 +164,7 @@ class FileSource(Source):
         The columns of CSV and JSON files are strings. Leaving the context raises SourceUnavailable
         if the file has changed. A spreadsheet provides None, since it is in memory.
         """
-        if self._kind in SPREADSHEET_KINDS:
+        if self._kind in (*SPREADSHEET_KINDS, "json"):
             yield None
             return
         with self._open(timeout_s) as file:
@@ -173,13 +179,14 @@ class FileSource(Source):
             self._check_unchanged(file.version)
 
     def describe(self) -> tuple[Column, ...]:
-        """List the columns. Only Parquet declares their types."""
+        """List the columns. Parquet declares their types, and JSON tells text from numbers."""
         with self._open(DESCRIBE_TIMEOUT_S) as file:
-            is_typed = self._kind == "parquet"
-            return tuple(
-                Column(name, get_field_type(declared) if is_typed else None, declared)
-                for name, declared in zip(file.table.names, file.table.types, strict=True)
-            )
+            columns = []
+            for index, name in enumerate(file.table.names):
+                native = file.table.types[index]
+                is_typed = self._kind == "parquet" or index in file.table.text_columns
+                columns.append(Column(name, get_field_type(native) if is_typed else None, native))
+            return tuple(columns)
 
     def probe(self) -> None:
         """Check that the file has a header and the configured columns."""
@@ -288,7 +295,7 @@ class FileSource(Source):
         if isinstance(error, InvalidFile):
             return f": {error}"
         if self._kind == "json":
-            return f": {json_files.EXPECTED}"
+            return ": it is not Unicode, or too large for memory; save it as UTF-8 or Parquet"
         return csv_files.explain_error(error, self._layout.header_lines)
 
     def _get_file(self, version: object, cleanup: ExitStack, timeout_s: float) -> _OpenFile:
@@ -326,6 +333,9 @@ class FileSource(Source):
         if self._kind in SPREADSHEET_KINDS:
             database = create_database(path)
             return load_sheet(database, path, self._sheet, self._layout), database
+        if self._kind == "json":
+            database = create_database(path)
+            return load_json(database, path, self._rows, self._columns.values()), database
         if set(str(path)) & set("*?["):  # DuckDB would treat the name as a glob
             path = temporary_path()
             path.symlink_to(self._path.absolute())
@@ -339,8 +349,7 @@ class FileSource(Source):
             )
             return table, create_database(table.path)
         database = create_database(path)
-        open_table = open_parquet if self._kind == "parquet" else json_files.open_json
-        return open_table(database, path), database
+        return open_parquet(database, path), database
 
 
 @contextmanager

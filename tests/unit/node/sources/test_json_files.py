@@ -54,8 +54,14 @@ def test_any_key_can_be_mapped_to_a_field(tmp_path: Path, key: str) -> None:
         ('[{"a": "Mueller"}][{"a": "x"}]', "expected an array of objects"),
         ('[{"a": "Mueller"}, null]', "row 2 is not an object"),
         ('[{"a": "Mueller", "a": "x"}]', "repeats a key"),
-        ('[{"a": "Mueller"}, {"a": [1]}]', "a has objects or arrays"),
-        ("", "must have 1 to"),
+        ('[{"a.b": "Mueller", "a": {"b": "x"}}]', "repeats a key"),
+        ('{"a": [{"a": "Mueller"}], "a": []}', "repeats a key"),
+        ('{"a": "Mueller", "items": [{"a": "x"}]}', "a single object; set rows"),
+        ('{"a": "Mueller", "items": []}', "a single object; set rows"),
+        ('[["a"], ["Mueller"]]', "row 1 is not an object"),
+        ('[{"a": NaN}]', "malformed at byte 7"),
+        ('[{"a": "\\ud800 Mueller"}]', "malformed"),
+        ("", "no rows"),
     ],
 )
 def test_invalid_file_is_refused_as_a_whole(tmp_path: Path, content: str, reason: str) -> None:
@@ -77,3 +83,24 @@ def test_export_has_exact_numbers(tmp_path: Path) -> None:
         timeout_s=30,
     )
     assert b"".join(pieces).split() == [b"a", b"1.234", b"12345678901234567.89"]
+
+
+def test_any_path_can_be_mapped_to_a_field(tmp_path: Path) -> None:
+    content = '[{"names": [{"given": "Anna"}], "home": {"x": 1.50}}, {"names": [], "home": null}]'
+    columns = {"a": "names.0.given", "b": "home", "c": "home.x"}
+    rows = read(tmp_path, content, dict.fromkeys(columns, "text"), columns=columns)
+    assert rows == (("Anna", '{"x":1.50}', "1.50"), (None, None, None))
+
+
+@pytest.mark.parametrize(
+    "values", [[{"b": 1}, 2], [{}, {}], [{str(key): 0 for key in range(1001)}]]
+)
+def test_object_that_does_not_divide_is_json_text(tmp_path: Path, values: list[Any]) -> None:
+    rows = read(tmp_path, json.dumps([{"a": value} for value in values]), {"a": "text"})
+    assert [json.loads(str(text)) for (text,) in rows] == values
+
+
+@pytest.mark.parametrize("rows", ["$.missing", "$.count", "$.items[1]"])
+def test_path_without_an_array_is_refused(tmp_path: Path, rows: str) -> None:
+    with pytest.raises(SourceConfigError, match="the setting rows"):
+        read(tmp_path, '{"count": 1, "items": [{"a": 1}]}', {"a": "text"}, rows=rows)
