@@ -8,11 +8,15 @@ and `tests/apps/test_city.py` the auditor's guide.
 import json
 import re
 import shutil
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import pytest
+from concordat_client import Client, Problem
 from demo.cluster import Cluster, Department
 from faults.load import has_converged, wait_for
 from support.dev_consortium import DevConsortium, run_dev_consortium
@@ -271,6 +275,111 @@ def test_application_exports_a_dataset(dev: DevConsortium, terminal: Terminal) -
     wait_for(lambda: json.loads(terminal.run(poll))["state"] == "ready", "the export")
     terminal.run(download)
     assert len((terminal.directory / "companies.csv").read_text().splitlines()) == 1 + 60
+
+
+@contextmanager
+def edit_source(dev: DevConsortium, path: str) -> Iterator[sqlite3.Connection]:
+    """Open a department's database in autocommit mode, and restore its content afterwards."""
+    database = sqlite3.connect(dev.genesis.parents[1] / path, isolation_level=None)
+    with closing(database), closing(sqlite3.connect(":memory:")) as original:
+        database.backup(original)
+        try:
+            yield database
+        finally:
+            original.backup(database)
+
+
+def test_row_filter_answers_yes_or_no_and_withholds_the_value(
+    dev: DevConsortium, terminal: Terminal
+) -> None:
+    *grant, yes, no = page_section(
+        "Answer yes or no without releasing the value", guide="sharing-data.md"
+    )
+    [grant_id] = re.findall(r"grant (\w{64}): ", terminal.run(grant[:2]))
+    terminal.variables["GRANT"] = grant_id
+    terminal.run(grant[2:])
+    assert terminal.run(yes).split()[1:] == ["SYN-0002"]
+    assert terminal.run(no).split()[1:] == []
+
+    with edit_source(dev, "registry/residents.db") as source, Client(dev.url, dev.token) as client:
+
+        def ask(fields: list[str] | None = None, **query: Any) -> list[str]:
+            purpose = "dpv:RequestedServiceProvision"
+            result = client.exchange(
+                grant_id, purpose=purpose, case="Y-3", query=query, fields=fields
+            )
+            return sorted(identifier for (identifier,) in result.rows)
+
+        source.execute("UPDATE residents SET born = NULL WHERE id_number = 'SYN-0004'")
+        born = dict(source.execute("SELECT id_number, born FROM residents LIMIT 60"))
+        confirmed = [person for person, day in born.items() if day and day < "1990-01-01"]
+        assert ask(where={"id_number": {"in": [*born, "SYN-9999"]}}) == confirmed
+
+        ben = {"id_number": "SYN-0002"}
+        with pytest.raises(Problem, match="born"):
+            ask(where=ben, fields=["born"])
+        for guess in (born["SYN-0002"], {"<": "1980-01-01"}):
+            with pytest.raises(Problem, match="born"):
+                ask(where=ben | {"born": guess})
+        with pytest.raises(Problem, match="not search"):
+            ask(where={"id_number": {">": "SYN"}})
+
+
+MERGED_CHANGES = """
+    INSERT INTO companies VALUES ('0061', '', 'Hill', 10, '2025-01-02');
+    UPDATE companies SET name = NULL, changed = '2025-01-02' WHERE number = 'C-004';
+    UPDATE companies SET name = 'within the margin', changed = '2024-12-23' WHERE number = 'C-005';
+    UPDATE companies SET name = 'in the future', changed = '2204-01-01' WHERE number = 'C-014';
+"""
+MISSED_CHANGES = """
+    UPDATE companies SET name = 'null', changed = NULL WHERE number = 'C-006';
+    UPDATE companies SET name = 'unmaintained' WHERE number = 'C-007';
+    UPDATE companies SET name = 'late commit', changed = '2024-12-22' WHERE number = 'C-008';
+    DELETE FROM companies WHERE number = 'C-009';
+    UPDATE companies SET employees = 0, changed = '2025-01-02' WHERE number = 'C-012';
+    UPDATE companies SET number = 'new key', changed = '2025-01-02' WHERE number = 'C-013';
+"""
+"""Changes to the companies, whose latest value of `changed` is 2024-12-24."""
+
+
+def test_copy_stays_current_except_for_the_documented_changes(
+    dev: DevConsortium, terminal: Terminal
+) -> None:
+    terminal.replacements[":8405"] = f":{int(dev.url.rpartition(':')[2]) + 5}"
+    terminal.replacements["--mode export"] = "--mode export --where 'employees>0'"
+    grant = page_section("Get a grant that allows exports", guide="exporting-data.md")
+    [terminal.variables["GRANT"]] = re.findall(r"grant (\w{64}): ", terminal.run(grant[:2]))
+    sign_in, _ = page_section("Export from the command line", guide="exporting-data.md")
+    terminal.run([*grant[2:], sign_in])
+    [program] = code_blocks("Keep a copy current", "python", guide="exporting-data.md")
+    (terminal.directory / "refresh.py").write_text(program)
+    refresh, replace = page_section("Keep a copy current", guide="exporting-data.md")
+    [export] = page_section("Export only what has changed", guide="exporting-data.md")
+    [warning] = code_blocks("Export only what has changed", "text", guide="exporting-data.md")
+
+    with edit_source(dev, "tax-office/companies.db") as source:
+
+        def find_differing_keys() -> set[str]:
+            select = "SELECT number, name, employees, CAST(changed AS text) FROM"
+            copy = duckdb.sql(f"{select} '{terminal.directory}/copy.parquet'").fetchall()
+            assert len(copy) == len(set(copy))
+            granted = source.execute(f"{select} companies WHERE employees > 0")
+            return {row[0] for row in set(copy) ^ set(granted)}
+
+        terminal.run(refresh)
+        assert not find_differing_keys()
+
+        source.executescript(MERGED_CHANGES + MISSED_CHANGES)
+        assert terminal.run(refresh) == warning
+        assert terminal.run(f"{export} 2>&1 >/dev/null") == warning
+        assert find_differing_keys() == set(re.findall(r"C-\d+", MISSED_CHANGES))
+
+        assert terminal.run(replace) == ""
+        assert not find_differing_keys()
+
+        source.execute("UPDATE companies SET changed = '2025-01-03' WHERE number = 'C-006'")
+        assert terminal.run(refresh) == ""
+        assert find_differing_keys() == {"C-006"}, "the date in the future hides this change"
 
 
 def test_existing_api_is_published_and_called(dev: DevConsortium, terminal: Terminal) -> None:
