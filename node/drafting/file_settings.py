@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from zipfile import BadZipFile, ZipFile
 
-from python_calamine import CalamineError, CalamineWorkbook
-
 from contracts.catalogue import SourceField
 from node.drafting import layouts
 from node.drafting.datasets import read_cells
@@ -24,7 +22,7 @@ from node.sources.config import load_sources
 from node.sources.file_tables import InvalidFile
 from node.sources.files import SPREADSHEET_KINDS
 from node.sources.locale_formats import DATES, NUMBERS
-from node.sources.spreadsheets import read_sheet
+from node.sources.spreadsheets import measure_sheets, read_sheet
 
 HEAD_LINES, TAIL_LINES = 500, 100
 """Number of lines examined at the start and at the end of a file."""
@@ -90,7 +88,7 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
             if len(choices) > 1:
                 raise AmbiguousSetting("rows", choices)
             settings["rows"] = next(iter(choices), None)
-    except (InvalidFile, CalamineError, LookupError, UnicodeError) as error:
+    except (InvalidFile, LookupError, UnicodeError) as error:
         raise SourceConfigError(f"{path.name}: {error}") from None
     with open_source(_without_empty(settings), base) as source:
         _suggest_notations(settings, source)
@@ -149,9 +147,7 @@ def _read_text(path: Path, settings: dict[str, Any]) -> tuple[list[Record], list
 def _read_workbook(path: Path, settings: dict[str, Any]) -> tuple[list[Record], list[Record]]:
     """Complete the sheet, and return its first and its last rows."""
     if "sheet" not in settings:
-        with CalamineWorkbook.from_path(path) as workbook:
-            sheets = {name: workbook.get_sheet_by_name(name) for name in workbook.sheet_names}
-            sizes = {name: (each.height, each.width) for name, each in sheets.items()}
+        sizes = measure_sheets(path)
         tables = {name: f"{size[0]} rows" for name, size in sizes.items() if min(size) > 1}
         if len(tables) > 1:
             raise AmbiguousSetting("sheet", tables)

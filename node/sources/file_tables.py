@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
@@ -34,6 +35,14 @@ class Layout:
 
 
 @dataclass(frozen=True, slots=True)
+class ColumnFault:
+    """Why a column cannot be read, unless `placeholder` is one of its field's `null_values`."""
+
+    message: str
+    placeholder: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class FileTable:
     """One version of a file as a DuckDB relation.
 
@@ -48,6 +57,7 @@ class FileTable:
         has_typed_cells: Whether `n0`, `n1` ... tell which strings stand for a number of the file
             format, to which no declared notation applies.
         text_columns: The indexes of the VARCHAR columns that the file itself marks as text.
+        faults: By column index.
     """
 
     names: tuple[str, ...]
@@ -56,6 +66,7 @@ class FileTable:
     path: Path
     has_typed_cells: bool = False
     text_columns: frozenset[int] = frozenset()
+    faults: Mapping[int, Sequence[ColumnFault]] = field(default_factory=dict)
 
     def expression(self, index: int, field: SourceField, notation: Notation | None) -> str:
         """Return the SQL for a column. Typed numbers are spelled so that `notation` reads them."""

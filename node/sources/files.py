@@ -216,6 +216,9 @@ class FileSource(Source):
             declared = table.types[index]
             if reason := UNSUPPORTED_TYPES.get(declared):
                 raise SourceConfigError(f"{self.name}: {table.names[index]} {reason}")
+            for fault in table.faults.get(index, ()):
+                if fault.placeholder not in self._notations.null_values:
+                    raise SourceConfigError(f"{self.name}: {fault.message}")
             notation = self._notations.for_field(field) if declared == "VARCHAR" else None
             columns[field.name] = SnapshotColumn(
                 table.expression(index, field, notation), declared, notation

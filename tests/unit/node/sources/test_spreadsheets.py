@@ -110,7 +110,7 @@ def test_typed_cells_between_header_and_footer(tmp_path: Path, kind: str) -> Non
 @pytest.mark.parametrize("kind", ["xlsx", "ods"])
 def test_error_cell_is_not_null_unless_declared(tmp_path: Path, kind: str) -> None:
     rows = [["name", "age"], ["Anna", 1], ["Zoe", "#N/A"]]
-    with pytest.raises(SourceDataError, match="age is published as integer.*row 3 of the sheet"):
+    with pytest.raises(SourceDataError, match="cell B3 has an error"):
         read(open_workbook(tmp_path, rows, kind), age="integer")
     source = open_workbook(tmp_path, rows, kind, null_values=["#N/A"])
     assert read(source, age="integer") == ((1,), (None,))
@@ -125,7 +125,7 @@ def test_float_noise_is_dropped_and_rounded_identifier_is_refused(tmp_path: Path
 
 
 def test_empty_and_repeated_names_affect_only_their_columns(tmp_path: Path) -> None:
-    source = open_workbook(tmp_path, [["a", None, "a", 2024], [1, 2, 3, 4]], columns={"b": "2024"})
+    source = open_workbook(tmp_path, [[None, "a", "a", 2024], [1, 2, 3, 4]], columns={"b": "2024"})
     assert read(source, b="integer") == ((4,),)
     with pytest.raises(SourceDataError, match="2 columns have the name a"):
         read(source, a="integer")
