@@ -18,8 +18,7 @@ from node.sources.file_tables import FileTable, InvalidFile, Layout
 from node.sources.memory_tables import TABLE, TextRow, create_table, encode_batches
 from node.sources.workbooks.grid import Grid
 from node.sources.workbooks.ods import OdsWorkbook
-from node.sources.workbooks.sheet import Cell, Sheet, name_cell
-from node.sources.workbooks.xls import XlsWorkbook
+from node.sources.workbooks.sheet import Cell, Sheet, Workbook, name_cell
 from node.sources.workbooks.xlsx import XlsxWorkbook
 
 
@@ -94,26 +93,29 @@ def _read(path: Path, name: str | None) -> Sheet:
 
 
 @contextmanager
-def _open_workbook(path: Path) -> Iterator[XlsxWorkbook | OdsWorkbook | XlsWorkbook]:
+def _open_workbook(path: Path) -> Iterator[Workbook]:
     """Open a workbook by its content, and translate the errors of reading it."""
     content = path.read_bytes()
-    workbook: XlsxWorkbook | OdsWorkbook | XlsWorkbook
     try:
-        if content.startswith(b"PK"):
-            archive = ZipFile(io.BytesIO(content))
-            is_ods = "content.xml" in archive.namelist()
-            workbook = OdsWorkbook(archive) if is_ods else XlsxWorkbook(archive)
-        else:
-            workbook = XlsWorkbook(content)
+        workbook = _parse_workbook(content)
         if not workbook.names:
             raise InvalidFile("it has no sheet with cells; save the table as XLSX or CSV")
         yield workbook
-    except InvalidFile:
+    except (InvalidFile, ImportError):
         raise
     except Exception:  # noqa: BLE001 - damaged files raise almost any type, and it may quote a cell
         raise InvalidFile(
             "it cannot be opened as a workbook; save it again, without a password"
         ) from None
+
+
+def _parse_workbook(content: bytes) -> Workbook:
+    if not content.startswith(b"PK"):
+        from node.sources.workbooks.xls import XlsWorkbook  # few nodes need to load xlrd
+
+        return XlsWorkbook(content)
+    archive = ZipFile(io.BytesIO(content))
+    return OdsWorkbook(archive) if "content.xml" in archive.namelist() else XlsxWorkbook(archive)
 
 
 def _choose_sheet(names: Sequence[str], sheet: str | None) -> str:

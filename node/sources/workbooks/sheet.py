@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from datetime import date, timedelta
 from functools import lru_cache
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from node.sources.file_tables import InvalidFile
 
@@ -90,6 +90,16 @@ class Sheet:
         """Give all rows the sheet's width."""
         for cells in self.rows:
             cells.extend([""] * (self.width - len(cells)))
+
+
+class Workbook(Protocol):
+    """An open file. `names` lists its sheets."""
+
+    names: list[str]
+
+    def read(self, name: str) -> Sheet:
+        """Read one of the sheets."""
+        ...
 
 
 def name_cell(row: int, column: int) -> str:
