@@ -26,7 +26,7 @@ from node.handlers.schemas.sharing import (
 from node.handlers.scope import check_scope
 from node.handlers.service_files import read_configured_file
 from node.handlers.submit import WriteOptions, write
-from node.sources.base import SourceDataError, SourceUnavailable
+from node.sources.base import SourceDataError, SourceUnavailable, find_missing_indexes
 
 
 async def draft_dataset(department: DepartmentContext, token: Token, name: str) -> DatasetDraft:
@@ -100,6 +100,17 @@ async def _source_warnings(
     except SourceUnavailable:
         return []
     return warnings
+
+
+async def _index_warnings(
+    department: DepartmentContext, name: str, description: catalogue.Description
+) -> list[str]:
+    source = department.sources.for_dataset(name)
+    if source is None:
+        return []
+    fields = catalogue.source_fields(description)
+    remedies = await department.sources.run_in_thread(find_missing_indexes, source, fields)
+    return [f"{field}: lookups use no index. {remedy}" for field, remedy in remedies.items()]
 
 
 async def _service_warnings(
@@ -197,4 +208,6 @@ async def _write_dataset(
     )
     result_type = PublishDryRunResult if isinstance(result, DryRunResult) else PublishResult
     warnings = await _source_warnings(department, offer.name, description)
+    if not options.dry_run:  # the commands refuse to publish if a dry run has warnings
+        warnings += await _index_warnings(department, offer.name, description)
     return result_type(**result.model_dump(), warnings=warnings)

@@ -11,6 +11,7 @@ before releasing it.
 | convert values and evaluate conditions            | `coercion`                              |
 | parse localized numbers and dates                 | `locale_formats`                        |
 | SQL databases                                     | `sql`, `dialects`, `drivers`            |
+| indexes for lookups in SQL databases              | `lookup_keys`, `indexes`                |
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
 | CSV and JSON files                                | `csv_files`, `json_files`               |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |

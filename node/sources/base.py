@@ -271,6 +271,13 @@ class Source(ABC):
         """
         return nullcontext()
 
+    def suggest_index(self, field: SourceField) -> str | None:
+        """Return the remedy, in full sentences, if lookups by a field scan a large table.
+
+        Raises the same errors as `read`.
+        """
+        return None
+
     def version(self) -> object:
         """Return a value that changes when the source is modified, or None if unknown."""
         return None
@@ -344,6 +351,19 @@ class Source(ABC):
         subjects = [field for field in fields if field.is_subject and try_read([field]) is None]
         errors = {field.name: try_read(list(dict.fromkeys([field, *subjects]))) for field in fields}
         return {name: mismatch for name, mismatch in errors.items() if mismatch is not None}
+
+
+def find_missing_indexes(source: Source, fields: Iterable[SourceField]) -> dict[str, str]:
+    """Return the remedy for each subject field whose lookups are known to use no index.
+
+    Errors are ignored: `Source.sample` reports those that affect requests.
+    """
+    remedies = {}
+    for field in fields:
+        with suppress(SourceUnavailable, SourceDataError, QueryRefused):
+            if field.is_subject and (remedy := source.suggest_index(field)):
+                remedies[field.name] = remedy
+    return remedies
 
 
 class SourceRegistry:

@@ -29,15 +29,14 @@ from node.sources.base import (
     not_found_error,
 )
 from node.sources.coercion import (
-    ASCII_WHITESPACE,
     DAY,
     CoercionError,
     float_bounds,
-    fold_identifiers,
     to_value,
     unicode_variants,
 )
 from node.sources.drivers.base import CONNECT_TIMEOUT_S
+from node.sources.lookup_keys import KEY_NAME, build_key_expression, compute_keys
 
 _NOT_FOUND_SQLSTATES = frozenset(["42P01", "42703", "42501", "3F000"])
 _MYSQL_NOT_FOUND = frozenset([1054, 1142, 1143, 1146])
@@ -181,6 +180,7 @@ MYSQL_KINDS: Mapping[str, ColumnKind] = {
     "date": "date",
     "datetime": "naive",
     "timestamp": "zoned",
+    "uuid": "uuid",
 }
 """The kind of each MariaDB type. Unlisted types are `other`."""
 
@@ -293,16 +293,17 @@ def reflect_table(
 def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
     """Read the schema from information_schema, which also works with column-level privileges."""
     where = "WHERE table_name = %(name)s AND table_schema = coalesce(%(schema)s, database())"
+    columns = f"information_schema.columns {where} AND locate('{KEY_NAME}_', column_name) != 1"
     names = {"name": name, "schema": schema}
     rows = connection.exec_driver_sql(  # LIMIT overrides the server's sql_select_limit
         "SELECT column_name, data_type, column_type, column_key, character_set_name"  # noqa: S608
-        f" FROM information_schema.columns {where} ORDER BY ordinal_position LIMIT 65535",
+        f" FROM {columns} ORDER BY ordinal_position LIMIT 65535",
         names,
     ).all()
     if not rows:
         raise exc.NoSuchTableError(name)
     (is_computed,) = connection.exec_driver_sql(
-        f"SELECT EXISTS (SELECT 1 FROM information_schema.columns {where}"  # noqa: S608
+        f"SELECT EXISTS (SELECT 1 FROM {columns}"  # noqa: S608
         " AND extra LIKE '%%VIRTUAL%%') OR NOT EXISTS (SELECT 1 FROM information_schema.tables"
         f" {where} AND table_type = 'BASE TABLE') LIMIT 1",
         names,
@@ -429,16 +430,17 @@ class Predicate(NamedTuple):
 
     Attributes:
         operator: A comparison, `in`, or `between` for pairs of values. The suffix `+` also accepts
-            all non-ASCII strings. The prefix `text` compares the column as a string. `folded` is
-            `in` on the column in lowercase and without whitespace.
+            all non-ASCII strings. The prefix `text` compares the column as a string.
             The prefix `null or` also accepts nulls.
         is_exact: Whether it accepts only rows that match the original condition.
+        key: The SQL for the column's lookup key, if `in` compares that instead of the column.
     """
 
     column: str
     operator: str
     values: tuple[Any, ...]
     is_exact: bool = False
+    key: str = ""
 
 
 def push_down(
@@ -457,9 +459,9 @@ def push_down(
         values = tuple(value for value in values if "\0" not in value)
     match condition.field.type:
         case "text" if kind in _INTEGERS and operator in ("=", "in"):
-            if not all(re.fullmatch("-?[0-9]{1,18}", value) for value in values):
-                return None
-            return Predicate(column, "in", tuple(map(int, values)))
+            return _integer_code_predicate(dialect, column, values)
+        case "text" if kind == "uuid" and operator in ("=", "in"):
+            return _uuid_predicate(dialect, column, values)
         case "integer" if kind == "integer":
             return Predicate(column, operator, values, is_exact=dialect != "sqlite")
         case "integer" | "decimal" if kind in _FLOATS or (dialect, kind) == ("sqlite", "other"):
@@ -467,7 +469,9 @@ def push_down(
                 operator, column, [float_bounds(Decimal(value)) for value in values]
             )
         case "text" if kind not in (*_NUMBERS, *_FLOATS, *_TIMESTAMPS, "date", "boolean"):
-            if condition.field.normalization:
+            is_untyped = (dialect, kind) == ("sqlite", "other")  # an ordinary index is of no use
+            is_lookup = condition.field.is_subject and operator in ("=", "in")
+            if condition.field.normalization or (is_untyped and is_lookup):
                 return _identifier_predicate(dialect, operator, column, kind, values)
             return _text_predicate(dialect, operator, column, kind, values, codec)
         case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted
@@ -503,8 +507,6 @@ def _text_predicate(
             if is_supported and encodable
             else None
         )
-    if kind == "uuid" and all(_is_uuid(value) for value in values):
-        return Predicate(column, "in", tuple(values))
     variants, is_complete = unicode_variants(values)
     encodable = [value for value in variants if _is_encodable(value, codec)]
     if is_complete:
@@ -520,7 +522,26 @@ def _identifier_predicate(
     is_supported = dialect == "sqlite" or (dialect in ("postgresql", "mysql") and is_text)
     if operator not in ("=", "in") or not is_supported:
         return None
-    return Predicate(column, "text folded+", fold_identifiers(values))
+    key = build_key_expression(dialect, column, is_string=kind in ("text", "padded"))
+    return Predicate(column, "in", compute_keys(dialect, values), key=key)
+
+
+def _integer_code_predicate(dialect: str, column: str, values: Sequence[str]) -> Predicate:
+    """Build an `in` predicate for a text field whose column has integers."""
+    numbers = [int(value) for value in values if re.fullmatch("-?[0-9]{1,255}", value)]
+    if dialect == "sqlite":  # without an operand, the column's strings would not be read either
+        numbers = [number for number in numbers if -(2**63) <= number < 2**63] or [0]
+    return Predicate(column, "in", tuple(numbers))
+
+
+def _uuid_predicate(dialect: str, column: str, values: Sequence[str]) -> Predicate | None:
+    """Build an `in` predicate for a column of UUIDs, which have one spelling."""
+    if dialect not in ("postgresql", "mysql"):
+        return None
+    uuids = tuple(filter(_is_uuid, map(str.lower, values)))
+    if dialect == "mysql" and any(text[14] >= "8" and text[19:21] <= "80" for text in uuids):
+        return None  # MariaDB rejects some of these versions and variants with a warning
+    return Predicate(column, "in", uuids)
 
 
 def _is_encodable(text: str, codec: str) -> bool:
@@ -632,6 +653,9 @@ def build_select(
     for index, predicate in enumerate(predicates):
         names = [f"value_{index}_{number}" for number in range(len(predicate.values))]
         binds: list[Any] = [sqlalchemy.bindparam(name) for name in names]
+        if predicate.key:
+            select = select.where(sqlalchemy.literal_column(f"({predicate.key})").in_(binds))
+            continue
         column = table.c[predicate.column]
         select = select.where(
             _where_clause(dialect, column, kinds[predicate.column], predicate.operator, binds)
@@ -693,14 +717,12 @@ def _where_clause(
     elif kind == "padded" and dialect != "postgresql":  # Oracle would compare the padding
         left = sqlalchemy.func.rtrim(column)
     operator = predicate_operator.removeprefix("text ").removesuffix("+")
-    if operator == "folded":
-        left = _folded(dialect, left, kind)
-    elif predicate_operator.startswith("text "):
+    if predicate_operator.startswith("text "):
         left = _binary_collated(dialect, left, kind)
     if operator == "between":
         pairs = zip(binds[::2], binds[1::2], strict=True)
         clause = sqlalchemy.or_(*(left.between(low, high) for low, high in pairs))
-    elif operator in ("in", "folded"):
+    elif operator == "in":
         clause = left.in_(binds)
     else:
         clause = left.op(operator, is_comparison=True)(binds[0])
@@ -710,14 +732,6 @@ def _where_clause(
         is_text = kind == "text" or predicate_operator.startswith("text ")
         clause = sqlalchemy.or_(clause, _has_wrong_type(column, kind, is_text=is_text))
     return clause
-
-
-def _folded(dialect: str, column: Any, kind: ColumnKind) -> Any:
-    """Return the column as `fold_identifiers` would, whatever the database's locale."""
-    text = _utf8(column) if dialect == "mysql" else _binary_collated(dialect, column, kind)
-    for character in ASCII_WHITESPACE:
-        text = sqlalchemy.func.replace(text, character, "")
-    return sqlalchemy.func.lower(text)
 
 
 def _without_index(column: Any) -> Any:

@@ -12,6 +12,7 @@ installs a driver, with fewer conditions pushed down.
 
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from contextvars import ContextVar
@@ -24,11 +25,12 @@ import sqlalchemy
 from cachetools import LRUCache
 from sqlalchemy import exc
 
-from contracts.catalogue import Query, SourceField
-from node.sources import dialects
+from contracts.catalogue import Condition, Query, SourceField
+from node.sources import dialects, indexes
 from node.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
+    SAMPLE_BYTES,
     Column,
     Notations,
     Row,
@@ -43,6 +45,7 @@ from node.sources.base import (
 from node.sources.dialects import Predicate, Table
 from node.sources.drivers.base import Driver, Password, Select
 from node.sources.drivers.sqlite import SqliteDriver
+from node.sources.lookup_keys import quote_name
 from node.sources.snapshots import CsvSnapshot, SnapshotColumn
 
 STATEMENTS_MAX = 128
@@ -56,7 +59,7 @@ KEY_LOOKUP_S = 0.5
 
 _CANCELLED: ContextVar[threading.Event | None] = ContextVar("cancelled", default=None)
 
-_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool]
+_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, str, int], ...], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,6 +210,24 @@ class SqlSource(Source):
         with self._translate_errors(), self._driver.execute(probe) as rows:
             next(iter(rows), None)
 
+    def suggest_index(self, field: SourceField) -> str | None:
+        """See `Source.suggest_index`. The database plans a lookup of one of its identifiers."""
+        if self._dialect not in indexes.EXPLAIN:
+            return None
+        size = indexes.INDEXED_ROWS_MIN
+        sample = self.read(
+            fields=[field],
+            query=Query(limit=size),
+            rows_max=size,
+            bytes_max=SAMPLE_BYTES,
+            timeout_s=PROBE_TIMEOUT_S,
+        )
+        counts = Counter(value for (value,) in sample.rows if value)
+        if len(sample.rows) < size or not counts:
+            return None
+        rarest, _ = counts.most_common()[-1]  # a scan is the best plan for a frequent value
+        return self._explain_lookup(Condition(field, "=", rarest))
+
     def close(self) -> None:
         """Close all connections."""
         self._driver.close()
@@ -256,7 +277,50 @@ class SqlSource(Source):
             else:
                 predicate = dialects.push_down(self._dialect, condition, column, kind, codec)
             predicates.append(predicate)
-        return [predicate for predicate in predicates if predicate is not None]
+        return [self._use_key_column(each) for each in predicates if each is not None]
+
+    def _use_key_column(self, predicate: Predicate) -> Predicate:
+        """Replace a lookup key's expression by the MariaDB column that it generates, if any.
+
+        This is not cached, because a redefined column would make lookups miss rows.
+        """
+        if not predicate.key or not indexes.needs_key_column(self._engine):
+            return predicate
+        with self._open_advisor() as advisor:
+            column = advisor.find_key_column(predicate.key)
+        return predicate._replace(key=quote_name(self._dialect, column)) if column else predicate
+
+    def _explain_lookup(self, condition: Condition) -> str | None:
+        """Return the remedy if the database would evaluate a condition without an index."""
+        table = self._get_table(refresh=True)
+        [column] = self._find_columns(table, [condition.field]).values()
+        kind = table.kinds[column]
+        predicate = dialects.push_down(self._dialect, condition, column, kind, table.codec(column))
+        if predicate is not None and predicate.operator == "in+":  # peculiar to this identifier
+            return None
+        if (
+            predicate is None
+            or predicate.operator not in ("=", "in")
+            or (self._dialect, kind) == ("postgresql", "other")
+        ):
+            return (
+                f"No index can serve a field of type {condition.field.type} from the column "
+                f"{column}. Store identifiers as text or integers, and publish them as text."
+            )
+        used = self._use_key_column(predicate)
+        lacks_column = (
+            predicate.key and used == predicate and indexes.needs_key_column(self._engine)
+        )
+        select = self._bind(table, (column,), [used], None, PROBE_TIMEOUT_S)
+        with self._open_advisor() as advisor:
+            if lacks_column or not advisor.uses_index(select):
+                return advisor.describe_remedy(predicate)
+        return None
+
+    @contextmanager
+    def _open_advisor(self) -> Iterator[indexes.IndexAdvisor]:
+        with self._translate_errors(), self._driver.reflection_engine.connect() as connection:
+            yield indexes.IndexAdvisor(connection, self._dialect, self._table_name, self._schema)
 
     @contextmanager
     def _read(
@@ -307,7 +371,7 @@ class SqlSource(Source):
         """Return the cached statement for queries of this shape. See `dialects.build_select`."""
         shape = (
             names,
-            tuple((each.column, each.operator, len(each.values)) for each in predicates),
+            tuple((each.column, each.key, each.operator, len(each.values)) for each in predicates),
             is_limited,
         )
         with self._cache_lock:

@@ -486,7 +486,7 @@ def test_dataset_with_field_missing_from_source_can_be_changed(city: City) -> No
     page.get_by_label("Meaning of motto").fill("what they say of themselves")
     page.get_by_role("button", name="Sign the change").click()
     confirm(page)
-    page.get_by_text("its source cannot supply all of it").wait_for()
+    page.get_by_text("its source needs attention").wait_for()
     assert page.get_by_label("Meaning of motto").input_value() == "what they say of themselves"
     page.get_by_label("Meaning of motto").fill("a motto")
     page.get_by_role("button", name="Sign the change").click()

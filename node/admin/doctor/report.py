@@ -27,7 +27,8 @@ def format_report(checks: Sequence[HealthCheck], *, width: int = 0) -> str:
     def add_line(state: str, name: str, text: str) -> None:
         text = "".join(char if char.isprintable() else " " for char in text)  # untrusted input
         prefix = f"{state:8} {name:14} "
-        if width > 2 * len(prefix):
+        has_sql = text.endswith(";")  # a line break inside a quoted name would change it
+        if width > 2 * len(prefix) and not has_sql:
             wrap = TextWrapper(width, break_long_words=False, break_on_hyphens=False)
             wrap.initial_indent, wrap.subsequent_indent = prefix, " " * len(prefix)
             lines.extend(wrap.wrap(text))

@@ -11,11 +11,17 @@ from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.credentials.identity import is_hosted
-from node.health.checks import HealthCheck, catch_as_failed_check, failed_check, format_names
+from node.health.checks import (
+    HealthCheck,
+    catch_as_failed_check,
+    failed_check,
+    format_names,
+    is_healthy,
+)
 from node.outbound.http import Outgoing
 from node.replica.errors import NodeError
 from node.server.source_monitor import find_source_errors, published_fields
-from node.sources.base import SourceRegistry, SourceUnavailable
+from node.sources.base import Source, SourceRegistry, SourceUnavailable, find_missing_indexes
 from node.sources.config import load_sources
 from node.sources.service import ServiceSource
 
@@ -37,10 +43,10 @@ def check_all_sources(config: Config, hosted_configs: Sequence[Config]) -> list[
     return checks
 
 
-def _iter_source_failures(
+def _iter_source_problems(
     sources: SourceRegistry, published: Mapping[str, tuple[SourceField, ...]]
 ) -> Iterator[HealthCheck]:
-    """Check the sources in parallel, and yield a failed check for each error or timeout."""
+    """Check the sources in parallel, and yield a check for each error, timeout or missing index."""
     pending = iter(list(sources))
     results: dict[str, list[HealthCheck]] = {}
 
@@ -54,6 +60,8 @@ def _iter_source_failures(
                 checks += [failed_check("sources", error) for error in errors]
                 if isinstance(source, ServiceSource):
                     checks += _check_service(source)
+                elif not errors:
+                    checks += _check_indexes(name, source, published.get(name, ()))
             results[name] = checks
 
     # Daemon threads, not an executor, so that a hung source cannot block the command's exit.
@@ -71,6 +79,17 @@ def _iter_source_failures(
             text = f"the source of {name} did not respond within {SOURCE_TIMEOUT_S:.0f} s"
             remedy = "Check whether its backend responds to other clients. If not, restart it."
             yield HealthCheck("sources", "failed", text, remedy)
+
+
+def _check_indexes(
+    dataset: str, source: Source, fields: Sequence[SourceField]
+) -> list[HealthCheck]:
+    return [
+        HealthCheck(
+            "source-indexes", "warning", f"lookups in {dataset} by {field} use no index", remedy
+        )
+        for field, remedy in find_missing_indexes(source, fields).items()
+    ]
 
 
 def _check_service(service: ServiceSource) -> list[HealthCheck]:
@@ -112,10 +131,10 @@ def _check_sources(config: Config, node_config: Config) -> list[HealthCheck]:
         skip_reason = (
             "only connected; run `concordat-node doctor` for the host, which has the ledger"
         )
-    failures = list(_iter_source_failures(sources, published))
+    problems = list(_iter_source_problems(sources, published))
     sources.close()
-    if failures:
-        return failures
+    if not is_healthy(problems):
+        return problems
     services = [name for name, source in sources if isinstance(source, ServiceSource)]
     tables = [name for name in names if name not in services]
     sampled = [name for name in tables if published.get(name)]
@@ -124,4 +143,4 @@ def _check_sources(config: Config, node_config: Config) -> list[HealthCheck]:
         messages.append(f"{skip_reason}: {format_names(skipped)}")
     if services:
         messages.append(f"connected without calling an operation: {format_names(services)}")
-    return [HealthCheck("sources", "ok", "; ".join(messages))]
+    return [HealthCheck("sources", "ok", "; ".join(messages)), *problems]

@@ -501,7 +501,8 @@ class PublishResult(WriteResult):
 
     Attributes:
         warnings: The fields that the source cannot supply as described, each with the reason. For
-            a changed service, the effects of changed subject locators.
+            a changed service, the effects of changed subject locators. Except in a dry run, also
+            the subject fields whose lookups use no index.
     """
 
     warnings: list[str]

@@ -240,7 +240,7 @@ async def publish_dataset(
     """Publish a new dataset of this department.
 
     `warnings` lists the fields that its source cannot supply, and identifiers that lookups would
-    miss.
+    miss. Except in a dry run, it also has the SQL that creates an index that lookups lack.
     """
     return await datasets.publish_dataset(department, token, offer, options)
 

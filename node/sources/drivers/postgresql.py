@@ -44,8 +44,9 @@ _SETTINGS = {
     "bytea_output": "hex",
     "standard_conforming_strings": "on",
     "gin_fuzzy_search_limit": "0",
+    "cursor_tuple_fraction": "1",  # otherwise a cursor may prefer a scan to an index
 }
-"""Overrides for the settings that change a result.
+"""Overrides for the settings that change a result or a plan.
 
 `TimeZone` and `search_path` stay, because views and their functions may depend on them. Statements
 select timestamps in UTC and qualify the table with its schema.

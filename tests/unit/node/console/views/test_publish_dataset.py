@@ -165,7 +165,7 @@ def test_form_preserves_input_and_co_approvers(
             assert long in page.text and "This field is required." in page.text
 
             page = await visit("/console/publish/spans", **form, idempotency_key="k1")
-            assert "its source cannot supply all of it" in page.text
+            assert "its source needs attention" in page.text
             assert 'value="k1"' not in page.text  # the next edit gets a new idempotency key
             assert (
                 "within 3 working days. Decide within 10 working days at the latest." in page.text

@@ -1,0 +1,355 @@
+"""After the printed SQL has run, lookups read few rows, and still find every spelling."""
+
+import re
+import sqlite3
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
+from functools import cache
+from typing import Any
+from uuid import UUID
+
+import pytest
+import sqlalchemy
+from hypothesis import example, given
+from hypothesis import strategies as st
+from support import databases
+
+from contracts.catalogue import Condition, Query, SourceField, normalize_identifier
+from node.sources.sql import SqlSource
+
+ROWS = 1_000
+PLAIN = SourceField("person", "text", is_subject=True)
+NORMALIZED = PLAIN._replace(normalization=("trim", "uppercase"))
+INTEGER = PLAIN._replace(type="integer")
+CODES = [f"AK{number}" for number in range(ROWS)]
+NUMBERS = [str(number) for number in range(ROWS)]
+UUIDS = [str(UUID(int=0xABCDEF * number)) for number in range(ROWS)]
+SPELLINGS = ["AK77", "ak77", " Ak77\t\r\n", "\u3000ak77\u00a0", "a\u212a77"]
+
+
+class Register:
+    """An administrator's connection to a database with one table, whose names need quoting."""
+
+    NAME, COLUMN = "Order 5% :a", 'Id "`% :号'
+
+    def __init__(self, url: str) -> None:
+        self.url, self.kind = url, url.partition(":")[0]
+        drivers = {"postgresql": "postgresql+psycopg", "sqlite": "sqlite"}
+        parsed = sqlalchemy.make_url(url).set(drivername=drivers.get(self.kind, "mysql+pymysql"))
+        self.engine = sqlalchemy.create_engine(parsed, isolation_level="AUTOCOMMIT")
+        self.is_mysql = self.kind not in drivers
+        self.schema = None if self.kind == "sqlite" else "Town Hall"
+        self.table, self.column = self.qualify(self.NAME), self.quote(self.COLUMN)
+        self.cleanup = ExitStack()
+        if self.schema:
+            charset = "CHARACTER SET utf8mb4" if self.is_mysql else ""
+            self.run(f"CREATE SCHEMA {self.quote(self.schema)} {charset}")
+
+    def quote(self, name: str) -> str:
+        return self.engine.dialect.identifier_preparer.quote(name).replace("%%", "%")
+
+    def qualify(self, name: str) -> str:
+        return ".".join(self.quote(each) for each in (self.schema, name) if each)
+
+    def run(self, statement: str) -> list[Any]:
+        with closing(self.engine.raw_connection()) as connection:
+            cursor = connection.cursor()
+            cursor.execute(statement)
+            return list(cursor.fetchall()) if cursor.description else []
+
+    def create(self, column_type: str, values: Sequence[str], options: str = "") -> None:
+        self.run(f"CREATE TABLE {self.table} ({self.column} {column_type}, secret int) {options}")
+        self.cleanup.callback(self.run, f"DROP TABLE {self.table}")
+        self.insert(values)
+
+    def create_view(self, kind: str = "VIEW") -> None:
+        self.run(f"CREATE {kind} {self.qualify('shown')} AS SELECT {self.column} FROM {self.table}")
+        self.cleanup.callback(self.run, f"DROP {kind} {self.qualify('shown')}")
+
+    def insert(self, values: Sequence[str]) -> None:
+        if rows := ", ".join(f"('{value}', 0)" for value in values):
+            self.run(f"INSERT INTO {self.table} VALUES {rows}")
+
+    def open(self, table: str = NAME, *, user: str | None = None, **options: Any) -> SqlSource:
+        url = str(sqlalchemy.make_url(self.url).set(username=user))
+        columns = {"person": self.COLUMN}
+        source = SqlSource(
+            "r", url=url, table=table, schema=self.schema, columns=columns, **options
+        )
+        return self.cleanup.enter_context(closing(source))
+
+    def apply(self, sql: str) -> None:
+        """Run printed SQL. LOCK=NONE makes a statement fail if it would block writers."""
+        for statement in sql.split(";")[:-1]:
+            self.run(statement + (", LOCK=NONE" if "ALTER TABLE" in statement else ""))
+
+    def is_scanned(self, source: SqlSource, field: SourceField, identifier: object) -> bool:
+        """Return whether the database's own counters show a lookup reading most of the rows."""
+        if self.is_mysql:
+            counters = "SHOW GLOBAL STATUS LIKE 'Handler_read%next'"
+            before = sum(int(value) for _, value in self.run(counters))
+            look_up(source, field, identifier)
+            return sum(int(value) for _, value in self.run(counters)) - before >= ROWS
+        counts: list[int] = []
+
+        def count_rows(native: Any, *_: object) -> None:
+            rows = "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0))"
+            counts.append(native.execute(f"{rows} FROM pg_stat_xact_user_tables").fetchone()[0])
+
+        def trace(native: Any, *_: object) -> None:
+            native.set_trace_callback(statements.append)
+
+        statements: list[str] = []
+        source.describe()
+        events = {"checkout": count_rows, "reset": count_rows}
+        with ExitStack() as stack:
+            for event, listener in (
+                {"checkout": trace} if self.kind == "sqlite" else events
+            ).items():
+                sqlalchemy.event.listen(source._engine, event, listener)
+                stack.callback(sqlalchemy.event.remove, source._engine, event, listener)
+            look_up(source, field, identifier)
+        if self.kind == "postgresql":
+            return counts[-1] - counts[0] >= ROWS
+        with closing(sqlite3.connect(str(self.engine.url.database))) as connection:
+            connection.set_progress_handler(lambda: counts.append(1), 1)
+            connection.execute(statements[-1]).fetchall()
+        return len(counts) >= ROWS
+
+
+def look_up(source: SqlSource, field: SourceField, identifier: object) -> list[object]:
+    query = Query((Condition(field, "=", identifier),))
+    found = source.read(fields=[field], query=query, rows_max=ROWS, bytes_max=10**6, timeout_s=30)
+    return [value for (value,) in found.rows]
+
+
+def get_sql(source: SqlSource, field: SourceField = NORMALIZED) -> str:
+    return str(source.suggest_index(field)).split(" run: ")[1]
+
+
+def on(*kinds: str) -> pytest.MarkDecorator:
+    """Run a test on these databases. MariaDB and MySQL are slow to start."""
+    return pytest.mark.parametrize(
+        "register",
+        [
+            pytest.param(kind, marks=[pytest.mark.interop] if kind in ("mariadb", "mysql") else [])
+            for kind in kinds
+        ],
+        indirect=True,
+    )
+
+
+on_all = on("sqlite", "postgres", "mariadb", "mysql")
+
+
+@pytest.fixture(scope="module")
+def connect(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Register]]:
+    """Connects to a kind of database, whose server starts on first use."""
+
+    @cache
+    def start(kind: str) -> Register:
+        if kind == "sqlite":
+            register = Register(f"sqlite:///{tmp_path_factory.mktemp('indexes')}/register.db")
+        else:
+            register = Register(servers.enter_context(getattr(databases, kind)()))
+        servers.callback(register.engine.dispose)
+        return register
+
+    with ExitStack() as servers:
+        yield start
+
+
+@pytest.fixture
+def register(
+    connect: Callable[[str], Register],
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
+) -> Iterator[Register]:
+    monkeypatch.setattr("node.sources.indexes.INDEXED_ROWS_MIN", ROWS)
+    register = connect(request.param)
+    with register.cleanup:
+        yield register
+
+
+def check_advice(register: Register, source: SqlSource, field: SourceField, value: object) -> None:
+    """Check that the printed SQL ends both the scans and the advice, without a restart."""
+    assert register.is_scanned(source, field, value)
+    register.apply(get_sql(source, field))
+    assert not register.is_scanned(source, field, value)
+    assert look_up(source, field, value) == [value]
+    assert source.suggest_index(field) is None
+
+
+@on_all
+@pytest.mark.parametrize("field", [PLAIN, NORMALIZED], ids=["plain", "normalized"])
+@pytest.mark.parametrize("column_type", ["text", "char(20)", "varchar(2000)", "bigint"])
+def test_printed_sql_ends_scans(register: Register, column_type: str, field: SourceField) -> None:
+    values = NUMBERS if column_type == "bigint" else CODES
+    register.create(column_type, values)
+    source = register.open()
+    check_advice(register, source, field, values[77])
+    register.run(f"ANALYZE {'TABLE' if register.is_mysql else ''} {register.table}")
+    assert not register.is_scanned(source, field, values[77])
+    assert not register.is_scanned(source, field, "NOBODY")
+    assert [column.name for column in source.describe()] == [register.COLUMN, "secret"]
+
+
+@on_all
+def test_integer_field(register: Register) -> None:
+    register.create("int", NUMBERS)
+    check_advice(register, register.open(), INTEGER, 77)
+
+
+@on("postgres", "mariadb")
+@pytest.mark.parametrize("field", [PLAIN, NORMALIZED], ids=["plain", "normalized"])
+def test_uuid_needs_only_an_ordinary_index(register: Register, field: SourceField) -> None:
+    register.create("uuid", UUIDS)
+    source = register.open()
+    assert get_sql(source, field).endswith(f" ({register.column});")
+    check_advice(register, source, field, normalize_identifier(UUIDS[77], field.normalization))
+    assert not register.is_scanned(source, field, "NOBODY")
+
+
+@on("sqlite")
+@pytest.mark.parametrize("column_type", ["", "numeric"])
+def test_column_of_mixed_types(register: Register, column_type: str) -> None:
+    register.create(column_type, NUMBERS)
+    check_advice(register, register.open(), PLAIN, "77")
+
+
+@on_all
+def test_identifiers_that_are_not_ascii(register: Register) -> None:
+    charset = "CHARACTER SET gbk" if register.is_mysql else ""
+    register.create(f"varchar(20) {charset}", [f"京a{number}" for number in NUMBERS])
+    check_advice(register, register.open(), NORMALIZED, "京A77")
+
+
+@on_all
+def test_index_finds_every_spelling(register: Register) -> None:
+    register.create("text", CODES)
+    source = register.open()
+    register.apply(get_sql(source))
+    stored = list(CODES)
+
+    @given(
+        st.lists(
+            st.text("aAkKiİ\u212aeé\u0301０Ａ京😀07- \t\n\u00a0\u3000", max_size=5), max_size=5
+        )
+    )
+    @example([*SPELLINGS, "ＡＫ７７", "a k77", "é1x2", "e\u03011X2 ", "😀1😀2", "", "\u3000"])
+    @example(["".join(str(7**power) for power in range(150))])
+    def check(values: list[str]) -> None:
+        register.insert(values)
+        stored.extend(values)
+        for steps in (("trim", "uppercase"), ("lowercase",)):
+            expected = [normalize_identifier(value, steps) for value in stored]
+            for identifier in expected[len(stored) - len(values) :]:
+                found = look_up(source, PLAIN._replace(normalization=steps), identifier)
+                assert len(found) == expected.count(identifier), identifier
+
+    check()
+
+
+@on_all
+def test_other_definition_with_the_same_name_is_not_used(register: Register) -> None:
+    register.create("varchar(20)", CODES + SPELLINGS[1:])
+    source = register.open()
+    register.apply(get_sql(source).replace("lower(", "upper(").replace("lcase(", "ucase("))
+    assert len(look_up(source, NORMALIZED, "AK77")) == len(SPELLINGS)
+    check_advice(register, source, NORMALIZED, "AK78")
+
+
+@on("mariadb", "mysql")
+def test_dropping_the_key_column_fails_no_lookup(register: Register) -> None:
+    register.create("varchar(20)", CODES)
+    source = register.open()
+    key_column = get_sql(source).split("ADD INDEX (")[1].removesuffix(");")
+    check_advice(register, source, NORMALIZED, "AK77")
+    register.run(f"ALTER TABLE {register.table} DROP COLUMN {key_column}")
+    assert look_up(source, NORMALIZED, "AK77") == ["AK77"]
+
+
+@on("mariadb", "mysql")
+@pytest.mark.parametrize("setting", ["NAMES utf8mb3", "NAMES utf8mb4 COLLATE utf8mb4_bin"])
+def test_character_set_of_the_administrator_is_irrelevant(register: Register, setting: str) -> None:
+    register.create("varchar(20) CHARACTER SET latin1", CODES)
+    register.cleanup.callback(register.engine.dispose)
+    register.run(f"SET {setting}")
+    check_advice(register, register.open(), NORMALIZED, "AK77")
+
+
+@on("postgres", "mariadb", "mysql")
+def test_column_privileges(register: Register) -> None:
+    register.create("varchar(20) UNIQUE", CODES)
+    register.run("CREATE USER clerk")
+    register.run(f"GRANT SELECT ({register.column}) ON {register.table} TO clerk")
+    access = "SELECT ON registry.*" if register.is_mysql else 'USAGE ON SCHEMA "Town Hall"'
+    register.run(f"GRANT {access} TO clerk")
+    source = register.open(user="clerk")
+    register.apply(get_sql(source).partition("GRANT")[0])
+    assert look_up(source, NORMALIZED, "AK77") == ["AK77"]
+    if register.kind == "mariadb":  # the administrator has left out the last statement
+        check_advice(register, source, NORMALIZED, "AK77")
+    assert not register.is_scanned(source, NORMALIZED, "AK77")
+    assert source.suggest_index(NORMALIZED) is None
+
+
+@on_all
+@pytest.mark.parametrize("field", [PLAIN, NORMALIZED], ids=["plain", "normalized"])
+def test_view(register: Register, field: SourceField) -> None:
+    register.create("varchar(20)", CODES)
+    register.create_view()
+    source = register.open("shown")
+    advice = str(source.suggest_index(field))
+    if (register.kind, field) == ("mariadb", NORMALIZED):
+        assert advice.startswith("MariaDB cannot use an index")
+        register.apply(get_sql(register.open()))
+        assert register.is_scanned(source, field, "AK77")
+        return
+    sql = advice.split(" name in: ")[1]
+    register.apply(re.sub('[`"]shown[`"]', register.quote(register.NAME), sql))
+    assert not register.is_scanned(source, field, "AK77")
+    assert source.suggest_index(field) is None
+
+
+@on("postgres")
+def test_materialized_view(register: Register) -> None:
+    register.create("text", CODES)
+    register.create_view("MATERIALIZED VIEW")
+    source = register.open("shown")
+    assert get_sql(source).startswith("CREATE INDEX CONCURRENTLY")
+    check_advice(register, source, NORMALIZED, "AK77")
+
+
+@on("postgres")
+def test_partitioned_table(register: Register) -> None:
+    register.create("text", [], "PARTITION BY LIST (secret)")
+    register.run(f"CREATE TABLE part PARTITION OF {register.table} DEFAULT")
+    register.insert(CODES)
+    check_advice(register, register.open(), NORMALIZED, "AK77")
+
+
+@on("postgres")
+def test_row_security_prevents_the_use_of_the_index(register: Register) -> None:
+    register.create("text", CODES)
+    register.apply(get_sql(register.open()))
+    register.run("CREATE USER restricted IN ROLE pg_read_all_data")
+    register.run(f"ALTER TABLE {register.table} ENABLE ROW LEVEL SECURITY")
+    register.run(f"CREATE POLICY visible ON {register.table} USING (secret = 0)")
+    source = register.open(user="restricted", allow_row_security=True)
+    assert register.is_scanned(source, NORMALIZED, "AK77")
+    assert str(source.suggest_index(NORMALIZED)).startswith("Row-level security")
+
+
+@on("postgres")
+def test_no_sql_is_printed_if_the_types_prevent_an_index(register: Register) -> None:
+    register.create("text PRIMARY KEY", NUMBERS)
+    source = register.open()
+    assert register.is_scanned(source, INTEGER, 77)
+    assert str(source.suggest_index(INTEGER)).startswith("No index can serve")
+
+
+@on("sqlite")
+def test_small_table_needs_no_index(register: Register) -> None:
+    register.create("text", CODES[1:])
+    assert register.open().suggest_index(NORMALIZED) is None
