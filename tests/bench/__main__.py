@@ -24,6 +24,7 @@ from bench import (
     exports,
     growth,
     ledgers,
+    lookups,
     members,
     reads,
     records,
@@ -55,6 +56,7 @@ WORKLOADS: dict[str, Workload] = {
     "services": services.services,
     "audit": audit_mirror.audit_mirror,
     "exports": exports.exports,
+    "lookups": lookups.lookups,
     "ageing": ageing,
 }
 
