@@ -26,7 +26,6 @@ WARNINGS_MAX = 65_535
 _SETTINGS = (
     f"sql_select_limit = {2**64 - 1}",
     f"group_concat_max_len = {64 * 1024 * 1024}",
-    f"max_error_count = {WARNINGS_MAX}",
     "sql_auto_is_null = 0",
     "sql_mode = 'ERROR_FOR_DIVISION_BY_ZERO'",
 )
@@ -124,7 +123,8 @@ def _render(select: Select, cursor: Any) -> str:
     }
     if "MariaDB" in cursor.connection.get_server_info():
         limit = f"max_statement_time = {max(select.timeout_s, 0.001):.3f}"
-        return f"SET STATEMENT {', '.join(_SETTINGS)}, sql_notes = 0, {limit} FOR {text}"
+        warnings = f"sql_notes = 0, max_error_count = {WARNINGS_MAX}"  # MySQL restricts these
+        return f"SET STATEMENT {', '.join(_SETTINGS)}, {warnings}, {limit} FOR {text}"
     hints = " ".join(f"SET_VAR({setting})" for setting in _SETTINGS)
     limit = f"MAX_EXECUTION_TIME({max(1, int(select.timeout_s * 1000))})"
     return text.replace("SELECT", f"SELECT /*+ {hints} {limit} */", 1)
