@@ -353,3 +353,10 @@ def test_no_sql_is_printed_if_the_types_prevent_an_index(register: Register) -> 
 def test_small_table_needs_no_index(register: Register) -> None:
     register.create("text", CODES[1:])
     assert register.open().suggest_index(NORMALIZED) is None
+
+
+@on("sqlite")
+def test_identifier_with_a_null_character_is_found(register: Register) -> None:
+    register.create("text", CODES)
+    register.run(f"INSERT INTO {register.table} VALUES ('a' || char(0) || 'é1', 0)")
+    assert look_up(register.open(), NORMALIZED, "A\0é1") == ["A\0é1"]

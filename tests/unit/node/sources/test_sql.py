@@ -374,7 +374,7 @@ def test_mssql_and_oracle_match_padded_strings_and_rounded_times(dialect: str) -
     condition = Condition(SourceField("at", "timestamp"), "=", moment.isoformat())
     test = dialects.push_down(dialect, condition, "at", "naive", "utf-8")
     day = timedelta(days=1)
-    assert test == ("at", "between", (moment - day, moment + day), False)
+    assert test == dialects.Predicate("at", "between", (moment - day, moment + day), False)
 
 
 def test_oracle_number_is_integer_only_with_zero_scale() -> None:
