@@ -8,6 +8,7 @@ STAMP := $(VENV)/.ready
 BENCH_STAMP := $(VENV)/.bench-ready
 API_TOOLS := $(VENV)/api-tools
 REAL_SERVERS := $(VENV)/real-servers
+FIREBIRD := $(VENV)/firebird
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/pytest
 # One more worker than CPUs, because many tests spend their time waiting for nodes.
@@ -78,11 +79,16 @@ $(REAL_SERVERS)/.ready: $(STAMP) tests/differential/requirements.txt
 	$(REAL_SERVERS)/bin/python -m pip install -qq --require-hashes --only-binary :all: --no-binary spyne --use-pep517 -r tests/differential/requirements.txt
 	@touch $@
 
-test-interop: $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready ## Install Keycloak, PgBouncer, Podman, Datasette and other third-party tools, and test against them
+$(FIREBIRD)/.ready: $(STAMP) tests/differential/sources/requirements.txt
+	rm -rf $(FIREBIRD)
+	$(BIN)/python -m pip install -qq --require-hashes --only-binary :all: --no-deps --target $(FIREBIRD) -r tests/differential/sources/requirements.txt
+	@touch $@
+
+test-interop: $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready $(FIREBIRD)/.ready ## Install Keycloak, PgBouncer, Podman, Datasette and other third-party tools, and test against them
 	bash scripts/install_interop_tools.sh
 	$(PYTEST) -m interop
 
-test-all: $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready ## Run every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
+test-all: $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready $(FIREBIRD)/.ready ## Run every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
 	bash scripts/install_interop_tools.sh
 	@seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM))); \
 	echo "seed $$seed: make test-all SEED=$$seed repeats this run"; \

@@ -83,6 +83,15 @@ class AmbiguousValue(CoercionError):
     """A value has several readings, and the source's settings do not select one."""
 
 
+class UnconvertibleText(str):
+    """A string in which a database replaced characters that have no Unicode equivalent."""
+
+    PROBLEM = (
+        "has a character that the database cannot convert to Unicode; correct it in the source, or "
+        "declare the character set in which it was written"
+    )
+
+
 def to_value(field: SourceField, raw: object, notation: Notation | None = None) -> Value:
     """Convert a source's value to the canonical value of a field.
 
@@ -96,6 +105,8 @@ def to_value(field: SourceField, raw: object, notation: Notation | None = None) 
     """
     if raw is None:
         return None
+    if isinstance(raw, UnconvertibleText):
+        raise CoercionError(f"{field.name} {raw.PROBLEM}")
     if field.type == "integer":
         check_not_rounded(field, raw)
     try:

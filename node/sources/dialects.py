@@ -1,6 +1,6 @@
 """Database-specific SQL support: errors, column types and predicate pushdown."""
 
-import codecs
+import io
 import math
 import re
 import sqlite3
@@ -21,6 +21,7 @@ from sqlalchemy.sql import expression, operators
 
 from contracts.catalogue import Condition, FieldType, SourceField
 from node.outbound.failures import FailureCause
+from node.sources import charsets
 from node.sources.base import (
     Column,
     SourceConfigError,
@@ -28,9 +29,11 @@ from node.sources.base import (
     SourceUnavailable,
     not_found_error,
 )
+from node.sources.charsets import Charset
 from node.sources.coercion import (
     DAY,
     CoercionError,
+    UnconvertibleText,
     float_bounds,
     to_value,
     unicode_variants,
@@ -49,13 +52,14 @@ _MYSQL_UNAVAILABLE = frozenset(
     [
         *(1021, 1030, 1037, 1038, 1040, 1041, 1042, 1043, 1044, 1045, 1047, 1049, 1053, 1105, 1114),
         *(1129, 1130, 1135, 1194, 1195, 1203, 1205, 1206, 1213, 1226, 1317, 1698, 1820, 1862, 1927),
+        *(1251, 1412, 3118, 3159, 3955, 4031, 4151),
         *range(1152, 1162),
         *range(2000, 3000),
     ]
 )
-"""The corresponding error codes of MariaDB and its client library."""
+"""The corresponding error codes of MariaDB, MySQL and their client library."""
 
-_MYSQL_DATA = frozenset([1264, 1292, 1365, 1366, 1406, 1411, 1690, 1918])
+_MYSQL_DATA = frozenset([1264, 1292, 1365, 1366, 1406, 1411, 1525, 1690, 1918, 3854])
 _MYSQL_TIMEOUT = frozenset([1969, 3024])
 
 _CONNECTION_FAILURES: dict[FailureCause, str] = {
@@ -87,6 +91,8 @@ def translate_error(name: str, error: Exception) -> Exception:
         return SourceUnavailable(
             f"{name}: the query timed out; a narrower one may be faster", cause="timeout"
         )
+    if sqlstate in ("22021", "22P05"):
+        return SourceDataError(f"{name}: a value {UnconvertibleText.PROBLEM}")
     is_data_error = any(each.__name__ == "DataError" for each in type(cause).__mro__)  # PEP 249
     if is_data_error or (sqlstate or "")[:2] == "22" or code in _MYSQL_DATA:
         # The database's message is omitted, because it quotes data.
@@ -138,13 +144,15 @@ def _is_row_security_error(error: Any) -> bool:
 
 ColumnKind = Literal[
     "integer", "decimal", "single", "float", "boolean", "date", "naive", "zoned", "text", "padded",
-    "long", "uuid", "zerofilled", "other",
+    "long", "uuid", "zerofilled", "legacy", "bit", "encoded", "other",
 ]  # fmt: skip
 """A database-independent classification of column types.
 
 `single` is a 32-bit float, `naive` and `zoned` are timestamps without and with a time zone,
 `padded` is char(n), and `long` is a text type that Oracle or SQL Server cannot compare.
-`zerofilled` is an integer that MariaDB shows with leading zeros.
+The rest belong to MariaDB and MySQL: `zerofilled` is an integer that is shown with leading zeros,
+`legacy` is text in a character set other than Unicode, `bit` is BIT(1), and `encoded` is a wider
+BIT or a YEAR, which are not compared as other integers are.
 """
 
 FIELD_TYPES: Mapping[ColumnKind, FieldType] = {
@@ -161,9 +169,13 @@ FIELD_TYPES: Mapping[ColumnKind, FieldType] = {
     "long": "text",
     "uuid": "text",
     "zerofilled": "text",
+    "legacy": "text",
+    "bit": "boolean",
+    "encoded": "integer",
 }
 """The field type that each kind of column maps to without conversion."""
 
+_STRINGS = ("text", "padded", "legacy")
 _INTEGERS = ("integer", "zerofilled")
 _NUMBERS = (*_INTEGERS, "decimal")
 _FLOATS = ("single", "float")
@@ -174,6 +186,7 @@ MYSQL_KINDS: Mapping[str, ColumnKind] = {
     **dict.fromkeys(["tinyint", "smallint", "mediumint", "int", "bigint"], "integer"),
     **dict.fromkeys(["char", "varchar", "tinytext", "text", "mediumtext"], "text"),
     **dict.fromkeys(["longtext", "enum", "set"], "text"),
+    **dict.fromkeys(["bit", "year"], "encoded"),
     "decimal": "decimal",
     "float": "single",
     "double": "float",
@@ -187,7 +200,7 @@ MYSQL_KINDS: Mapping[str, ColumnKind] = {
 
 def classify_type(dialect: str, declared: Any) -> ColumnKind:
     """Classify a SQLAlchemy column type."""
-    if isinstance(declared, postgresql.DOMAIN):
+    while isinstance(declared, postgresql.DOMAIN):
         declared = declared.data_type
     if dialect == "sqlite":
         is_integer = isinstance(declared, types.Integer)
@@ -197,6 +210,8 @@ def classify_type(dialect: str, declared: Any) -> ColumnKind:
     match declared:
         case types.Integer() if getattr(declared, "scale", 0) == 0:  # Oracle's NUMBER has a scale
             return "integer"
+        case types.FLOAT() if dialect == "firebird":
+            return "single"
         case types.Float():
             is_single = isinstance(declared, types.REAL) and dialect != "postgresql"
             return "single" if is_single else "float"
@@ -227,19 +242,15 @@ class Table:
 
     Attributes:
         reflected_s: When it was read, by the monotonic clock.
-        codecs: Python's codec name by column, "" if Python has none. The default is UTF-8.
+        charsets: The character set of each column.
         is_computed: Whether it is a MariaDB view or has generated columns.
     """
 
     reflected_s: float
     columns: tuple[Column, ...]
     kinds: Mapping[str, ColumnKind]
-    codecs: Mapping[str, str]
+    charsets: Mapping[str, Charset]
     is_computed: bool = False
-
-    def codec(self, column: str) -> str:
-        """Return a column's encoding. Some databases reject strings that it cannot represent."""
-        return self.codecs.get(column, "utf-8")
 
 
 def reflect_table(
@@ -271,11 +282,12 @@ def reflect_table(
             hint = f" (searched the schema {schema}; set schema to name another)" if schema else ""
             raise SourceConfigError(f"{error}{hint}") from None
         is_untyped = dialect == "sqlite" and name in inspector.get_view_names(schema)
-        codec = "utf-8"
+        kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}
+        by_column = {column["name"]: _get_charset(dialect, column["type"]) for column in reflected}
         if dialect == "postgresql":
             (encoding,) = connection.exec_driver_sql("SHOW server_encoding").one()
-            codec = _lookup_codec(encoding.replace("SQL_ASCII", "utf-8").replace("WIN", "cp"))
-    kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}
+            by_column = dict.fromkeys(kinds, charsets.POSTGRESQL.get(encoding, charsets.UNKNOWN))
+            kinds |= _reflect_domains(connection, name, schema)
     columns = tuple(
         Column(
             column["name"],
@@ -287,7 +299,29 @@ def reflect_table(
     )
     if is_untyped:  # a view's column types come from its first SELECT; the others may differ
         kinds = dict.fromkeys(kinds, "other")
-    return Table(time.monotonic(), columns, kinds, dict.fromkeys(kinds, codec))
+    return Table(time.monotonic(), columns, kinds, by_column)
+
+
+def _get_charset(dialect: str, declared: Any) -> Charset:
+    is_legacy = dialect == "firebird" and getattr(declared, "charset", None) != "UTF8"
+    return charsets.UNKNOWN if is_legacy else charsets.UNICODE
+
+
+def _reflect_domains(
+    connection: sqlalchemy.Connection, name: str, schema: str | None
+) -> dict[str, ColumnKind]:
+    """Classify the columns of those PostgreSQL domains that SQLAlchemy may misread.
+
+    It ignores whatever follows a modifier, as in `timestamp(3) with time zone` or `char(2)[]`.
+    """
+    by_function: dict[str, ColumnKind] = {"timestamptz_out": "zoned", "array_out": "other"}
+    rows = connection.exec_driver_sql(
+        "SELECT attname, typoutput::text FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid"
+        " WHERE typtype = 'd'"
+        " AND attrelid = to_regclass(quote_ident(%s) || '.' || quote_ident(%s))",
+        (schema, name),
+    )
+    return {column: by_function[output] for column, output in rows if output in by_function}
 
 
 def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
@@ -308,10 +342,10 @@ def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: s
         f" {where} AND table_type = 'BASE TABLE') LIMIT 1",
         names,
     ).one()
-    kinds = {column: MYSQL_KINDS.get(data_type.lower(), "other") for column, data_type, *_ in rows}
-    for column, _, declared, *_ in rows:
-        if kinds[column] == "integer" and "zerofill" in declared.lower():
-            kinds[column] = "zerofilled"
+    kinds, by_column = {}, {}
+    for column, data_type, declared, _, charset in rows:
+        by_column[column] = charsets.MYSQL.get(charset or "utf8mb4", charsets.UNKNOWN)
+        kinds[column] = _classify_mysql_type(data_type.lower(), declared.lower(), by_column[column])
     return Table(
         time.monotonic(),
         tuple(
@@ -319,20 +353,20 @@ def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: s
             for column, _, declared, key, _ in rows
         ),
         kinds,
-        {
-            column: _lookup_codec(charset.replace("latin1", "cp1252"))
-            for column, _, _, _, charset in rows
-            if charset is not None and not charset.startswith("utf")
-        },
+        by_column,
         is_computed=bool(is_computed),
     )
 
 
-def _lookup_codec(charset: str) -> str:
-    try:
-        return codecs.lookup(charset).name
-    except LookupError:
-        return ""
+def _classify_mysql_type(data_type: str, declared: str, charset: Charset) -> ColumnKind:
+    kind = MYSQL_KINDS.get(data_type, "other")
+    if kind == "integer" and "zerofill" in declared:
+        return "zerofilled"
+    if kind == "single" and "," in declared:  # FLOAT(M,D) is sent with all its declared places
+        return "float"
+    if kind == "text" and not charset.is_unicode:
+        return "legacy"
+    return "bit" if declared == "bit(1)" else kind
 
 
 def get_copy_type(field: SourceField, column: Column, kind: ColumnKind) -> str | None:
@@ -397,11 +431,29 @@ def _get_corrector(dialect: str, kind: ColumnKind) -> Callable[[Any], Any] | Non
     """Return the function that corrects a column's values, or None if none is needed."""
     if kind == "padded":
         return lambda text: text.rstrip(" ")
+    if kind == "legacy":
+        return _check_question_marks
+    if kind == "long":
+        return _read_large_object
     if kind == "single":
         return round_float32
     if kind == "zoned" and dialect == "mysql":
         return _format_unix_time
     return None
+
+
+def _read_large_object(value: Any) -> Any:
+    if not isinstance(value, io.IOBase):
+        return value
+    with value:
+        return value.read()
+
+
+def _check_question_marks(counted: str) -> str:
+    """Split what `_count_question_marks` selects, and mark the text if the server altered it."""
+    count, _, text = counted.partition(":")
+    is_intact = text.count("?") == int(count) and "\ufffd" not in text
+    return text if is_intact else UnconvertibleText(text)
 
 
 def _format_unix_time(unix_s: Decimal) -> str:
@@ -425,6 +477,19 @@ def _format_unix_time(unix_s: Decimal) -> str:
 # SQLite can store such values, so its predicates accept all of them.
 
 
+_SUPPORTED_DIALECTS = ("sqlite", "postgresql", "mysql")
+"""The databases whose rules of comparison are known."""
+
+OPERANDS_MAX = 1_000
+"""The most operands in a predicate for another database. Oracle accepts no longer list."""
+
+MYSQL_DIGITS_MAX = 65
+"""Number of digits beyond which MariaDB and MySQL may truncate an operand."""
+
+FIREBIRD_CHARACTERS_MAX = 255
+"""Length of the type that strings are cast to when they are sent to Firebird."""
+
+
 class Predicate(NamedTuple):
     """A condition that is pushed down to the database.
 
@@ -444,12 +509,9 @@ class Predicate(NamedTuple):
 
 
 def push_down(
-    dialect: str, condition: Condition, column: str, kind: ColumnKind, codec: str
+    dialect: str, condition: Condition, column: str, kind: ColumnKind, charset: Charset
 ) -> Predicate | None:
-    """Translate a condition into a predicate, or return None if it cannot be pushed down.
-
-    `codec` is the encoding of the column's strings.
-    """
+    """Translate a condition into a predicate, or return None if it cannot be pushed down."""
     operator = condition.operator
     values = condition.value if operator == "in" else (condition.value,)
     if dialect == "postgresql" and any("\0" in str(value) for value in values):
@@ -458,12 +520,20 @@ def push_down(
             return None
         values = tuple(value for value in values if "\0" not in value)
     match condition.field.type:
+        case "boolean" if kind == "bit":
+            return Predicate(column, operator, values, is_exact=True)
+        case "integer" if kind == "encoded":
+            return Predicate(column, operator, values, is_exact=True)
+        case _ if kind in ("bit", "encoded"):
+            return None
         case "text" if kind in _INTEGERS and operator in ("=", "in"):
             return _integer_code_predicate(dialect, column, values)
         case "text" if kind == "uuid" and operator in ("=", "in"):
             return _uuid_predicate(dialect, column, values)
         case "integer" if kind == "integer":
             return Predicate(column, operator, values, is_exact=dialect != "sqlite")
+        case "integer" | "decimal" if dialect not in _SUPPORTED_DIALECTS:
+            return _whole_number_predicate(operator, column, kind, values)
         case "integer" | "decimal" if kind in _FLOATS or (dialect, kind) == ("sqlite", "other"):
             return _range_predicate(
                 operator, column, [float_bounds(Decimal(value)) for value in values]
@@ -473,10 +543,12 @@ def push_down(
             is_lookup = condition.field.is_subject and operator in ("=", "in")
             if condition.field.normalization or (is_untyped and is_lookup):
                 return _identifier_predicate(dialect, operator, column, kind, values)
-            return _text_predicate(dialect, operator, column, kind, values, codec)
+            return _text_predicate(dialect, operator, column, kind, values, charset)
         case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted
             return None
         case "integer" | "decimal" if kind in _NUMBERS:
+            if dialect == "mysql" and any(len(str(each)) > MYSQL_DIGITS_MAX for each in values):
+                return None
             return Predicate(column, operator, tuple(map(Decimal, values)), is_exact=True)
         case "boolean" if kind == "boolean":
             return Predicate(column, operator, values, is_exact=True)
@@ -489,47 +561,71 @@ def push_down(
 
 
 def _text_predicate(
-    dialect: str, operator: str, column: str, kind: ColumnKind, values: Sequence[str], codec: str
+    dialect: str,
+    operator: str,
+    column: str,
+    kind: ColumnKind,
+    values: Sequence[str],
+    charset: Charset,
 ) -> Predicate | None:
-    is_supported = dialect in ("sqlite", "postgresql", "mysql")
+    is_supported = dialect in _SUPPORTED_DIALECTS
     can_cast = dialect == "postgresql" or (dialect == "sqlite" and kind == "other")
-    if not codec or (kind in ("long", "uuid", "other") and not can_cast):
+    if kind in ("long", "uuid", "other") and not can_cast:
         return None
     if not is_supported and "" in values:  # Oracle treats "" as NULL
         return None
     prefix = "text " if kind in ("uuid", "other") else ""
+    if dialect == "mysql" and "" in values:  # an ENUM's index omits invalid values, which are ""
+        prefix = "text "
     if operator not in ("=", "in"):
         if dialect == "sqlite" and not values[0].isascii():  # a UTF-16 database sorts differently
             return None
-        encodable = [value for value in values if _is_encodable(value, codec)]
-        return (
-            Predicate(column, f"text {operator}+", tuple(encodable))
-            if is_supported and encodable
-            else None
-        )
+        if not is_supported or not charset.can_store(values[0]):
+            return None
+        return Predicate(column, f"text {operator}+", tuple(values))
     variants, is_complete = unicode_variants(values)
-    encodable = [value for value in variants if _is_encodable(value, codec)]
-    if is_complete:
-        return Predicate(column, f"{prefix}in", tuple(encodable))
-    return Predicate(column, f"{prefix}in+", tuple(encodable)) if is_supported else None
+    if not is_supported and len(variants) > OPERANDS_MAX:
+        return None
+    if dialect == "firebird" and any(len(each) > FIREBIRD_CHARACTERS_MAX for each in variants):
+        return None
+    storable = tuple(filter(charset.can_store, variants))
+    if is_complete and None not in map(charset.can_store, variants):
+        return Predicate(column, f"{prefix}in", storable)
+    return Predicate(column, f"{prefix}in+", storable) if is_supported else None
+
+
+def _whole_number_predicate(
+    operator: str, column: str, kind: ColumnKind, values: Sequence[Any]
+) -> Predicate | None:
+    """Widen numbers to 64-bit integers, because a driver may round them to the column's scale."""
+    if kind not in (*_NUMBERS, *_FLOATS):
+        return None
+    ranges = []
+    for number in map(Decimal, values):
+        low, high = float_bounds(number) if kind in _FLOATS else (number, number)
+        if abs(number) >= 10**18:
+            return None
+        ranges.append((math.floor(low), math.ceil(high)))
+    return _range_predicate(operator, column, ranges)
 
 
 def _identifier_predicate(
     dialect: str, operator: str, column: str, kind: ColumnKind, values: Sequence[str]
 ) -> Predicate | None:
     """Build a predicate that accepts every spelling of normalized identifiers."""
-    is_text = kind in ("text", "padded") or dialect == "postgresql"
+    is_text = kind in _STRINGS or dialect == "postgresql"
     is_supported = dialect == "sqlite" or (dialect in ("postgresql", "mysql") and is_text)
     if operator not in ("=", "in") or not is_supported:
         return None
-    key = build_key_expression(dialect, column, is_string=kind in ("text", "padded"))
+    key = build_key_expression(dialect, column, is_string=kind in _STRINGS)
     return Predicate(column, "in", compute_keys(dialect, values), key=key)
 
 
 def _integer_code_predicate(dialect: str, column: str, values: Sequence[str]) -> Predicate:
     """Build an `in` predicate for a text field whose column has integers."""
     numbers = [int(value) for value in values if re.fullmatch("-?[0-9]{1,255}", value)]
-    if dialect == "sqlite":  # without an operand, the column's strings would not be read either
+    # These take only 64 bits. Without an operand, SQLite's strings would not be read either.
+    if dialect in ("sqlite", "firebird"):
         numbers = [number for number in numbers if -(2**63) <= number < 2**63] or [0]
     return Predicate(column, "in", tuple(numbers))
 
@@ -542,14 +638,6 @@ def _uuid_predicate(dialect: str, column: str, values: Sequence[str]) -> Predica
     if dialect == "mysql" and any(text[14] >= "8" and text[19:21] <= "80" for text in uuids):
         return None  # MariaDB rejects some of these versions and variants with a warning
     return Predicate(column, "in", uuids)
-
-
-def _is_encodable(text: str, codec: str) -> bool:
-    try:
-        text.encode(codec)
-    except UnicodeEncodeError:
-        return False
-    return True
 
 
 def _is_uuid(text: str) -> bool:
@@ -574,7 +662,9 @@ def push_down_null(
         except CoercionError:
             if _is_special_value(dialect, kind, placeholder):
                 invalid.append(placeholder)
-    predicate = push_down(dialect, Condition(field, "in", tuple(valid)), column, kind, "utf-8")
+    predicate = push_down(
+        dialect, Condition(field, "in", tuple(valid)), column, kind, charsets.UNICODE
+    )
     if predicate is None:
         return None
     values = predicate.values
@@ -621,6 +711,14 @@ def _timestamp_predicate(
         ranges = [(timestamp - DAY, timestamp + DAY) for timestamp in timestamps]
     except OverflowError:
         return None
+    if (dialect, kind) == ("mysql", "zoned"):
+        # MySQL warns of an operand that is out of range, or in the hour that clocks skip in spring.
+        if not all(1970 < timestamp.year < 2038 for timestamp in timestamps):
+            return None
+        ranges = [
+            ((low - DAY / 2).replace(hour=11), (high + DAY / 2).replace(hour=12))
+            for low, high in ranges
+        ]
     return _range_predicate(condition.operator, column, ranges)
 
 
@@ -676,6 +774,10 @@ def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
     """
     if kind == "zerofilled":  # the driver would drop the zeros
         return sqlalchemy.func.concat(column).label(None)
+    if kind == "legacy":
+        return _count_question_marks(column).label(None)
+    if kind in ("bit", "encoded"):
+        return _as_number(column).label(None)
     if dialect == "mysql" and kind == "single":
         return (column + sqlalchemy.literal_column("0e0")).label(None)
     if dialect == "mysql" and kind == "zoned":
@@ -690,6 +792,31 @@ def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
     if dialect == "postgresql" and kind == "padded":  # the cast removes the padding
         return sqlalchemy.cast(column, types.Text).label(None)
     return column
+
+
+def _count_question_marks(column: Any) -> Any:
+    """Prefix a string with the number of question marks in it and a colon.
+
+    MariaDB and MySQL send `?` for a character that they cannot convert, and give no warning.
+    """
+    func = sqlalchemy.func
+    doubled = func.replace(column, "?", "??")
+    # In MariaDB's ORACLE mode, `replace` turns "" into NULL, and `concat` skips NULL.
+    count = func.coalesce(func.char_length(doubled) - func.char_length(column), 0)
+    return sqlalchemy.case((column.is_not(None), func.concat(count, ":", column)))
+
+
+def _as_number(column: Any) -> Any:
+    return column + sqlalchemy.literal_column("0")
+
+
+def _cast_firebird_operand(bind: Any, kind: ColumnKind) -> Any:
+    """Give an operand a wide type. Otherwise it gets the column's, and fails unless it fits."""
+    if kind in _STRINGS:
+        return sqlalchemy.cast(bind, types.VARCHAR(FIREBIRD_CHARACTERS_MAX))
+    if kind in ("decimal", *_FLOATS):
+        return sqlalchemy.cast(bind, types.DOUBLE_PRECISION)
+    return sqlalchemy.cast(bind, types.BIGINT) if kind == "integer" else bind
 
 
 def _binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:
@@ -709,13 +836,19 @@ def _where_clause(
     if predicate_operator.startswith("null or "):
         rest = predicate_operator.removeprefix("null or ")
         return sqlalchemy.or_(column.is_(None), _where_clause(dialect, column, kind, rest, binds))
+    if not binds and predicate_operator.endswith("+"):
+        return _has_non_ascii(dialect, column)
     if not binds:
-        return sqlalchemy.false()
+        return sqlalchemy.literal_column("0 = 1")  # not every database has FALSE
+    if dialect == "firebird":
+        binds = [_cast_firebird_operand(bind, kind) for bind in binds]
     left = column
     if dialect == "sqlite" and kind == "other":
         left = _without_index(column)
-    elif kind == "padded" and dialect != "postgresql":  # Oracle would compare the padding
-        left = sqlalchemy.func.rtrim(column)
+    elif kind in ("bit", "encoded"):  # the year 24 would equal 2024
+        left = _as_number(column)
+    elif kind == "padded" and dialect not in ("postgresql", "firebird"):
+        left = sqlalchemy.func.rtrim(column)  # Oracle would compare the padding
     operator = predicate_operator.removeprefix("text ").removesuffix("+")
     if predicate_operator.startswith("text "):
         left = _binary_collated(dialect, left, kind)

@@ -6,8 +6,8 @@ It selects only the required columns, with bound parameters.
 evaluates the conditions again, so the database may return more rows than match, but never fewer.
 LIMIT is pushed down only if all predicates are exact.
 
-SQLite, PostgreSQL and MariaDB are tested. Other databases work through SQLAlchemy if the operator
-installs a driver, with fewer conditions pushed down.
+SQLite, PostgreSQL, MariaDB and MySQL have drivers of their own. Other databases are read through
+SQLAlchemy alone, with fewer conditions pushed down. Of those, only Firebird is tested.
 """
 
 import threading
@@ -206,7 +206,8 @@ class SqlSource(Source):
         table = self._table_clause(names)
         select = sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1)
         text = str(select.compile(self._engine, compile_kwargs={"literal_binds": True}))
-        probe = Select(text, {}, self._quoted_table(), PROBE_TIMEOUT_S)
+        parameters: object = () if self._engine.dialect.positional else {}
+        probe = Select(text, parameters, self._quoted_table(), PROBE_TIMEOUT_S)
         with self._translate_errors(), self._driver.execute(probe) as rows:
             next(iter(rows), None)
 
@@ -246,7 +247,7 @@ class SqlSource(Source):
                         self._table_name,
                         self._schema,
                     )
-                if previous is None or previous.columns != table.columns:
+                if previous is None or previous.kinds != table.kinds:
                     self._statements = LRUCache(STATEMENTS_MAX)
                 self._table = table
             return table
@@ -268,14 +269,14 @@ class SqlSource(Source):
         predicates = []
         for condition in query.conditions:
             column = by_field[condition.field.name]
-            kind, codec = table.kinds[column], table.codec(column)
+            kind, charset = table.kinds[column], table.charsets[column]
             if condition.value is None:
                 placeholders = self._notations.null_values
                 predicate = dialects.push_down_null(
                     self._dialect, condition.field, column, kind, placeholders
                 )
             else:
-                predicate = dialects.push_down(self._dialect, condition, column, kind, codec)
+                predicate = dialects.push_down(self._dialect, condition, column, kind, charset)
             predicates.append(predicate)
         return [self._use_key_column(each) for each in predicates if each is not None]
 
@@ -295,7 +296,9 @@ class SqlSource(Source):
         table = self._get_table(refresh=True)
         [column] = self._find_columns(table, [condition.field]).values()
         kind = table.kinds[column]
-        predicate = dialects.push_down(self._dialect, condition, column, kind, table.codec(column))
+        predicate = dialects.push_down(
+            self._dialect, condition, column, kind, table.charsets[column]
+        )
         if predicate is not None and predicate.operator == "in+":  # peculiar to this identifier
             return None
         if (

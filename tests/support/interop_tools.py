@@ -13,6 +13,9 @@ NODE_MODULES = TOOLS.parent / "node_modules"
 REAL_SERVERS = Path(sys.prefix) / "real-servers" / "bin"
 """Python and the programs of `tests/differential/requirements.txt`."""
 
+FIREBIRD_PACKAGES = Path(sys.prefix) / "firebird"
+"""The packages of `tests/differential/sources/requirements.txt`."""
+
 # The versions are those of scripts/install_interop_tools.sh.
 _CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "concordat"
 KEYCLOAK = _CACHE / "keycloak-26.4.0"

@@ -20,9 +20,6 @@ from node.sources.drivers.base import CONNECT_TIMEOUT_S, Driver, Password, RawRo
 UNREAD_ROWS_MAX = 100
 """Number of unwanted rows that are skipped to keep a connection, since reconnecting is slow."""
 
-WARNINGS_MAX = 65_535
-"""The most warnings that a server can count and list for one statement."""
-
 _SETTINGS = (
     f"sql_select_limit = {2**64 - 1}",
     f"group_concat_max_len = {64 * 1024 * 1024}",
@@ -58,6 +55,7 @@ class MariadbDriver(Driver):
             },
             paramstyle="pyformat",
         )
+        sqlalchemy.event.listen(self.engine, "do_connect", _encode_password)
         self._source = source
 
     @contextmanager
@@ -94,7 +92,7 @@ class MariadbDriver(Driver):
             for level, code, _ in listed
             if level != "Note" and code not in _DEPRECATION_WARNINGS
         ]
-        if not codes and len(listed) == total < WARNINGS_MAX:
+        if not codes and len(listed) == total:  # `max_error_count` cuts the list
             return
         code = f" {codes[0]}" if codes else "s"
         raise SourceDataError(
@@ -105,6 +103,12 @@ class MariadbDriver(Driver):
     def _interrupt(self, native: Any) -> None:
         with closing(self.engine.raw_connection()) as other, closing(other.cursor()) as cursor:
             cursor.execute(f"KILL QUERY {int(native.thread_id())}")
+
+
+def _encode_password(_: object, __: object, ___: object, options: dict[str, Any]) -> None:
+    """Send the password in UTF-8, as the servers' own clients do. PyMySQL would use Latin-1."""
+    if isinstance(options.get("password"), str):
+        options["password"] = options["password"].encode()
 
 
 def _render(select: Select, cursor: Any) -> str:
@@ -123,8 +127,7 @@ def _render(select: Select, cursor: Any) -> str:
     }
     if "MariaDB" in cursor.connection.get_server_info():
         limit = f"max_statement_time = {max(select.timeout_s, 0.001):.3f}"
-        warnings = f"sql_notes = 0, max_error_count = {WARNINGS_MAX}"  # MySQL restricts these
-        return f"SET STATEMENT {', '.join(_SETTINGS)}, {warnings}, {limit} FOR {text}"
+        return f"SET STATEMENT {', '.join(_SETTINGS)}, sql_notes = 0, {limit} FOR {text}"
     hints = " ".join(f"SET_VAR({setting})" for setting in _SETTINGS)
     limit = f"MAX_EXECUTION_TIME({max(1, int(select.timeout_s * 1000))})"
     return text.replace("SELECT", f"SELECT /*+ {hints} {limit} */", 1)

@@ -31,9 +31,14 @@ from node.sources.config import load_sources
 from node.sources.export import ExportCancelled, FileFormat, write_export
 
 ID, NAME = SourceField("id", "integer"), SourceField("name", "text")
+MYSQL = pytest.param("mysql", marks=pytest.mark.interop)
 DAY, MOMENT = SourceField("day", "date"), SourceField("moment", "timestamp")
 ROWS = 40_000
 """Enough rows of 500 bytes to fill all buffers between the server and the written file."""
+
+ENDLESS_JOIN = "SELECT sum(a.seq + b.seq + c.seq) AS id FROM {0} a, {0} b, {0} c".format(
+    f"seq_1_to_{ROWS}"
+)
 
 
 class Database:
@@ -42,10 +47,9 @@ class Database:
     def __init__(self, url: str) -> None:
         self.url = url
         self.kind = url.partition(":")[0]
-        driver = url.replace("postgresql:", "postgresql+psycopg:")
-        self.engine = sqlalchemy.create_engine(
-            driver.replace("mariadb:", "mysql+pymysql:"), isolation_level="AUTOCOMMIT"
-        )
+        drivers = {"postgresql": "postgresql+psycopg", "sqlite": "sqlite"}
+        driver_url = url.replace(self.kind, drivers.get(self.kind, "mysql+pymysql"), 1)
+        self.engine = sqlalchemy.create_engine(driver_url, isolation_level="AUTOCOMMIT")
 
     def run(self, *statements: str) -> list[Any]:
         """Run statements on one connection, and return the rows of the last."""
@@ -66,6 +70,7 @@ class Database:
         numbers = {
             "postgresql": f"generate_series(1, {ROWS}) AS seq",
             "mariadb": f"seq_1_to_{ROWS}",
+            "mysql": f"seq_1_to_{ROWS}",
             "sqlite": "(WITH RECURSIVE n (seq) AS (SELECT 1 UNION ALL SELECT seq + 1 FROM n"
             f" WHERE seq < {ROWS}) SELECT seq FROM n)",
         }[self.kind]
@@ -103,6 +108,23 @@ def mariadb() -> Iterator[Database]:
         yield database
 
 
+@pytest.fixture(scope="module")
+def mysql() -> Iterator[Database]:
+    with databases.mysql() as url, connect(url) as database:
+        for count in (9, 500, ROWS):  # MariaDB has such tables built in
+            database.run(
+                f"SET cte_max_recursion_depth = {count}",
+                f"CREATE TABLE seq_1_to_{count} AS WITH RECURSIVE n (seq) AS"
+                f" (SELECT 1 UNION ALL SELECT seq + 1 FROM n WHERE seq < {count}) TABLE n",
+            )
+        yield database
+
+
+@pytest.fixture(params=["mariadb", MYSQL])
+def mariadb_or_mysql(request: pytest.FixtureRequest) -> Any:
+    return request.getfixturevalue(request.param)
+
+
 @pytest.fixture
 def sqlite(tmp_path: Path) -> Iterator[Database]:
     with connect(f"sqlite:///{tmp_path / 'r.db'}") as database:
@@ -110,12 +132,12 @@ def sqlite(tmp_path: Path) -> Iterator[Database]:
         yield database
 
 
-@pytest.fixture(params=["postgresql", "mariadb"])
+@pytest.fixture(params=["postgresql", "mariadb", MYSQL])
 def server(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue(request.param)
 
 
-@pytest.fixture(params=["postgresql", "mariadb", "sqlite"])
+@pytest.fixture(params=["postgresql", "mariadb", MYSQL, "sqlite"])
 def database(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue(request.param)
 
@@ -338,11 +360,22 @@ def test_incremental_export_finds_nulls_without_reading_other_rows(
         assert export_warning(source, field_type, Condition(ID, "<", 2)) == ""
 
 
-@pytest.mark.parametrize("mode", ["ORACLE,EMPTY_STRING_IS_NULL", "ANSI,NO_BACKSLASH_ESCAPES"])
-def test_mariadb_server_defaults_change_no_result(mariadb: Database, mode: str) -> None:
+@pytest.mark.parametrize(
+    ("kind", "mode"),
+    [
+        ("mariadb", "ORACLE,EMPTY_STRING_IS_NULL"),
+        ("mariadb", "ANSI,NO_BACKSLASH_ESCAPES"),
+        pytest.param("mysql", "ANSI,NO_BACKSLASH_ESCAPES", marks=pytest.mark.interop),
+    ],
+)
+def test_mariadb_server_defaults_change_no_result(
+    request: pytest.FixtureRequest, kind: str, mode: str
+) -> None:
+    mariadb = request.getfixturevalue(kind)
     mariadb.run(
-        "CREATE OR REPLACE TABLE codes (id int, name char(9))",
-        r"INSERT INTO codes VALUES (1, ''), (2, 'a\\'''), (3, '李 b')",
+        "DROP TABLE IF EXISTS codes",
+        "CREATE TABLE codes (id int, name char(9) CHARSET gbk)",
+        r"INSERT INTO codes VALUES (1, ''), (2, 'a\\'''), (3, '李 b'), (NULL, NULL)",
         "CREATE OR REPLACE VIEW joined AS SELECT group_concat(id ORDER BY id) AS name FROM codes",
     )
     rows = [(1, ""), (2, "a\\'"), (3, "李 b")]
@@ -359,7 +392,7 @@ def test_mariadb_server_defaults_change_no_result(mariadb: Database, mode: str) 
         mariadb.source("joined") as joined,
     ):
         assert read(source, [ID, NAME], Condition(NAME, ">=", "")) == rows
-        assert export(source, [ID, NAME]) == as_csv(rows)
+        assert export(source, [ID, NAME]) == as_csv([*rows, (None, None)])
         for number, name in rows:
             assert read(source, [ID], Condition(NAME, "=", name)) == [(number,)]
         assert read(source, [ID], Condition(identifier, "=", "李 b")) == [(3,)]
@@ -379,12 +412,12 @@ def test_mariadb_session_is_left_unchanged(mariadb: Database) -> None:
     assert [tuple(after)] == mariadb.run(state)
 
 
-def test_mariadb_warning_is_refused_even_if_reading_stops_early(mariadb: Database) -> None:
-    mariadb.run(
+def test_mariadb_warning_is_refused_even_if_reading_stops_early(mariadb_or_mysql: Database) -> None:
+    mariadb_or_mysql.run(
         "CREATE TABLE texts AS SELECT concat(seq, 'SYN') AS name FROM seq_1_to_9",
         "CREATE VIEW truncated AS SELECT name, CAST(name AS signed) AS id FROM texts",
     )
-    with mariadb.source("truncated") as source:
+    with mariadb_or_mysql.source("truncated") as source:
         for attempt in (
             lambda: read(source, [ID]),
             lambda: read(source, [ID], limit=1),
@@ -397,19 +430,83 @@ def test_mariadb_warning_is_refused_even_if_reading_stops_early(mariadb: Databas
         assert len(read(source, [NAME], Condition(NAME, ">", "0"), limit=1)) == 1
 
 
-def test_mariadb_join_limit_is_refused(mariadb: Database) -> None:
-    mariadb.run("CREATE TABLE large AS SELECT seq AS id FROM seq_1_to_500")
+def test_mariadb_join_limit_is_refused(mariadb_or_mysql: Database) -> None:
+    mariadb_or_mysql.run("CREATE TABLE large AS SELECT seq AS id FROM seq_1_to_500")
     with (
-        server_defaults(mariadb, max_join_size=100),
-        mariadb.source("large") as source,
+        server_defaults(mariadb_or_mysql, max_join_size=100),
+        mariadb_or_mysql.source("large") as source,
         pytest.raises(SourceDataError, match="MAX_JOIN_SIZE"),
+    ):
+        read(source, [ID])
+
+
+def test_server_stops_a_statement_that_times_out(mariadb_or_mysql: Database) -> None:
+    mariadb_or_mysql.run(f"CREATE VIEW too_slow AS {ENDLESS_JOIN}")
+    with (
+        mariadb_or_mysql.source("too_slow") as source,
+        pytest.raises(SourceUnavailable, match="the query timed out"),
+    ):
+        source.read(fields=[ID], query=Query(), rows_max=9, bytes_max=99, timeout_s=0.1)
+
+
+def test_view_cannot_write(mariadb_or_mysql: Database) -> None:
+    mariadb_or_mysql.run(
+        "CREATE TABLE visits (id int)",
+        "CREATE FUNCTION visit() RETURNS int BEGIN INSERT INTO visits VALUES (1); RETURN 1; END",
+        "CREATE VIEW writing AS SELECT visit() AS id",
+    )
+    with (
+        mariadb_or_mysql.source("writing") as source,
+        pytest.raises(SourceDataError, match="READ ONLY"),
+    ):
+        read(source, [ID])
+
+
+@pytest.mark.parametrize("scheme", ["mariadb", "mysql"])
+def test_reader_logs_in_with_either_scheme(
+    mariadb_or_mysql: Database, scheme: str, tmp_path: Path
+) -> None:
+    """MySQL uses caching_sha2_password, whose first login differs from the later ones."""
+    name, password, file = f"{scheme}_reader", "p@ss/wörd密", tmp_path / "password"
+    mariadb_or_mysql.run(
+        f"CREATE VIEW {name} AS SELECT convert('王' USING utf8mb3) AS name",
+        f"CREATE USER {name} IDENTIFIED BY '{password}'",
+        f"GRANT SELECT (name) ON {name} TO {name}",
+    )
+    url = f"{scheme}://{name}@{mariadb_or_mysql.url.partition('@')[2]}"
+    file.touch(mode=0o600)
+    file.write_text(password, encoding="utf-8")
+    for attempt in (read, export):
+        with mariadb_or_mysql.source(name, url=url, password_file=str(file)) as source:
+            assert attempt(source, [NAME], Condition(NAME, "=", "王")) == [("王",)]
+    file.write_text("wrong")
+    with (
+        mariadb_or_mysql.source(name, url=url, password_file=str(file)) as source,
+        pytest.raises(SourceUnavailable, match="Access denied"),
+    ):
+        source.probe()
+
+
+@pytest.mark.parametrize("listed", [0, 1, 64])
+def test_warning_is_refused_even_if_it_is_not_listed(
+    mariadb_or_mysql: Database, listed: int
+) -> None:
+    mariadb_or_mysql.run(
+        "CREATE OR REPLACE VIEW ratios AS SELECT 1 DIV (9 - seq) AS id FROM seq_1_to_9"
+    )
+    with (
+        server_defaults(mariadb_or_mysql, max_error_count=listed),
+        mariadb_or_mysql.source("ratios") as source,
+        pytest.raises(SourceDataError, match="gave warning"),
     ):
         read(source, [ID])
 
 
 def test_declared_placeholders_are_null_and_match_no_condition(server: Database) -> None:
     placeholders, zoned = ["-infinity", "-infinity"], "timestamptz"
-    if server.kind == "mariadb":
+    if server.kind != "postgresql":
+        server.run("SET GLOBAL sql_mode = ''")  # MySQL's default forbids zero dates
+        server.engine.dispose()
         placeholders, zoned = ["0000-00-00", "0000-00-00 00:00:00"], "timestamp NULL"
     server.run(
         f"CREATE TABLE permits (id int, day date, moment {zoned})",
@@ -509,7 +606,8 @@ def test_connection_that_dies_midway_fails_the_export(
             server.run("SELECT pg_terminate_backend(pid) FROM pg_stat_progress_copy")
         else:
             [(thread,)] = server.run(
-                "SELECT id FROM information_schema.processlist WHERE info LIKE 'SET STATEMENT%'"
+                "SELECT id FROM information_schema.processlist WHERE info LIKE '%FROM dying%'"
+                " AND id != connection_id()"
             )
             server.run(f"KILL {thread}")
 
@@ -532,6 +630,7 @@ def test_cancellation_interrupts_a_statement_that_returns_nothing(database: Data
     endless = {
         "postgresql": "SELECT 1 AS id FROM pg_sleep(999)",
         "mariadb": "SELECT sum(seq % 2) AS id FROM seq_1_to_999999999999",
+        "mysql": ENDLESS_JOIN,
         "sqlite": "WITH RECURSIVE n (id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n)"
         " SELECT max(id) AS id FROM n",
     }

@@ -8,6 +8,7 @@ import tracemalloc
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from datetime import datetime, timedelta
+from itertools import product
 from pathlib import Path
 from shutil import copyfile
 from types import SimpleNamespace
@@ -26,6 +27,7 @@ from support.requirements import needs_package
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
 from node.sources import dialects
 from node.sources.base import Notations, SourceConfigError, SourceDataError, SourceUnavailable
+from node.sources.charsets import UNICODE
 from node.sources.config import load_sources
 from node.sources.drivers import postgresql, sqlite
 from node.sources.sql import SqlSource, _create_driver
@@ -354,7 +356,7 @@ def test_mssql_and_oracle_limit_rows(dialect: str) -> None:
 def test_mssql_and_oracle_do_not_compare_long_text(dialect: str) -> None:
     kind = dialects.classify_type(dialect, types.Text())
     assert dialects.FIELD_TYPES[kind] == "text"
-    assert dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, "utf-8") is None
+    assert dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, UNICODE) is None
 
 
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
@@ -362,19 +364,46 @@ def test_mssql_and_oracle_match_padded_strings_and_rounded_times(dialect: str) -
     """Oracle compares the padding of char(n), and both may round the requested time."""
     for declared in (types.CHAR(5), types.NCHAR(5)):
         kind = dialects.classify_type(dialect, declared)
-        test = dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, "utf-8")
+        test = dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, UNICODE)
         assert test is not None and not test.is_exact
         table = sqlalchemy.table("residents", sqlalchemy.column("name"))
         select = dialects.build_select(
             dialect, table, ("name",), {"name": kind}, [test], is_limited=False
         )
         assert "rtrim(residents.name) IN" in str(select.compile(dialect=OTHER_DIALECTS[dialect]))
-    assert dialects.push_down(dialect, Condition(NAME, "=", ""), "name", "text", "utf-8") is None
+    assert dialects.push_down(dialect, Condition(NAME, "=", ""), "name", "text", UNICODE) is None
     moment = datetime.fromisoformat("2024-01-31T08:15:00.123")
     condition = Condition(SourceField("at", "timestamp"), "=", moment.isoformat())
-    test = dialects.push_down(dialect, condition, "at", "naive", "utf-8")
+    test = dialects.push_down(dialect, condition, "at", "naive", UNICODE)
     day = timedelta(days=1)
     assert test == dialects.Predicate("at", "between", (moment - day, moment + day), False)
+
+
+@pytest.mark.parametrize("dialect", OTHER_DIALECTS)
+def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
+    compiler = OTHER_DIALECTS[dialect]
+    kinds = {dialects.classify_type(dialect, each()) for each in compiler.ischema_names.values()}
+    operands = [
+        *((NAME, text) for text in ("王", "7", "")),
+        *[(AGE, 1), (AMOUNT, "1.5"), (DAY, "2024-01-31"), (SourceField("b", "boolean"), True)],
+        (SourceField("at", "timestamp"), "2024-01-31T08:15:00+00:00"),
+        (SourceField("id", "text", True, ("trim",)), "A1"),
+    ]
+    left = r"(t\.c|rtrim\(t\.c\))"
+    term = rf"(0 = 1|{left} ([<>=]+ \?|IN \(\?(, \?){{,999}}\)|BETWEEN \? AND \?))"
+    table = sqlalchemy.table("t", sqlalchemy.column("c"))
+    statements = set()
+    for kind, (field, value), operator in product(kinds, operands, ("=", "<", "in")):
+        count = 600 if value == "王" else 2  # it has two spellings
+        condition = Condition(field, operator, (value,) * count if operator == "in" else value)
+        if predicate := dialects.push_down(dialect, condition, "c", kind, UNICODE):
+            select = dialects.build_select(
+                dialect, table, ("c",), {"c": kind}, [predicate], is_limited=False
+            )
+            statements.add(re.sub(r":\w+", "?", str(select.compile(dialect=compiler))))
+    assert len(statements) > 5
+    for statement in statements:
+        assert re.fullmatch(rf"SELECT t\.c\s+FROM t\s+WHERE {term}( OR {term})*", statement)
 
 
 def test_oracle_number_is_integer_only_with_zero_scale() -> None:

@@ -1,0 +1,124 @@
+"""The generic SQLAlchemy route delivers what the driver of an embedded Firebird reads."""
+
+import importlib
+import operator
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import date, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.interop_tools import FIREBIRD_PACKAGES
+from support.requirements import needs_file, skip_or_fail
+from support.source_values import ROUTES, check_values, make_fields, read_rows
+
+from contracts.catalogue import Query
+from node.sources.base import Source
+from node.sources.config import load_sources
+
+pytestmark = pytest.mark.interop
+
+MOMENT = datetime.fromisoformat("2024-01-31 08:15:00.1234")
+COLUMNS: dict[str, tuple[str, str, Any, Any]] = {
+    "id": ("varchar(3) PRIMARY KEY", "text", "007", "7"),
+    "name": ("varchar(4) COLLATE unicode_ci_ai", "text", "王五", "Zoë"),
+    "town": ("varchar(4) CHARACTER SET win1252 UNIQUE", "text", "Köln", "Kiel"),
+    "code": ("char(5)", "text", "01", ""),
+    "note": ("blob sub_type text", "text", "a\r\nb", "a"),
+    "memo": ("blob sub_type text CHARACTER SET win1252", "text", "Köln süd", "a"),
+    "share": ("float", "decimal", 0.5, -2.25),
+    "rooms": ("smallint UNIQUE", "integer", -1, 3),
+    "cents": ("bigint", "integer", 2**63 - 1, 0),
+    "fee": ("numeric(9,2) UNIQUE", "decimal", Decimal("1.50"), Decimal("-0.01")),
+    "area": ("double precision", "decimal", 0.1, 1234567.891),
+    "is_open": ("boolean", "boolean", True, False),
+    "born": ("date", "date", date(1900, 2, 28), date.max),
+    "seen": ("timestamp", "timestamp", MOMENT, MOMENT.replace(year=1969)),
+}
+"""The declaration, the field type and two values of each column."""
+
+FIELDS = make_fields(**{name: column[1] for name, column in COLUMNS.items()})
+Register = tuple[Source, list[Any]]
+
+
+@pytest.fixture(scope="module")
+def register(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Register]:
+    """Provide a source, and its rows as the driver reads them."""
+    needs_file(str(FIREBIRD_PACKAGES))
+    if not any(Path("/usr/lib").glob("*/firebird/*/plugins/libEngine*.so")):
+        skip_or_fail("not installed: Firebird")
+    file = tmp_path_factory.mktemp("firebird") / "registry.fdb"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(FIREBIRD_PACKAGES)
+        patch.setenv("FIREBIRD_LOCK", str(file.parent))
+        rows = create_register(file)
+        url = f"firebird+firebird://sysdba@/{file}?charset=UTF8"
+        declared = {"kind": "sql", "dataset": "d", "url": url, "table": "register"}
+        [(_, source)] = load_sources({"register": declared}, Path())
+        with closing(source):
+            yield source, rows
+
+
+def create_register(file: Path) -> list[Any]:
+    driver = importlib.import_module("firebird.driver")
+    declared = ", ".join(f"{name} {column[0]}" for name, column in COLUMNS.items())
+    _, _, *rows = zip(*COLUMNS.values(), strict=True)
+    with (
+        driver.create_database(str(file), user="sysdba", charset="UTF8") as connection,
+        connection.cursor() as cursor,
+    ):
+        cursor.execute(f"CREATE TABLE register ({declared})")
+        connection.commit()
+        cursor.execute("INSERT INTO register (id, note) VALUES ('0', ?)", ["王 " * 30_000])
+        cursor.executemany(f"INSERT INTO register VALUES ({', '.join('?' * len(COLUMNS))})", rows)
+        connection.commit()
+        cursor.stream_blob_threshold = 10**6
+        selected = ", ".join(COLUMNS).replace("code", "trim(TRAILING FROM code)")
+        return list(cursor.execute(f"SELECT {selected} FROM register"))
+
+
+def test_columns_are_described(register: Register) -> None:
+    source, _ = register
+    source.probe()
+    described = [(column.name, column.type, column.is_key) for column in source.describe()]
+    assert described == [(field.name, field.type, field.is_subject) for field in FIELDS]
+
+
+def test_values_arrive(register: Register) -> None:
+    source, rows = register
+    assert rows[1] == tuple(column[2] for column in COLUMNS.values())
+    check_values(source, FIELDS, rows)
+    for route in ROUTES:
+        assert read_rows(source, FIELDS[:2], route, {"name": "王五"}) == [("007", "王五")]
+    first = source.read(
+        fields=FIELDS[:1], query=Query(limit=2), rows_max=9, bytes_max=99, timeout_s=30
+    )
+    assert len(first.rows) == 2
+
+
+@pytest.mark.parametrize(
+    ("name", "operand"),
+    [
+        ("id", "longer than the column"),
+        ("name", "zoe"),
+        ("town", "王"),
+        ("code", "01 "),
+        ("rooms", 2**40),
+        ("fee", Decimal("1.501")),
+        ("fee", Decimal("1.499")),
+        ("fee", Decimal("9e17")),
+        ("seen", MOMENT.replace(microsecond=123401)),
+    ],
+)
+def test_operand_that_the_column_cannot_store(register: Register, name: str, operand: Any) -> None:
+    source, rows = register
+    index = list(COLUMNS).index(name)
+    stored = [row[index] for row in rows if row[index] is not None]
+    for symbol, compare in {"=": operator.eq, "<": operator.lt, ">": operator.gt}.items():
+        if symbol == "=" or name != "id":
+            found = read_rows(source, FIELDS, "query", {name: {symbol: operand}})
+            expected = Counter(value for value in stored if compare(value, operand))
+            assert Counter(row[index] for row in found) == expected
