@@ -202,8 +202,10 @@ def _complete_offer(
 ) -> dict[str, Any]:
     """Return the body of `POST /v1/datasets`, with fields that the whole file can supply."""
     offer = dict(plan.draft.offer)
+    if prompter.takes_defaults and not terms["fields"]:
+        _check_no_column_is_left_out(plan)
     fields = _choose_fields(offer["fields"], terms, prompter)
-    _check_whole_file(plan, fields, prompter, fixed=[t.partition("=")[0] for t in terms["types"]])
+    _check_whole_file(plan, fields)
     offer["fields"] = list(fields.values())
     fill_common_terms(offer, terms, prompter)
     offer["classification"] = ask_class("classification", terms, prompter)
@@ -221,6 +223,15 @@ def _complete_offer(
         )
     offer["sharing"] = ask_class("sharing", terms, prompter)
     return offer
+
+
+def _check_no_column_is_left_out(plan: "FileSourcePlan") -> None:
+    if reasons := plan.draft.left_out:
+        options = " ".join(f"--field {field['name']}" for field in plan.draft.offer["fields"])
+        raise CommandError(
+            "\n  ".join(["some columns cannot be published:", *reasons]),
+            f"Correct the file or its settings. To publish only the others, add:\n  {options}",
+        )
 
 
 def _choose_fields(
@@ -258,32 +269,16 @@ def _get_field(fields: dict[str, dict[str, Any]], name: str) -> dict[str, Any]:
     return fields[name]
 
 
-def _check_whole_file(
-    plan: "FileSourcePlan",
-    fields: dict[str, dict[str, Any]],
-    prompter: Prompter,
-    *,
-    fixed: Sequence[str],
-) -> None:
-    """Read every row. If a value does not fit its field's type, offer to publish it as text.
-
-    Args:
-        fixed: The fields whose type an option has given.
-    """
+def _check_whole_file(plan: "FileSourcePlan", fields: dict[str, dict[str, Any]]) -> None:
+    """Read every row as a lookup would. Raises CommandError if a value does not fit its field."""
     error_console.print("checking every row of the file")
-    while errors := plan.find_errors([SourceField(n, f["type"]) for n, f in fields.items()]):
-        failure = CommandError(
+    if errors := plan.find_errors([SourceField(n, f["type"]) for n, f in fields.items()]):
+        options = " ".join(f"--type {n}=text" for n in errors if fields[n]["type"] != "text")
+        raise CommandError(
             "nothing was written: the file does not match the fields:"
             + "".join(f"\n  {message}" for message in dict.fromkeys(errors.values())),
-            "Correct the file, or pass --type FIELD=text, --null-values or --footer-lines.",
+            f"Correct the file, or pass {options or '--type FIELD=TYPE'}",
         )
-        if any(name in fixed or fields[name]["type"] == "text" for name in errors):
-            raise failure
-        for name, message in errors.items():
-            error_console.print(message)
-            if not prompter.confirm(f"Publish {name} as text?"):
-                raise failure
-            fields[name]["type"] = "text"
 
 
 def _choose_normalization(

@@ -1,7 +1,10 @@
 """The options that `dataset propose` and `dataset add` have for a file and its settings."""
 
 import csv
-from collections.abc import Callable
+import io
+import re
+import shlex
+from collections.abc import Callable, Mapping
 from functools import wraps
 from pathlib import Path
 from typing import Any
@@ -17,9 +20,13 @@ SETTINGS: dict[str, tuple[Any, str]] = {
     "header_lines": (click.IntRange(min=0), "Number of lines above the column names."),
     "footer_lines": (click.IntRange(min=0), "Number of lines below the rows."),
     "column_names": (click.STRING, "Comma-separated names if the file has none, or '' if it has."),
+    "totals": (click.Choice(["skip", "keep"]), "What to do with rows labelled as totals."),
     "decimal_sign": (click.Choice([".", ","]), "The decimal sign."),
     "dates": (click.Choice(["year-first", "day-first", "month-first"]), "The order in dates."),
-    "null_values": (click.STRING, "Comma-separated placeholders for null, or '' for none."),
+    "null_values": (
+        click.STRING,
+        "Placeholders for null, as in 'weight=-,age=NA'; 'NA' in all fields; '' for none.",
+    ),
 }
 """The type and the help text of each setting's option."""
 
@@ -33,10 +40,41 @@ def parse_setting(setting: str, text: object) -> Any:
     """Convert an option's value or an answer to a value for node.toml. Raises BadParameter."""
     value = SETTINGS[setting][0].convert(text, None, None)
     if setting in ("column_names", "null_values"):
-        return next(csv.reader([value], skipinitialspace=True))
+        entries = next(csv.reader([value], skipinitialspace=True))
+        return _group_by_field(entries) if setting == "null_values" else entries
     if value == "":
         raise click.BadParameter(f"{setting} must not be empty")
     return value.replace(r"\t", "\t") if setting == "delimiter" else value
+
+
+def _group_by_field(entries: list[str]) -> list[str] | dict[str, list[str]]:
+    matches = [re.fullmatch(r"([a-zA-Z]\w*)=(.*)", entry) for entry in entries]
+    if not any(matches):
+        return entries
+    by_field: dict[str, list[str]] = {}
+    for match in matches:
+        if match is None:
+            raise click.BadParameter("name a field for each of the null values, as in 'a=-,a=NA'")
+        by_field.setdefault(match[1], []).append(match[2])
+    return by_field
+
+
+def format_options(settings: Mapping[str, Any]) -> str:
+    """Return the options that give these settings, quoted for a shell."""
+    return " ".join(
+        f"{to_option(setting)} {shlex.quote(_format_value(value))}"
+        for setting, value in settings.items()
+    )
+
+
+def _format_value(value: Any) -> str:
+    if isinstance(value, dict):
+        value = [f"{field}={entry}" for field, entries in value.items() for entry in entries]
+    if not isinstance(value, list):
+        return str(value)
+    line = io.StringIO()
+    csv.writer(line, lineterminator="").writerow(value)
+    return line.getvalue()
 
 
 def file_options(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -4,7 +4,7 @@ This and `cli.service_source` are the only parts of `concordat` that must run on
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,18 +13,19 @@ from typing import Any
 import click
 
 from cli.client import Client, validate_short_name
-from cli.file_options import SETTINGS, parse_setting, to_option
+from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
 from contracts.catalogue import Query, SourceField
 from node.config import Config, default_config_path, load_config
 from node.drafting import config_editor
 from node.drafting.datasets import DatasetDraft, find_spelling_problems, infer_draft
-from node.drafting.file_settings import AmbiguousSetting, open_source, suggest_settings
+from node.drafting.file_settings import suggest_settings
 from node.drafting.interfaces import InvalidDescription
+from node.drafting.questions import AmbiguousSetting, DeclarationRequired
 from node.errors import ConfigInvalid
 from node.replica.errors import NodeError
-from node.sources.base import SAMPLE_BYTES, SourceDataError, SourceUnavailable
+from node.sources.base import SAMPLE_BYTES, Source, SourceDataError, SourceUnavailable
 
 PREVIEW_ROWS, PREVIEW_CHARACTERS = 3, 40
 """Number of rows shown, and the length at which their cells are cut."""
@@ -34,7 +35,9 @@ CHECK_TIMEOUT_S = 3_600.0
 
 RELOAD_PATH = "/v1/sources/reload"
 
-_UNREADABLE = "Correct the file, or specify its settings with the options that --help lists."
+_UNREADABLE = (
+    "Correct the file, or specify its settings. Each has an option, such as --footer-lines."
+)
 
 
 @contextmanager
@@ -136,17 +139,18 @@ class FileSourcePlan(SourcePlan):
     """The source of a table in a file."""
 
     draft: DatasetDraft
+    source: Source
 
     def find_errors(self, fields: Sequence[SourceField]) -> dict[str, str]:
         """Read the whole file, and return the first error of each field that has one."""
-        with command_errors(), open_source(self.settings, self.config.base) as source:
-            mismatches = source.sample(fields, rows=2**53, timeout_s=CHECK_TIMEOUT_S)
+        with command_errors():
+            mismatches = self.source.sample(fields, rows=2**53, timeout_s=CHECK_TIMEOUT_S)
         return {name: mismatch.message for name, mismatch in mismatches.items()}
 
     def find_spelling_problems(self, field: SourceField) -> list[str]:
-        """Describe the spellings of sampled identifiers that a lookup would miss."""
-        with command_errors(), open_source(self.settings, self.config.base) as source:
-            return find_spelling_problems(source, field)
+        """Describe the spellings of identifiers that a lookup would miss."""
+        with command_errors():
+            return find_spelling_problems(self.source, field)
 
     def _reload(self, client: Client) -> None:
         client.post(RELOAD_PATH)
@@ -189,6 +193,9 @@ def plan_source(
                 question, to_option(error.setting), error.choices
             )
             continue
+        except DeclarationRequired as error:
+            given |= _ask_for_declaration(error, prompter)
+            continue
         except CommandError as error:
             if prompter.takes_defaults:
                 raise
@@ -206,43 +213,46 @@ def plan_source(
     return plan
 
 
+def _ask_for_declaration(error: DeclarationRequired, prompter: Prompter) -> Mapping[str, Any]:
+    """Return the settings that the user chooses. With --yes, stop and list their options."""
+    lines = [f"{format_options(each)}  ({effect})" for effect, each in error.choices.items()]
+    if prompter.takes_defaults:
+        raise CommandError(str(error), "\n  ".join(["Add one of these:", *lines]))
+    error_console.print(collapse_whitespace(str(error)))
+    effects = {str(number): effect for number, effect in enumerate(error.choices, 1)}
+    return error.choices[effects[prompter.choose("Which is right?", "", effects)]]
+
+
 def _suggest(config: Config, given: dict[str, Any], *, show: bool) -> FileSourcePlan:
     with command_errors():
-        settings, skipped, last_row = suggest_settings(given, config.base)
-        with open_source(settings, config.base) as source:
-            draft = infer_draft(source, settings["dataset"], {})
+        settings, source, skipped = suggest_settings(given, config.base)
+        draft = infer_draft(source, settings["dataset"], settings.get("columns", {}))
         if not draft.offer["fields"]:
             raise ConfigInvalid(
                 "no column can be published:" + "".join(f"\n  {each}" for each in draft.left_out),
                 remedy=_UNREADABLE,
             )
-        plan = FileSourcePlan(
-            config, settings | ({"columns": draft.columns} if draft.columns else {}), draft
-        )
+        plan = FileSourcePlan(config, settings, draft, source)
         if show:
             _print_preview(plan, skipped)
-            if last_row:
-                console.print(f"last row: {_shorten(last_row)}")
-                console.print("if that is a total or a note, increase footer_lines")
         return plan
 
 
 def _print_preview(plan: FileSourcePlan, skipped: Sequence[str]) -> None:
     """Print the settings, and the first rows as consumers would get them, one field per line."""
     drafted = plan.draft.offer["fields"]
-    with open_source(plan.settings, plan.config.base) as source:
-        rows = source.read(
-            fields=[SourceField(field["name"], field["type"]) for field in drafted],
-            query=Query(limit=PREVIEW_ROWS),
-            rows_max=PREVIEW_ROWS,
-            bytes_max=SAMPLE_BYTES,
-            timeout_s=CHECK_TIMEOUT_S,
-        ).rows
+    rows = plan.source.read(
+        fields=[SourceField(field["name"], field["type"]) for field in drafted],
+        query=Query(limit=PREVIEW_ROWS),
+        rows_max=PREVIEW_ROWS,
+        bytes_max=SAMPLE_BYTES,
+        timeout_s=CHECK_TIMEOUT_S,
+    ).rows
     console.print(config_editor.format_source(plan.name, plan.settings))
-    if "column_names" in plan.settings:
+    if "column_names" in plan.settings and not skipped:
         console.print("the first row is read as data; --column-names '' reads it as column names")
     for line in skipped:
-        console.print(f"skipped line: {_shorten(line)}")
+        console.print(f"skipped {collapse_whitespace(line)}")
     for column in plan.draft.left_out:
         console.print(f"skipped column {column}")
     print_table(

@@ -18,7 +18,8 @@ from contracts.catalogue import (
     QueryRefused,
     SourceField,
 )
-from node.drafting.field_types import infer_type, is_code
+from node.drafting.column_scans import find_examples, find_spellings
+from node.drafting.field_types import converts_without_loss, infer_type, is_code
 from node.drafting.interfaces import to_title
 from node.sources.base import (
     PROBE_TIMEOUT_S,
@@ -28,6 +29,8 @@ from node.sources.base import (
     Source,
     SourceDataError,
 )
+from node.sources.coercion import CoercionError
+from node.sources.files import FileSource
 
 SAMPLING_BUDGET_S = 10.0
 """Time budget for sampling columns with vague types. Columns that remain after it are omitted."""
@@ -86,13 +89,15 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
     """
     deadline_s = time.monotonic() + SAMPLING_BUDGET_S
     candidates, left_out = _name_columns(source.describe(), columns)
-    vague = [each.key for each in candidates if each.column.type in (None, "integer")]
-    cells = read_cells(source, vague)
+    sampled_types = ("integer",) if isinstance(source, FileSource) else ("integer", None)
+    cells = _read_cells(source, [c.key for c in candidates if c.column.type in sampled_types])
     types: dict[str, FieldType] = {}
     for candidate in candidates:
         column = candidate.column
         if len(types) == FIELDS_MAX:
             kind, reason = None, f"a dataset has at most {FIELDS_MAX} fields"
+        elif isinstance(source, FileSource) and column.native == "VARCHAR":
+            kind, reason = column.type or _infer_file_type(source, candidate), ""
         elif column.type is None and candidate.key not in cells and time.monotonic() > deadline_s:
             kind, reason = None, f"sampling the earlier columns took {SAMPLING_BUDGET_S:.0f} s"
         else:
@@ -131,7 +136,28 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
     return DatasetDraft(offer, renamed, list(dict.fromkeys(left_out)))
 
 
-def read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
+def name_fields(described: Sequence[Column]) -> dict[str, Column]:
+    """Return the columns by the field names that a draft gives them."""
+    return {each.name: each.column for each in _name_columns(described, {})[0]}
+
+
+def map_columns(described: Sequence[Column]) -> dict[str, str]:
+    """Return the setting `columns` with which a source finds the fields of `name_fields`."""
+    candidates, _ = _name_columns(described, {})
+    return {each.name: each.column.name for each in candidates if each.needs_mapping}
+
+
+def _infer_file_type(source: FileSource, candidate: _Candidate) -> FieldType:
+    """Return the type to which every value of a file's column converts without loss."""
+    null_values = source.notations.get_null_values(SourceField(candidate.name, "text"))
+    examples = find_examples(source, candidate.key, sorted(null_values))
+    values = [each for each in examples if each.text not in null_values]
+    kind = infer_type(f"{candidate.column.name} {candidate.name}", [each.text for each in values])
+    strings = {each.text for each in values if not each.is_typed}
+    return kind if converts_without_loss(kind, strings, source.notations) else "text"
+
+
+def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
     """Sample columns as text, without nulls. Columns that cannot be read as text are omitted.
 
     Raises:
@@ -153,7 +179,7 @@ def read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
         if len(names) == 1:
             return {}
         middle = len(names) // 2
-        return read_cells(source, names[:middle]) | read_cells(source, names[middle:])
+        return _read_cells(source, names[:middle]) | _read_cells(source, names[middle:])
     return {
         name: [str(row[index]) for row in rows if row[index] is not None]
         for index, name in enumerate(names)
@@ -161,15 +187,16 @@ def read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
 
 
 def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
-    """Sample a subject field, and describe spellings that a lookup would miss. This call blocks.
+    """Describe the spellings in a subject field that a lookup would miss. This call blocks.
 
+    A file is examined as a whole, and other sources are sampled.
     The messages contain no identifier. `Source.sample` reports fields that cannot be read at all.
 
     Raises:
         SourceUnavailable: The source is down or timed out.
     """
     query = source.get_sample_query([field], SAMPLE_ROWS)
-    if query is None:
+    if query is None or field.type != "text":
         return []
     try:
         sample = source.read(
@@ -179,9 +206,14 @@ def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
             bytes_max=SAMPLE_BYTES,
             timeout_s=PROBE_TIMEOUT_S,
         )
-    except (QueryRefused, SourceDataError):
+        values = [value for (value,) in sample.rows]
+        if isinstance(source, FileSource):
+            values += [
+                source.notations.convert(field, v) for v in find_spellings(source, field.name)
+            ]
+    except (QueryRefused, SourceDataError, CoercionError):
         return []
-    texts = [value for (value,) in sample.rows if isinstance(value, str)]
+    texts = [value for value in values if isinstance(value, str)]
     problems = []
     if any(text != text.strip(TRIMMED_CHARACTERS) for text in texts):
         problems.append("some identifiers have surrounding whitespace; declare normalization trim")
@@ -222,7 +254,8 @@ def _name_columns(
             is_found = name == column.name or (
                 name == column.name.casefold() and folded_counts[name] == 1
             )
-            candidates.append(_Candidate(column, name, column.name, needs_mapping=not is_found))
+            key = name if is_found else column.name
+            candidates.append(_Candidate(column, name, key, needs_mapping=not is_found))
     return candidates, left_out
 
 

@@ -1,18 +1,21 @@
-"""Infers field types, notations and placeholders for null from column names and sampled cells.
+"""Infers field types, notations and placeholders for null from column names and cells.
 
 When in doubt, a column is text, which loses nothing. As a number, a code would lose its leading
 zeros or its plus sign, and JavaScript rounds integers of more than 15 digits.
 """
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 
-from contracts.catalogue import FieldType
-from node.sources.locale_formats import DATES, NUMBERS, PATTERNS, Notation
+from contracts.catalogue import FieldType, SourceField
+from node.sources.base import Notations
+from node.sources.coercion import SCIENTIFIC_PATTERN, AmbiguousValue, CoercionError
+from node.sources.locale_formats import DATES, NUMBERS, PATTERNS, Notation, to_plain
 
 PLACEHOLDERS = (
     *("-", "--", "–", "—", ".", "..", "...", "…", ":", "/", "*", "x", "X", "×"),
-    *("n/a", "N/A", "NA", "#N/A", "NULL", "null", "\\N"),
+    *("n/a", "N/A", "NA", "#N/A", "NULL", "null", "\\N", "NaN"),
 )
 """What statistics offices and programs write for a missing or suppressed value."""
 
@@ -26,8 +29,10 @@ _QUANTITY_NAME = re.compile(
     r"\b(of|count|total|sum|amount|price|fee|balance|income|salary|revenue|population|area|value)\b"
     r"|[数數额額量]|人口|面积|收入"
 )
-_NOT_A_QUANTITY = re.compile(r"\+.*|-?0[0-9].*|-?[0-9]{16,}|[^0-9]*|.*[0-9][eE][0-9]+")
+_NOT_A_QUANTITY = re.compile(r"\+.*|-?0[0-9].*|-0|.*[.,]|-?[0-9]{16,}|[^0-9]*|.*[0-9][eE][0-9]+")
 _INTEGER = re.compile("-?[0-9]+")
+_DIGITS = re.compile("[0-9]+(([ .][0-9]{3}){2,})?")
+_OFFSET = re.compile(r":.*?(Z|[+-][0-9:]+)$")
 _ISO_DATE = re.compile("[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
 
@@ -51,6 +56,25 @@ def infer_value_type(values: Collection[str]) -> FieldType:
     return "text"
 
 
+def converts_without_loss(kind: FieldType, values: Collection[str], notations: Notations) -> bool:
+    """Return whether strings that look like a type are valid for it, and keep all that they say."""
+    field = SourceField("value", kind)
+    converted = set()
+    try:
+        for value in values:
+            with suppress(AmbiguousValue):  # the source reports the missing setting
+                converted.add(str(notations.convert(field, value)))
+    except CoercionError:
+        return False
+    if kind == "timestamp":  # conversion to UTC would lose the local time
+        offsets = {match and match[1].strip("Z+0:") for match in map(_OFFSET.search, values)}
+        return offsets <= {None} or offsets == {""}
+    if kind == "decimal":  # 1.1 and 1.10 are different section numbers
+        fractions = [each for each in converted if "." in each]
+        return len({each.rstrip("0") for each in fractions}) == len(fractions)
+    return True
+
+
 def is_code(name: str, values: Collection[str]) -> bool:
     """Return whether a column of numbers holds identifiers, postcodes or the like.
 
@@ -64,54 +88,41 @@ def is_code(name: str, values: Collection[str]) -> bool:
         return False
     if _CODE_NAME.search(words):
         return True
+    exact = [value for value in values if not re.fullmatch(SCIENTIFIC_PATTERN, value)]
+    if len(exact) < len(values) and all(map(str.isdigit, exact)):  # a spreadsheet rounded some
+        return True
     lengths = {len(value) for value in values}
-    is_fixed = len(lengths) == 1 and all(map(str.isdigit, values))
+    is_fixed = len(lengths) == 1 and all(map(_DIGITS.fullmatch, values))
     return is_fixed and min(lengths) >= (5 if len(values) >= 20 else 9)
 
 
-def suggest_null_values(columns: Mapping[str, Sequence[str]]) -> list[str]:
-    """Return the placeholders that occur among numbers or dates, given the cells by column name.
-
-    The setting applies to all columns, so letters that also occur among text are left out: `X` may
-    be a sex, and `NA` a country.
-    """
-    among_values: set[str] = set()
-    among_text: set[str] = set()
-    for name, cells in columns.items():
-        values = _distinct(cells)
-        others = values.difference(PLACEHOLDERS)
-        if others:
-            is_text = infer_type(name, others) == "text"
-            (among_text if is_text else among_values).update(values - others)
-    return [
-        each
-        for each in PLACEHOLDERS
-        if each in among_values and not (each in among_text and each.isalpha())
-    ]
-
-
 def find_notations(
-    columns: Mapping[str, Sequence[str]], candidates: tuple[Notation, ...]
+    columns: Iterable[Collection[str]], candidates: tuple[Notation, ...]
 ) -> dict[Notation, str]:
-    """Return the candidates that fit the most columns, each with a cell as an example.
+    """Return the notations in which columns may be written, each with a cell as an example.
+
+    One column is no evidence for another: a file may have German amounts and English coordinates.
 
     Args:
+        columns: The strings of each column of numbers, or of each column of dates.
         candidates: `NUMBERS` or `DATES`.
 
     Returns:
-        Nothing if no cell needs a notation, and several if the cells are ambiguous.
+        Nothing if no cell needs a notation, and several if a person has to choose.
     """
-    kinds = ("decimal",) if candidates == NUMBERS else ("date", "timestamp")
-    examples: dict[Notation, list[str]] = {}
-    for name, cells in columns.items():
-        if infer_type(name, cells) not in kinds:
-            continue
-        values = _distinct(cells)
+    possible: dict[Notation, str] = {}
+    fallback: dict[Notation, str] = {}
+    for values in columns:
         local = sorted(v for v in values if not (_ISO_DATE.match(v) or _INTEGER.fullmatch(v)))
-        for notation in _matching(candidates, local) if local else ():
-            examples.setdefault(notation, []).append(local[0])
-    most = max(map(len, examples.values()), default=0)
-    return {notation: cells[0] for notation, cells in examples.items() if len(cells) == most}
+        matching = _matching(candidates, local) if local else []
+        if len(matching) == 1:
+            possible.setdefault(matching[0], local[0])
+        elif matching:
+            ambiguous = [v for v in local if len({to_plain(each, v) for each in matching}) > 1]
+            fallback = {matching[0]: local[0]}
+            if ambiguous:
+                possible |= dict.fromkeys(matching, ambiguous[0])
+    return possible or fallback
 
 
 def _matching(candidates: Iterable[Notation], values: Collection[str]) -> list[Notation]:

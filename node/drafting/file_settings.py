@@ -1,65 +1,63 @@
-"""Suggests the settings of a file source. A setting that a person has given is never changed."""
+"""Suggests the settings of a file source. A setting that a person has given is never changed.
 
-import io
+A proposal may choose an encoding or a delimiter. It never drops a row, erases a value or serves a
+total: where the file leaves that open, it stops and lists the settings that decide it.
+"""
+
 import json
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
-from itertools import islice
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 from zipfile import BadZipFile, ZipFile
 
-from contracts.catalogue import SourceField
-from node.drafting import layouts
-from node.drafting.datasets import read_cells
+from contracts.catalogue import FieldType
+from node.drafting import layouts, totals
+from node.drafting.column_scans import Example, find_examples, find_sum_line
+from node.drafting.datasets import map_columns, name_fields
 from node.drafting.encodings import find_encodings
-from node.drafting.field_types import find_notations, infer_type, suggest_null_values
+from node.drafting.field_types import PLACEHOLDERS, find_notations, infer_type
 from node.drafting.json_rows import find_row_paths
-from node.drafting.layouts import Record
-from node.sources.base import Source, SourceConfigError, get_codec
+from node.drafting.layouts import FileEnds, TableOutline
+from node.drafting.questions import AmbiguousSetting, DeclarationRequired
+from node.errors import ConfigInvalid
+from node.sources.base import SourceConfigError, get_codec
 from node.sources.config import load_sources
+from node.sources.csv_files import has_content, open_text, parse_records
 from node.sources.file_tables import InvalidFile
-from node.sources.files import SPREADSHEET_KINDS
+from node.sources.files import SPREADSHEET_KINDS, FileSource
+from node.sources.layouts import Record
 from node.sources.locale_formats import DATES, NUMBERS
 from node.sources.spreadsheets import measure_sheets, read_sheet
 
 HEAD_LINES, TAIL_LINES = 500, 100
 """Number of lines examined at the start and at the end of a file."""
 
-
-class AmbiguousSetting(Exception):
-    """The file fits several values of a setting, so a person must choose.
-
-    Attributes:
-        choices: An illustration for each value.
-    """
-
-    def __init__(self, setting: str, choices: Mapping[str, str]) -> None:
-        super().__init__(f"the file does not determine the setting {setting}")
-        self.setting, self.choices = setting, choices
+_NUMBER_TYPES = ("integer", "decimal")
 
 
 class FileProposal(NamedTuple):
     """The suggested settings of a file, in the form of a `[sources]` table.
 
     Attributes:
-        skipped: The text of the header and footer lines, so that a person can check them.
-        last_row: The text of the last row that is read as data, because a total looks like any
-            other row. Empty if there is none, or the format has no footer lines.
+        source: The source with these settings. It has loaded the file already.
+        skipped: Descriptions of the header and footer lines, so that a person can check them.
     """
 
     settings: dict[str, Any]
+    source: FileSource
     skipped: list[str]
-    last_row: str
 
 
-@contextmanager
-def open_source(settings: Mapping[str, Any], base: Path) -> Iterator[Source]:
-    """Open the source that a node would create from these settings. Raises ConfigInvalid."""
-    with closing(load_sources({settings["dataset"]: dict(settings)}, base)) as sources:
-        [(_, source)] = sources
-        yield source
+class _Column(NamedTuple):
+    """A column without a declared type. `type` and `values` disregard its placeholders."""
+
+    field: str
+    type: FieldType
+    values: list[Example]
+    placeholders: list[str]
 
 
 def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
@@ -71,18 +69,18 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
 
     Raises:
         AmbiguousSetting: Call again with that setting.
+        DeclarationRequired: Call again with the settings of one of its choices.
         SourceDataError, SourceUnavailable, OSError: The file cannot be read with these settings.
         ConfigInvalid: A given setting is invalid.
     """
     path = base / given["path"]
     settings = {"kind": given.get("kind") or _suggest_kind(path), **given}
-    skipped: list[str] = []
-    last_row = ""
+    outline = None
     try:
         if settings["kind"] == "csv":
-            skipped, last_row = _suggest_layout(settings, *_read_text(path, settings))
+            outline = layouts.suggest_layout(settings, _read_text(path, settings))
         elif settings["kind"] in SPREADSHEET_KINDS:
-            skipped, last_row = _suggest_layout(settings, *_read_workbook(path, settings))
+            outline = layouts.suggest_layout(settings, _read_workbook(path, settings))
         elif settings["kind"] == "json" and "rows" not in settings:
             choices = find_row_paths(path)
             if len(choices) > 1:
@@ -90,9 +88,35 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
             settings["rows"] = next(iter(choices), None)
     except (InvalidFile, LookupError, UnicodeError) as error:
         raise SourceConfigError(f"{path.name}: {error}") from None
-    with open_source(_without_empty(settings), base) as source:
-        _suggest_notations(settings, source)
-    return FileProposal(_without_empty(settings), skipped, last_row)
+    if outline is not None and settings.get("totals") != "keep":
+        totals.check_last_label(outline, skips_totals="totals" in settings)
+    unmapped = create_source(settings, base)
+    fields = name_fields(unmapped.describe())
+    declared = settings.get("null_values", ())
+    columns = [
+        _scan_column(unmapped, field, column.name, _get_placeholders(declared, field))
+        for field, column in fields.items()
+        if column.type is None and column.native == "VARCHAR"
+    ]
+    settings["columns"] = map_columns(unmapped.describe())
+    mapped = create_source(settings, base)
+    _suggest_notations(settings, columns)
+    if outline is not None and settings.get("totals") != "keep":
+        is_end_declared = given.get("footer_lines") == 0
+        checked = replace(outline, last_rows=()) if is_end_declared else outline
+        _check_totals(mapped, checked, columns, settings.get("decimal_sign", "."))
+    _check_placeholders(settings.get("null_values"), columns, list(fields))
+    source = create_source(settings, base)
+    source.probe()  # takes over the loaded table
+    skipped = [] if outline is None else list(map(layouts.describe_record, outline.skipped))
+    return FileProposal(_without_empty(settings), source, skipped)
+
+
+def create_source(settings: Mapping[str, Any], base: Path) -> FileSource:
+    """Return the source that a node would create from these settings. Raises ConfigInvalid."""
+    [(_, source)] = load_sources({settings["dataset"]: _without_empty(settings)}, base)
+    assert isinstance(source, FileSource)
+    return source
 
 
 def _without_empty(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -123,7 +147,7 @@ def _suggest_kind(path: Path) -> str:
     return "csv"
 
 
-def _read_text(path: Path, settings: dict[str, Any]) -> tuple[list[Record], list[Record]]:
+def _read_text(path: Path, settings: dict[str, Any]) -> FileEnds:
     """Complete the encoding and the delimiter, and return the first and the last records."""
     if "encoding" not in settings:
         encodings = find_encodings(path)
@@ -133,18 +157,19 @@ def _read_text(path: Path, settings: dict[str, Any]) -> tuple[list[Record], list
             raise AmbiguousSetting("encoding", encodings)
         [settings["encoding"]] = encodings
     codec = get_codec(settings["encoding"])
-    with io.TextIOWrapper(path.open("rb"), "utf-8-sig" if codec == "utf-8" else codec) as file:
+    with open_text(path, codec) as file:
         head = list(islice(file, HEAD_LINES))
-        tail = deque(head, TAIL_LINES)
-        tail.extend(file)
-    delimiter = settings.setdefault("delimiter", layouts.suggest_delimiter(head))
-    last = layouts.parse_records(tail, delimiter)
-    # Parsing may have started inside a quoted cell, whose lines would then look like notes.
-    is_reliable = "".join(tail).count('"') % 2 == 0 and sum(r.lines for r in last) == len(tail)
-    return layouts.parse_records(head, delimiter), last if is_reliable else []
+        delimiter = settings.setdefault("delimiter", layouts.suggest_delimiter(head))
+        last = deque(enumerate(chain(head, file), 1), TAIL_LINES)
+    last_line = max((number for number, line in last if has_content(line, delimiter)), default=0)
+    with open_text(path, codec) as file:
+        header_lines = settings.get("header_lines", 0)  # a title may have an open quotation mark
+        above = parse_records(list(islice(file, header_lines)), delimiter)
+        ends = _find_ends(chain(above, parse_records(file, delimiter, start=header_lines + 1)))
+    return replace(ends, last_line=max(ends.last_line, last_line))  # a record may span lines
 
 
-def _read_workbook(path: Path, settings: dict[str, Any]) -> tuple[list[Record], list[Record]]:
+def _read_workbook(path: Path, settings: dict[str, Any]) -> FileEnds:
     """Complete the sheet, and return its first and its last rows."""
     if "sheet" not in settings:
         sizes = measure_sheets(path)
@@ -152,61 +177,98 @@ def _read_workbook(path: Path, settings: dict[str, Any]) -> tuple[list[Record], 
         if len(tables) > 1:
             raise AmbiguousSetting("sheet", tables)
         settings["sheet"] = next(iter(tables), max(sizes, key=sizes.__getitem__))
-    rows = read_sheet(path, settings["sheet"])
-    return (
-        [Record([str(cell) for cell in row]) for row in rows[:HEAD_LINES]],
-        [Record([str(cell) for cell in row]) for row in rows[-TAIL_LINES:]],
+    return _find_ends(read_sheet(path, settings["sheet"]))
+
+
+def _find_ends(records: Iterable[Record]) -> FileEnds:
+    filled = (record for record in records if record.label)
+    head = list(islice(filled, HEAD_LINES))
+    tail = list(deque(chain(head, filled), TAIL_LINES))
+    return FileEnds(head, tail, tail[-1].number if tail else 0)
+
+
+def _get_placeholders(declared: Any, field: str) -> Sequence[str]:
+    placeholders: Sequence[str] = (
+        declared.get(field, ()) if isinstance(declared, dict) else declared
     )
+    return placeholders
 
 
-def _suggest_layout(
-    settings: dict[str, Any], head: Sequence[Record], tail: Sequence[Record]
-) -> tuple[list[str], str]:
-    """Complete the position of the table. Return the text around it, and that of its last row."""
-    tail = list(tail)
-    while tail and not tail[-1].filled:
-        tail.pop()
-    above = _take(head, settings.setdefault("header_lines", layouts.count_header_lines(head)))
-    table = head[len(above) :]
-    footer_lines = settings.setdefault("footer_lines", layouts.count_footer_lines(table, tail))
-    if table and "column_names" not in settings:
-        first, *rows = (record.cells for record in table)
-        if layouts.looks_like_data(first, rows):
-            settings["column_names"] = [f"column_{index + 1}" for index in range(len(first))]
-    below = _take(tail[::-1], footer_lines)[::-1]
-    return _to_texts([*above, *below]), "".join(_to_texts(tail[: len(tail) - len(below)])[-1:])
+def _scan_column(source: FileSource, field: str, name: str, declared: Sequence[str]) -> _Column:
+    examples = find_examples(source, name, declared)
+    texts = {each.text for each in examples}
+    placeholders = texts.intersection([*PLACEHOLDERS, *declared])
+    values = [each for each in examples if each.text not in placeholders]
+    kind = infer_type(f"{name} {field}", texts - placeholders)
+    return _Column(field, kind, values, sorted(placeholders))
 
 
-def _to_texts(records: Sequence[Record]) -> list[str]:
-    return [" ".join(record.cells).strip() for record in records if record.filled]
+def _check_totals(
+    source: FileSource, outline: TableOutline, columns: Sequence[_Column], decimal_sign: str
+) -> None:
+    figures = [column.field for column in columns if column.type in _NUMBER_TYPES]
+    if figures:
+        totals.check_labels(column.values for column in columns)
+    for field in figures:
+        totals.check_sum(outline, field, find_sum_line(source, field, decimal_sign))
+    for column in columns:
+        totals.check_final_rows(outline, column.field, column.values)
 
 
-def _take(records: Sequence[Record], lines: int) -> list[Record]:
-    taken = []
-    for record in records:
-        lines -= record.lines
-        if lines < 0:
-            break
-        taken.append(record)
-    return taken
+def _check_placeholders(declared: Any, columns: Sequence[_Column], fields: Sequence[str]) -> None:
+    """Stop unless it is declared what placeholders mean. `-` may also be a rhesus factor.
 
-
-def _suggest_notations(settings: dict[str, Any], source: Source) -> None:
-    """Complete the placeholders for null, the decimal sign and the order of dates."""
-    columns = read_cells(source, [each.name for each in source.describe() if each.type is None])
-    nulls = settings.setdefault("null_values", suggest_null_values(columns))
-    columns = {
-        name: [c for c in cells if c.strip() not in nulls] for name, cells in columns.items()
+    Args:
+        declared: The given `null_values`, or None.
+    """
+    typed = {c.field: c.placeholders for c in columns if c.placeholders and c.type != "text"}
+    if declared is None and typed:
+        field, [placeholder, *_] = next(iter(typed.items()))
+        raise DeclarationRequired(
+            f"{field} has {placeholder!r} among its values, which may stand for null",
+            {
+                "reads these placeholders as null": {"null_values": typed},
+                "publishes these fields as text, unchanged": {"null_values": []},
+            },
+        )
+    if isinstance(declared, dict):
+        if unknown := sorted(declared.keys() - fields):
+            raise ConfigInvalid(
+                f"null_values names the unknown field {unknown[0]}",
+                remedy=f"Use one of: {' '.join(fields)}",
+            )
+        return
+    found = {
+        c.field: [each for each in c.placeholders if each in (declared or ())] for c in columns
     }
-    if columns and settings["kind"] != "csv":  # typed cells are no evidence about strings
-        fields = [SourceField(name, infer_type(name, cells)) for name, cells in columns.items()]
-        errors = source.sample(fields)
-        columns = {name: columns[name] for name in errors if errors[name].is_ambiguous}
-    numbers = find_notations(columns, NUMBERS)
-    if settings.get("delimiter") == "," and "," not in numbers.get("point", ","):
+    among_values = {field: found[field] for field in typed if found[field]}
+    for column in columns:
+        shared = set(found[column.field]).intersection(chain(*among_values.values()))
+        if shared and column.values and column.type == "text":
+            raise DeclarationRequired(
+                f"{min(shared)!r} may be a real value in the text field {column.field}",
+                {
+                    "keeps it in text": {"null_values": among_values},
+                    "reads it as null there too": {"null_values": _without_empty(found)},
+                },
+            )
+
+
+def _suggest_notations(settings: dict[str, Any], columns: Sequence[_Column]) -> None:
+    """Complete the decimal sign and the order of dates. Typed cells are no evidence for them."""
+
+    def get_strings(*types: FieldType) -> list[set[str]]:
+        selected = [column for column in columns if column.type in types]
+        return [{each.text for each in column.values if not each.is_typed} for column in selected]
+
+    decimals = get_strings("decimal")
+    numbers = find_notations(decimals, NUMBERS)
+    has_commas = any("," in text for text in chain(*decimals))
+    if settings.get("delimiter") == "," and "point" in numbers and not has_commas:
         numbers.pop("comma", None)  # whoever writes decimal commas uses another delimiter
     signs = {"." if notation == "point" else ",": cell for notation, cell in numbers.items()}
-    dates = {str(notation): cell for notation, cell in find_notations(columns, DATES).items()}
+    orders = find_notations(get_strings("date", "timestamp"), DATES)
+    dates = {str(notation): cell for notation, cell in orders.items()}
     for setting, choices in (("decimal_sign", signs), ("dates", dates)):
         if choices and setting not in settings:
             if len(choices) > 1:

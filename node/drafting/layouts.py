@@ -1,50 +1,65 @@
-"""Finds the table in a file that also has titles above it and notes below it."""
+"""Finds the table in a file that also has titles above it, and notes or totals below it.
 
-import csv
+Only lines that cannot be rows are skipped without a declaration.
+"""
+
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from itertools import takewhile
 from statistics import median_high
-from typing import NamedTuple
+from typing import Any
 
 from node.drafting.field_types import infer_value_type
-from node.sources.files import DELIMITERS
+from node.drafting.questions import DeclarationRequired
+from node.sources.csv_files import DELIMITERS, parse_records
+from node.sources.layouts import Record
 
-_PROSE = re.compile(r"[:：。©*]|\S \S|^_{3}")
+EXCERPT_CHARACTERS = 60
+
+_PROSE = re.compile(r"[:：。©*\x1a]|\S \S|^_{3}")
 _YEAR = re.compile("(19|20)[0-9]{2}")
 
 
-class Record(NamedTuple):
-    """A row of a sheet or text file, with the number of lines that it spans."""
+@dataclass(frozen=True, slots=True)
+class FileEnds:
+    """The first and the last records of a file that are not blank. They may overlap.
 
-    cells: Sequence[str]
-    lines: int = 1
+    Attributes:
+        last_line: The number of the last line with content.
+    """
 
-    @property
-    def filled(self) -> int:
-        """The number of cells that are not blank."""
-        return sum(bool(cell.strip()) for cell in self.cells)
+    head: Sequence[Record]
+    tail: Sequence[Record]
+    last_line: int
+
+    def count_lines_from(self, record: Record) -> int:
+        """Return the `footer_lines` that skip a record and everything after it."""
+        return self.last_line - record.number + 1
 
 
-def parse_records(lines: Sequence[str], delimiter: str) -> list[Record]:
-    """Split the lines of a CSV file into records, up to the first one that cannot be parsed."""
-    reader = csv.reader((line.replace(delimiter, "\x1f") for line in lines), delimiter="\x1f")
-    records, start = [], 0
-    try:
-        for cells in reader:
-            restored = [cell.replace("\x1f", delimiter) for cell in cells]
-            records.append(Record(restored, reader.line_num - start))
-            start = reader.line_num
-    except csv.Error:
-        pass  # the source reports it, with the line number
-    return records
+@dataclass(frozen=True, slots=True)
+class TableOutline:
+    """Where the settings locate a table.
+
+    Attributes:
+        skipped: The header and footer lines.
+        first_rows: The first rows of the table. They may overlap with `last_rows`.
+    """
+
+    ends: FileEnds
+    names: Sequence[str]
+    skipped: Sequence[Record]
+    first_rows: Sequence[Record]
+    last_rows: Sequence[Record]
 
 
 def suggest_delimiter(lines: Sequence[str]) -> str:
     """Return the delimiter that gives the most lines the same number of cells, at least two."""
 
     def rate(delimiter: str) -> tuple[int, int, int]:
-        records = parse_records(lines, delimiter)
+        records = list(parse_records(lines, delimiter))
         width = _table_width(records)
         matching = sum(len(each.cells) == width for each in records) if width > 1 else 0
         # Commas also occur in sentences and numbers, so another delimiter wins a tie.
@@ -53,51 +68,158 @@ def suggest_delimiter(lines: Sequence[str]) -> str:
     return max(DELIMITERS, key=rate)
 
 
-def count_header_lines(head: Sequence[Record]) -> int:
+def suggest_layout(settings: dict[str, Any], ends: FileEnds) -> TableOutline:
+    """Complete the settings of a `Layout`. Raises DeclarationRequired."""
+    if "header_lines" not in settings:
+        settings["header_lines"] = 0 if settings.get("column_names") else _count_titles(ends.head)
+    above = [each for each in ends.head if each.number <= settings["header_lines"]]
+    table = ends.head[len(above) :]
+    if not table:  # the source reports it
+        return TableOutline(ends, (), above, (), ())
+    if "column_names" not in settings:
+        settings["column_names"] = _suggest_names(table, has_titles=bool(above))
+    names = settings["column_names"] or table[0].cells
+    rows = table if settings["column_names"] else table[1:]
+    tail = [each for each in ends.tail if rows and each.number >= rows[0].number]
+    if "footer_lines" not in settings:
+        settings["footer_lines"] = _count_notes(ends, tail, len(names))
+    below = [each for each in tail if ends.count_lines_from(each) <= settings["footer_lines"]]
+    checked = [*above, *below] if settings["column_names"] else below
+    labels = [each.label for each in checked if each.may_be_row(len(names))]
+    settings["skipped_labels"] = list(dict.fromkeys(labels))
+    return TableOutline(ends, names, [*above, *below], rows, tail[: len(tail) - len(below)])
+
+
+def describe_record(record: Record) -> str:
+    """Return a record's line number and the start of its text, for the steward."""
+    text = " ".join(", ".join(filter(str.strip, record.cells)).split())
+    if len(text) > EXCERPT_CHARACTERS:
+        text = f"{text[: EXCERPT_CHARACTERS - 1]}…"
+    return f"line {record.number} ({text})"
+
+
+def start_table_at(row: Record, names: Sequence[str]) -> Mapping[str, Any]:
+    """Return the settings that skip all lines above a row, and give the columns unique names."""
+    unique: list[str] = []
+    for position, cell in enumerate(names, 1):
+        name = " ".join(cell.split())
+        unique.append(name if name and name not in unique else f"{name or 'column'}_{position}")
+    return {"header_lines": row.number - 1, "column_names": unique}
+
+
+def _count_titles(head: Sequence[Record]) -> int:
     """Return the number of lines above the first record that is about as full as the rows."""
-    width, typical, lines = _table_width(head), _typical_fill(head), 0
-    for record in head:
+    width = _table_width(head)
+    fills = [each.filled for each in head if len(each.cells) == width and each.filled > 1]
+    typical = median_high(fills or [1])
+
+    def is_title(record: Record) -> bool:
         has_blank_corner = record.filled > 1 and not record.cells[0].strip()
-        if len(record.cells) == width and record.filled + has_blank_corner >= 0.75 * typical:
-            return lines
-        lines += record.lines
-    return 0
+        is_sparse = record.filled + has_blank_corner < 0.75 * typical
+        return is_sparse or (len(record.cells) != width and record.filled < typical)
+
+    titles = list(takewhile(lambda each: is_title(each) or any(each.cells[width:]), head))
+    if len(titles) == len(head):
+        return 0
+    header, *rows = head[len(titles) :]
+    has_sparse_rows = sum(each.filled == 1 for each in rows) >= len(rows) / 2
+    for title in titles:
+        if title.filled > 1 or (has_sparse_rows and title.may_be_row(width)):
+            raise DeclarationRequired(
+                "the first lines may be titles, or part of the table",
+                {
+                    f"starts it at {describe_record(each)}": {"header_lines": each.number - 1}
+                    for each in (header, title)
+                },
+            )
+    return header.number - 1
 
 
-def count_footer_lines(head: Sequence[Record], tail: Sequence[Record]) -> int:
-    """Return the number of lines from the first note below the rows to the last one.
+def _suggest_names(table: Sequence[Record], *, has_titles: bool) -> list[str]:
+    """Return generated column names if the first record is evidently a row, or else none."""
+    first, *rows = table
+    columns = [
+        [cell for row in rows for cell in row.cells[index : index + 1] if cell.strip()]
+        for index in range(len(first.cells))
+    ]
+    is_value = list(map(_resembles, first.cells, columns))
+    generated = [f"column_{index + 1}" for index in range(len(columns))]
+    is_repeated = any(row.cells == first.cells for row in rows)
+    is_evident = "9" in _shape(first.cells[0]) or first.cells[0] in columns[0]  # unlike `ISO`
+    has_name = any(
+        cell.strip() and not resembles and infer_value_type(below) != "text"
+        for cell, below, resembles in zip(first.cells, columns, is_value, strict=True)
+    )
+    if is_value[0] and is_evident and not (has_name or has_titles or is_repeated):
+        return generated
+    if any(is_value):
+        raise DeclarationRequired(
+            f"{describe_record(first)} may have the column names, or be a row",
+            {
+                "reads it as names": {"column_names": []},
+                "reads it as a row": start_table_at(first, generated),
+            },
+        )
+    names = [cell.strip() for cell in first.cells]
+    if any(names.count(name) > 1 and cells for name, cells in zip(names, columns, strict=True)):
+        raise DeclarationRequired(
+            f"{describe_record(first)} does not give each column a name of its own",
+            {
+                f"names them, and starts with {describe_record(rows[0])}": start_table_at(
+                    rows[0], names
+                ),
+                "leaves these columns out": {"column_names": []},
+            },
+        )
+    return []
 
-    A sparse or truncated row is not a note, because skipping it would lose data.
-    """
-    width, typical = _table_width(head), _typical_fill(head)
-    lines = footer_lines = 0
-    for record in reversed(tail if typical > 1 else ()):
-        lines += record.lines
-        if record.filled:
-            is_sparse = record.filled == 1 or len(record.cells) != width
-            if not (is_sparse and _PROSE.search(record.cells[0])):
-                break
-            footer_lines = lines
-    return footer_lines
+
+def _resembles(cell: str, below: Sequence[str]) -> bool:
+    """Return whether a cell looks like one of the values below it rather than their name."""
+    if not cell.strip() or not below:
+        return False
+    if _YEAR.fullmatch(cell):  # statistics often have a column for each year
+        return all(map(_YEAR.fullmatch, below))
+    kind = _get_kind(cell)
+    if kind != "text":
+        return kind in map(_get_kind, below)
+    shape = _shape(cell)
+    is_code = "9" in shape or (len(cell) > 2 and len(below) > 9 and not shape.strip("A"))
+    return cell in below or (is_code and shape in map(_shape, below[:3]))
 
 
-def looks_like_data(first: Sequence[str], rows: Sequence[Sequence[str]]) -> bool:
-    """Return whether a table's first row resembles the rows below it more than column names."""
-    for index, cell in enumerate(first):
-        below = [row[index] for row in rows if index < len(row) and row[index].strip()]
-        if not cell.strip() or not below or (_YEAR.match(cell) and len(cell) < 8):
-            continue
-        shapes = Counter(map(_shape, below))
-        is_code = not re.search("a|[^\0-\x7f]", _shape(cell)) and len(cell) > 2 and len(below) > 9
-        if infer_value_type([cell]) != "text" or (
-            is_code and shapes[_shape(cell)] > 0.9 * len(below)
-        ):
-            return True
-    return False
+def _get_kind(cell: str) -> str:
+    kind = infer_value_type([cell.strip()])
+    return "number" if kind in ("integer", "decimal") or cell.isdigit() else kind
 
 
 def _shape(cell: str) -> str:
-    return re.sub("[0-9]", "9", re.sub("[A-Z]", "A", re.sub("[a-z]", "a", cell)))
+    return re.sub("[0-9]+", "9", re.sub("[A-Z]", "A", re.sub("[a-z]", "a", cell)))
+
+
+def _count_notes(ends: FileEnds, tail: Sequence[Record], width: int) -> int:
+    """Return the number of lines from the first note below the rows to the last one."""
+
+    def may_be_note(record: Record) -> bool:
+        is_sparse = record.filled == 1 or len(record.cells) < width or any(record.cells[width:])
+        return is_sparse or record.label.endswith((":", "："))
+
+    notes = list(takewhile(may_be_note, reversed(tail if width > 1 else ())))[::-1]
+    while notes and not _PROSE.search(notes[0].label):  # a sparse or truncated row
+        notes.pop(0)
+    if not notes or len(notes) == len(tail):
+        return 0
+    certain = list(takewhile(lambda each: not each.may_be_row(width), reversed(notes)))
+    certain_lines = ends.count_lines_from(certain[-1]) if certain else 0
+    if len(certain) < len(notes):
+        raise DeclarationRequired(
+            f"{describe_record(notes[0])} may be a note, or a row",
+            {
+                "ends the table above it": {"footer_lines": ends.count_lines_from(notes[0])},
+                "serves it as a row": {"footer_lines": certain_lines},
+            },
+        )
+    return certain_lines
 
 
 def _table_width(records: Sequence[Record]) -> int:
@@ -106,9 +228,3 @@ def _table_width(records: Sequence[Record]) -> int:
     widths = Counter(len(record.cells) for record in filled if len(record.cells) > 1)
     width = max(widths, key=lambda each: (widths[each], each), default=1)
     return width if widths[width] >= max(min(2, len(filled)), len(filled) / 5) else 1
-
-
-def _typical_fill(records: Sequence[Record]) -> int:
-    width = _table_width(records)
-    counts = [each.filled for each in records if len(each.cells) == width and each.filled > 1]
-    return median_high(counts) if counts else 1

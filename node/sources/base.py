@@ -164,24 +164,30 @@ class Notations:
     Attributes:
         numbers: The format of numbers in strings, or None for the plain format.
         dates: The format of dates in strings, or None for ISO 8601.
-        null_values: Placeholders that are read as null in every field. They are compared with a
-            value's text, without surrounding whitespace and with regard to case.
+        null_values: Placeholders that are read as null, for all fields or by field name. They are
+            compared with a value's text, without surrounding whitespace and with regard to case.
         may_be_rounded: Whether a spreadsheet may have written the strings, so that text such as
             `1.23457E+11` is an identifier that has lost digits.
     """
 
     numbers: Notation | None = None
     dates: Notation | None = None
-    null_values: frozenset[str] = frozenset()
+    null_values: frozenset[str] | Mapping[str, frozenset[str]] = frozenset()
     may_be_rounded: bool = False
 
     def convert(self, field: SourceField, raw: object) -> Value:
         """Convert a source's value to the canonical value of a field. Raises CoercionError."""
-        if self.null_values and str(raw).strip() in self.null_values:
+        if self.null_values and str(raw).strip() in self.get_null_values(field):
             return None
         if self.may_be_rounded and field.type == "text":
             check_not_rounded(field, raw)
         return to_value(field, raw, self.for_field(field))
+
+    def get_null_values(self, field: SourceField) -> frozenset[str]:
+        """Return the placeholders of a field."""
+        if isinstance(self.null_values, frozenset):
+            return self.null_values
+        return self.null_values.get(field.name, frozenset())
 
     def for_field(self, field: SourceField) -> Notation | None:
         """Return the notation of a field's values, or None. Text and boolean fields have none."""

@@ -22,7 +22,13 @@ from contracts.catalogue import (
     normalize_text,
 )
 from ledger.codec import MARKS_MAX
-from node.sources.coercion import BOOLEANS, NUMBER_PATTERN, ROUNDED_DIGITS, SCIENTIFIC_PATTERN
+from node.sources.coercion import (
+    BOOLEANS,
+    LEADING_ZERO_PATTERN,
+    NUMBER_PATTERN,
+    ROUNDED_DIGITS,
+    SCIENTIFIC_PATTERN,
+)
 from node.sources.file_filters import INTEGER_TYPES
 from node.sources.file_tables import quote_literal
 from node.sources.locale_formats import GROUPED, ISO_8601, PATTERNS, Notation
@@ -270,6 +276,7 @@ def _parse_number(raw: str, notation: Notation | None) -> str:
         point = "," if notation == "comma" else "."
         digits = f"replace(regexp_replace(s, '[^-+0-9eE{point}]', '', 'g'), ',', '.')"
         plain = f"if(regexp_full_match(s, {quote_literal(PATTERNS[notation])}), {digits}, NULL)"
+    plain = f"if(regexp_matches(s, '{LEADING_ZERO_PATTERN}'), NULL, {plain})"
     plain = _let("s", _strip(raw), plain)
     parts = r"regexp_extract(s, '(-?)\+?(\d*)\.?(\d*)[eE]?(.*)', ['sign', 'whole', 'part', 'e'])"
     parts = _let("s", plain, f"if(regexp_full_match(s, '{NUMBER_PATTERN}'), {parts}, NULL)")

@@ -56,9 +56,11 @@ ASCII_WHITESPACE = "".join(filter(str.isascii, TRIMMED_CHARACTERS))
 
 NUMBER_PATTERN = r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?"
 SCIENTIFIC_PATTERN = r"[+-]?[0-9]([.,][0-9]+)?[eE]\+0?([1-9][0-9])"
+LEADING_ZERO_PATTERN = "^0[0-9]"
 BOOLEANS = {"true": True, "false": False, "t": True, "f": False, "1": True, "0": False}
 
 _NUMBER = re.compile(NUMBER_PATTERN)
+_LEADING_ZERO = re.compile(LEADING_ZERO_PATTERN)
 _SCIENTIFIC = re.compile(SCIENTIFIC_PATTERN)
 _SUB_MICROSECOND = re.compile(r"\.[0-9]{6}[0-9]*[1-9]")
 _MIDNIGHT = re.compile(r"[ T]00:00(:00(\.0+)?)?$")
@@ -114,6 +116,8 @@ def to_value(field: SourceField, raw: object, notation: Notation | None = None) 
             raw = raw.strip()
             if not raw:
                 return None
+            if field.type in ("integer", "decimal") and _LEADING_ZERO.match(raw):
+                raise ValueError("the source has a leading zero, which a number would lose")
             if notation is not None:
                 raw = locale_formats.to_plain(notation, raw)
             elif field.type != "boolean":

@@ -31,7 +31,7 @@ from node.sources.locale_formats import Notation
 from node.sources.service import ServiceDeclaration, ServiceSource
 
 DELIMITER_BYTES_MAX = 4
-"""Maximum size of a CSV delimiter that DuckDB supports."""
+"""Maximum size of a CSV delimiter."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,13 +43,18 @@ class SourceSettings:
     columns: dict[str, str] | None = None
     decimal_sign: Literal[",", "."] | None = None
     dates: Literal["year-first", "day-first", "month-first"] | None = None
-    null_values: tuple[str, ...] = ()
+    null_values: tuple[str, ...] | dict[str, tuple[str, ...]] = ()
 
     @property
     def notations(self) -> Notations:
         """The configured number and date formats, and placeholders for null."""
         numbers: Mapping[str | None, Notation] = {",": "comma", ".": "point"}
-        null_values = frozenset(text.strip() for text in self.null_values)
+        declared = self.null_values
+        null_values = (
+            {name: frozenset(map(str.strip, texts)) for name, texts in declared.items()}
+            if isinstance(declared, dict)
+            else frozenset(map(str.strip, declared))
+        )
         return Notations(numbers.get(self.decimal_sign), self.dates, null_values)
 
 
@@ -98,6 +103,8 @@ class LayoutSettings(FileSettings):
     header_lines: Annotated[int, Meta(ge=0)] = 0
     footer_lines: Annotated[int, Meta(ge=0)] = 0
     column_names: tuple[str, ...] | None = None
+    skipped_labels: tuple[str, ...] = ()
+    totals: Literal["keep", "skip"] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

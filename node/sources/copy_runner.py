@@ -16,15 +16,6 @@ from typing import Any, BinaryIO, Self
 
 import duckdb
 
-MEMORY_LIMIT = "192MiB"
-"""DuckDB's memory limit for one export. It has no directory to spill to."""
-
-THREADS = 2
-"""Number of DuckDB's threads for one export. The other cores are left to lookups and consensus."""
-
-PARALLEL_COLUMNS_MAX = 32
-"""Wider tables get one thread, since each has buffers per column that the limit does not cover."""
-
 PIECE_BYTES_MAX = 1024 * 1024
 
 POLL_S = 0.05
@@ -36,14 +27,17 @@ class CopyRunner:
 
     Args:
         check: Called regularly. It stops the statement by raising an error, which is propagated.
-        columns: The number of columns that statements convert.
+        threads: The number of DuckDB's threads.
+        memory_limit: In DuckDB's syntax, such as `192MiB`.
         path: The only file that statements may read.
 
     Attributes:
         input_path: The name under which statements read the `chunks` that `copy` is given.
     """
 
-    def __init__(self, check: Callable[[], None], *, columns: int, path: str | None) -> None:
+    def __init__(
+        self, check: Callable[[], None], *, threads: int, memory_limit: str, path: str | None
+    ) -> None:
         self._check = check
         self._failed = threading.Event()
         with ExitStack() as stack:
@@ -52,8 +46,7 @@ class CopyRunner:
             self.input_path = f"/dev/fd/{self._input_reader.fileno()}"
             self._output_path = f"/dev/fd/{self._output_writer.fileno()}"
             paths = [self.input_path, self._output_path, *([path] if path else [])]
-            threads = THREADS if columns <= PARALLEL_COLUMNS_MAX else 1
-            self._database = stack.enter_context(_connect(paths, threads))
+            self._database = stack.enter_context(_connect(paths, threads, memory_limit))
             self._threads = stack.enter_context(ThreadPoolExecutor(2, thread_name_prefix="export"))
             self._resources = stack.pop_all()
 
@@ -141,7 +134,7 @@ def _open_pipe(stack: ExitStack) -> tuple[BinaryIO, BinaryIO]:
     )
 
 
-def _connect(paths: list[str], threads: int) -> duckdb.DuckDBPyConnection:
+def _connect(paths: list[str], threads: int, memory_limit: str) -> duckdb.DuckDBPyConnection:
     database = duckdb.connect(
         ":memory:",
         config={
@@ -149,7 +142,7 @@ def _connect(paths: list[str], threads: int) -> duckdb.DuckDBPyConnection:
             "autoload_known_extensions": False,
             "enable_external_file_cache": False,
             "temp_directory": "",
-            "memory_limit": MEMORY_LIMIT,
+            "memory_limit": memory_limit,
             "threads": threads,
             "preserve_insertion_order": False,  # so that row groups can be limited in bytes
         },

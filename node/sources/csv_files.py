@@ -1,88 +1,176 @@
-"""Opens a CSV file as a table of strings, with its declared encoding, delimiter and layout."""
+"""Loads a CSV file as a table of strings, with its declared encoding, delimiter and layout."""
 
 import codecs
 import csv
 import re
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import suppress
-from itertools import islice, tee
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from itertools import islice
 from pathlib import Path
-from typing import NamedTuple, TextIO
+from typing import TextIO
 
-from node.sources.file_tables import FileTable, InvalidFile, Layout, quote_literal
+from node.sources.file_tables import FileTable, InvalidFile, create_database
+from node.sources.layouts import Layout, Record
+from node.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
 
-LINE_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum length of a line."""
+DELIMITERS = (",", ";", "\t", "|")
+"""The common delimiters, which drafts and errors suggest."""
 
-HEADER_BYTES_MAX = 1024 * 1024
-
-COPY_CHARACTERS = 1024 * 1024
+READ_CHARACTERS = 1024 * 1024
 """Number of characters that are decoded at a time."""
 
-LINE_COUNT_ROWS_MAX = 1_000_000
-"""Maximum row number for which an error gives the line number. Counting takes about a second."""
+_SUBSTITUTE = "\ud800"
+"""Stands for a delimiter of several characters. Decoded text never has a lone surrogate."""
 
-ENCODING_ADVICE = "set encoding to the one that `concordat dataset propose` suggests"
-
-
-class _Header(NamedTuple):
-    """The column names of a CSV file.
-
-    Attributes:
-        lines: The number of lines that they span, since cells may contain line breaks.
-        line_ending: The line break that follows them.
-        is_plain: Whether their quoting is simple enough for DuckDB to find their end.
-    """
-
-    names: tuple[str, ...]
-    lines: int
-    line_ending: str
-    is_plain: bool
+csv.field_size_limit(ROW_BYTES_MAX)
 
 
-def open_csv(
-    path: Path, *, encoding: str, delimiter: str, layout: Layout, temporary_path: Callable[[], Path]
-) -> FileTable:
-    """Open a CSV file (RFC 4180).
+def load_csv(path: Path, *, encoding: str, delimiter: str, layout: Layout) -> FileTable:
+    """Load a CSV file (RFC 4180) with any line endings. A row has the number of its first line.
 
     Args:
         encoding: The name of a Python codec.
-        temporary_path: Returns the path for a UTF-8 copy of the table, which is made unless DuckDB
-            can read the file as it is.
 
     Raises:
-        InvalidFile: The file contradicts the encoding, or it has no valid header.
+        InvalidFile: The file is malformed, or it contradicts the settings.
     """
     _check_encoding(path, encoding)
-    is_utf8 = encoding in ("utf-8", "utf-8-sig")
     try:
-        with path.open(encoding="utf-8-sig" if is_utf8 else encoding, newline="") as file:
-            for _ in range(layout.header_lines):
-                file.readline(LINE_BYTES_MAX)
-            if layout.column_names is None:
-                header = _read_header(file, delimiter)
-            else:
-                header = _Header(layout.column_names, 0, "", is_plain=True)
-            if not is_utf8 or layout.header_lines or layout.footer_lines or not header.is_plain:
-                path = temporary_path()
-                with path.open("w", encoding="utf-8", newline="") as copy:
-                    if header.lines:
-                        copy.write(delimiter.join("x" * len(header.names)))
-                        copy.write(header.line_ending * header.lines)  # preserves line numbers
-                    copy.writelines(_without_footer(file, layout.footer_lines, delimiter))
+        with open_text(path, encoding) as file:
+            above = parse_records(list(islice(file, layout.header_lines)), delimiter)
+            names, name_lines = layout.column_names, 0
+            if names is None:
+                names, name_lines = _read_names(file, delimiter)
+            body = _Body(file, delimiter, layout.header_lines + name_lines + 1)
+            table = _check_widths(body.read_table(layout.footer_lines), names, delimiter)
+            rows = layout.select_rows(above, table, body.read_footer(), len(names))
+            batches = encode_batches(
+                TextRow(number, [cell or None for cell in cells]) for number, cells in rows
+            )
+            stored = store_table(names, range(len(names)), batches, has_typed_cells=False)
     except UnicodeError:
-        raise InvalidFile(f"it is not {encoding}; {ENCODING_ADVICE}") from None
-    cells = [f"c{index}" for index in range(len(header.names))]
-    columns = ", ".join(f"{cell}: 'VARCHAR'" for cell in cells)
-    rows = (
-        f"read_csv({quote_literal(path)}, delim = {quote_literal(delimiter)}, skip = 0, "
-        f"header = {header.lines > 0}, auto_detect = false, columns = {{{columns}}}, "
-        "hive_partitioning = false, quote = '\"', escape = '\"', strict_mode = true, "
-        f"max_line_size = {LINE_BYTES_MAX})"
+        advice = "set encoding to the one that `concordat dataset propose` suggests"
+        raise InvalidFile(f"it is not {encoding}; {advice}") from None
+    return stored if all(names) else _without_blank_columns(stored)
+
+
+def _without_blank_columns(table: FileTable) -> FileTable:
+    """Remove the columns with neither a name nor a value, which spreadsheets often export."""
+    with create_database(table.handle) as database:
+        [counts] = database.execute(f"FROM {table.relation} SELECT count(COLUMNS(*))").fetchall()
+    kept = [index for index, name in enumerate(table.names) if name or counts[index]]
+    columns = ", ".join(f"c{old} AS c{new}" for new, old in enumerate(kept))
+    return replace(
+        table,
+        names=tuple(table.names[index] for index in kept),
+        types=table.types[: len(kept)],
+        relation=f"(FROM {table.relation} SELECT {columns}, number)",
     )
-    relation = f"(FROM {rows} SELECT *, row_number() OVER () AS number)"
-    return FileTable(header.names, ("VARCHAR",) * len(cells), relation, path)
+
+
+def open_text(path: Path, encoding: str) -> TextIO:
+    """Open a text file without its byte order mark, and with its line endings unchanged."""
+    file = path.open(encoding=encoding, newline="")
+    try:
+        if file.read(1) != "\ufeff":
+            file.seek(0)
+    except BaseException:
+        file.close()
+        raise
+    return file
+
+
+def parse_records(
+    lines: Iterable[str], delimiter: str, *, start: int = 1, strict: bool = False
+) -> Iterator[Record]:
+    """Split lines into records.
+
+    Args:
+        start: The number of the first line.
+
+    Raises:
+        InvalidFile: A cell is too long or, if `strict`, wrongly quoted.
+    """
+    is_long = len(delimiter) > 1
+    if is_long:
+        lines = (line.replace(delimiter, _SUBSTITUTE) for line in lines)
+    reader = csv.reader(lines, delimiter=_SUBSTITUTE if is_long else delimiter, strict=strict)
+    number = start
+    try:
+        for cells in reader:
+            if is_long:
+                cells[:] = [cell.replace(_SUBSTITUTE, delimiter) for cell in cells]
+            yield Record(number, cells)
+            number = start + reader.line_num
+    except csv.Error:
+        raise InvalidFile(
+            f"line {number}: a quoted cell is too long, not closed, or followed by other text; "
+            "double the quotation marks inside cells, and check delimiter and footer_lines"
+        ) from None
+
+
+class _Body:
+    """The lines below the column names. The footer is known once the table has been read."""
+
+    def __init__(self, file: TextIO, delimiter: str, start: int) -> None:
+        self._file = file
+        self._delimiter = delimiter
+        self._buffered: deque[str] = deque()
+        self._buffer_start = start
+
+    def read_table(self, footer_lines: int) -> Iterator[Record]:
+        lines = self._read_until_footer(footer_lines) if footer_lines else self._file
+        return parse_records(lines, self._delimiter, start=self._buffer_start, strict=True)
+
+    def read_footer(self) -> Iterator[Record]:
+        yield from parse_records(self._buffered, self._delimiter, start=self._buffer_start)
+
+    def _read_until_footer(self, footer_lines: int) -> Iterator[str]:
+        for line in self._file:
+            self._buffered.append(line)
+            while len(self._buffered) > footer_lines and has_content(line, self._delimiter):
+                self._buffer_start += 1
+                yield self._buffered.popleft()
+
+
+def has_content(line: str, delimiter: str) -> bool:
+    """Return whether a line has more than blank cells."""
+    return bool(line.replace(delimiter, "").replace('""', "").strip())
+
+
+def _check_widths(
+    records: Iterable[Record], names: tuple[str, ...], delimiter: str
+) -> Iterator[Record]:
+    """Require a cell for each column. Empty cells after the last column are dropped."""
+    width = len(names)
+    for index, record in enumerate(records):
+        number, cells = record
+        if len(cells) == width:
+            yield record
+        elif len(cells) > width and not any(cells[width:]):
+            yield Record(number, cells[:width])
+        elif record.label == "\x1a":
+            raise InvalidFile(
+                f"line {number}: it has a DOS end-of-file marker; set footer_lines to skip it"
+            )
+        elif record.filled:
+            advice = (
+                "put a column without empty cells last, because Excel leaves out empty ones at the "
+                "end of a row, and put cells with a delimiter into quotation marks. For notes "
+                "below the table, set footer_lines"
+            )
+            if index == 0:
+                advice = "if there are lines above the header, set header_lines"
+                advice += advise_delimiter(names, delimiter)
+            raise InvalidFile(f"line {number}: {len(cells)} cells under {width} columns; {advice}")
+
+
+def advise_delimiter(names: Iterable[str], delimiter: str) -> str:
+    """Return a clause for an error if the column names contain other delimiters, or else ""."""
+    others = set(DELIMITERS) & set("".join(names)) - {delimiter}
+    choices = " or ".join(f'"{each}"'.replace("\t", r"\t") for each in sorted(others))
+    return f"; if other characters separate the cells, set delimiter = {choices}" if others else ""
 
 
 def _check_encoding(path: Path, encoding: str) -> None:
@@ -112,7 +200,7 @@ def _is_utf8(path: Path, declared: str) -> bool:
     has_evidence = False
     try:
         with path.open(encoding="utf-8", newline="") as file:
-            while text := file.read(COPY_CHARACTERS):
+            while text := file.read(READ_CHARACTERS):
                 has_evidence = has_evidence or (
                     not text.isascii() and evidence.search(text) is not None
                 )
@@ -121,94 +209,19 @@ def _is_utf8(path: Path, declared: str) -> bool:
     return has_evidence
 
 
-def _read_header(file: TextIO, delimiter: str) -> _Header:
-    """Parse the column names, and leave the file at the first row."""
-    lines, raw_line_iter = tee(iter(lambda: file.readline(HEADER_BYTES_MAX), ""))
-    separator = delimiter if len(delimiter) == 1 else "\x1f"
-    cells = csv.reader(
-        (each.replace(delimiter, separator) for each in lines),
-        delimiter=separator,
-        skipinitialspace=separator != " ",
-    )
-    try:
-        names = next(cells, [])
-    except csv.Error as error:
-        raise InvalidFile(f"the header is not valid CSV: {error}") from None
-    if not any(names):
+def _read_names(file: TextIO, delimiter: str) -> tuple[tuple[str, ...], int]:
+    """Return the column names and the number of their lines, and leave the file after them."""
+    lines: list[str] = []
+
+    def read_line() -> str:
+        lines.append(file.readline())
+        return lines[-1]
+
+    header = next(parse_records(iter(read_line, ""), delimiter), None)
+    if header is None or not header.filled:
         raise InvalidFile("it has no header; if there are lines above it, set header_lines")
-    if names[0].startswith("sep="):
+    if header.label.startswith("sep="):
         raise InvalidFile("the first line is not a header: set header_lines = 1")
-    *_, last = raw_lines = tuple(islice(raw_line_iter, cells.line_num))
-    text = "".join(raw_lines)
-    if len(raw_lines) > 1 and text.count('"') % 2:
+    if len(lines) > 1 and "".join(lines).count('"') % 2:
         raise InvalidFile("a quotation mark in the header is not closed")
-    escaped_delimiter = re.escape(delimiter)
-    quoted = rf'(^|{escaped_delimiter}) *"[^"\r\n]*" *(?={escaped_delimiter}|[\r\n]|$)'
-    return _Header(
-        tuple(name.replace(separator, delimiter).strip() for name in names),
-        cells.line_num,
-        last[len(last.rstrip("\r\n")) :],
-        '"' not in re.sub(quoted, r"\1", text),
-    )
-
-
-def _without_footer(file: TextIO, footer_lines: int, delimiter: str) -> Iterator[str]:
-    """Yield the rest of a file, except for its footer and any lines of empty cells after that."""
-    if not footer_lines:
-        yield from iter(lambda: file.read(COPY_CHARACTERS), "")
-        return
-    buffered: deque[str] = deque()
-    while lines := file.readlines(COPY_CHARACTERS):
-        buffered.extend(lines)
-        end = len(buffered)
-        while end and not buffered[end - 1].strip(f'{delimiter}" \t\r\n'):
-            end -= 1
-        yield "".join([buffered.popleft() for _ in range(end - footer_lines)])
-    if len(buffered) < footer_lines:
-        raise InvalidFile(f"it has fewer than footer_lines = {footer_lines} lines below the header")
-
-
-def describe_position(table: FileTable, number: int, *, delimiter: str, layout: Layout) -> str:
-    """Describe a row's location: by line number if it is within `LINE_COUNT_ROWS_MAX` rows."""
-    by_row = f"row {number} below the header"
-    if number > LINE_COUNT_ROWS_MAX or len(delimiter) != 1:
-        return by_row
-    line = None
-    # Python's reader rejects long cells that DuckDB accepts, and the file may be gone by now.
-    with (
-        suppress(csv.Error, OSError, UnicodeError),
-        table.path.open(encoding="utf-8-sig", newline="") as file,
-    ):
-        rows = csv.reader(file, delimiter=delimiter)
-        row_end_lines = (rows.line_num for row in rows if row or len(table.names) == 1)
-        line = next(islice(row_end_lines, number - (layout.column_names is not None), None), None)
-    return by_row if line is None else f"line {line + layout.header_lines} of the file"
-
-
-def explain_error(error: Exception, header_lines: int) -> str:
-    """Return the line number and the reason for a DuckDB error, whose message quotes the file."""
-    text = str(error)
-    line = re.search(r"CSV Error on Line: ([0-9]+)", text)
-    location = f", at line {int(line[1]) + header_lines}" if line else ""
-    for pattern, reason in _ERROR_REASONS.items():
-        if match := re.search(pattern, text):
-            return f"{location}: {match.expand(reason)}"
-    return location
-
-
-_ERROR_REASONS = {
-    "not utf-8 encoded": f"it is not utf-8; {ENCODING_ADVICE}",
-    r"Original Line: \s*\x1a\s": "it has a DOS end-of-file marker (the character 1A); remove it",
-    r"Line: 2\n(?:.*\n)+?Expected Number of Columns: ([0-9]+) Found: ([0-9]+)": (
-        r"\2 cells under \1 columns; if there are lines above the header, set header_lines, and "
-        "check delimiter"
-    ),
-    "Expected Number of Columns: ([0-9]+) Found: ([0-9]+)": (
-        r"\2 cells under \1 columns; put a column without empty cells last, because Excel leaves "
-        "out empty ones at the end of a row, and put cells with a delimiter into quotation marks. "
-        "For notes below the table, set footer_lines"
-    ),
-    "unterminated quote": "a quotation mark is not closed; check delimiter",
-    "Maximum line size": f"the line has more than {LINE_BYTES_MAX} bytes",
-    "invalid state": "line endings are mixed, or a cell contains a stray quotation mark",
-}
+    return tuple(name.strip() for name in header.cells), len(lines)

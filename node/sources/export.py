@@ -33,6 +33,15 @@ from node.sources.snapshots import CsvSnapshot, FileSnapshot, Snapshot, Snapshot
 
 FileFormat = Literal["parquet", "csv"]
 
+MEMORY_LIMIT = "192MiB"
+"""DuckDB's memory limit for one export. It has no directory to spill to."""
+
+THREADS = 2
+"""Number of DuckDB's threads for one export. The other cores are left to lookups and consensus."""
+
+PARALLEL_COLUMNS_MAX = 32
+"""Wider tables get one thread, since each has buffers per column that the limit does not cover."""
+
 ROW_BYTES_MAX = 16 * 1024 * 1024
 """Maximum size of a piped row, as CSV."""
 
@@ -142,12 +151,15 @@ def write_export(
         return runner.copy(select, _OPTIONS[file_format], plan.chunks, write)
 
     check()
+    threads = THREADS if len(required) <= PARALLEL_COLUMNS_MAX else 1
     try:
         with (
             source.cancel_on(cancelled),
             source.open_snapshot(fields=fields, query=query, timeout_s=timeout_s) as snapshot,
             _translate_errors(source.name, required),
-            CopyRunner(check, columns=len(required), path=_get_path(snapshot)) as runner,
+            CopyRunner(
+                check, threads=threads, memory_limit=MEMORY_LIMIT, path=_get_path(snapshot)
+            ) as runner,
         ):
             if snapshot is None or not _is_supported(snapshot, required):
                 rows = source.stream_snapshot(fields=fields, query=query, timeout_s=timeout_s)
@@ -175,7 +187,9 @@ def _is_supported(snapshot: Snapshot, fields: Sequence[SourceField]) -> bool:
     time_types = {column.type for field, column in columns if field.type == "timestamp"}
     # One pass cannot tell in advance whether times that are stored as text have a time zone. And
     # placeholders are spelled as Python spells a time, which databases do not.
-    needs_python = "VARCHAR" in time_types or any(":" in each for each in snapshot.null_values)
+    needs_python = "VARCHAR" in time_types or any(
+        ":" in each for _, column in columns for each in column.null_values
+    )
     if isinstance(snapshot, CsvSnapshot) and time_types and needs_python:
         return False
     return all(can_cast(field, column) for field, column in columns)
@@ -193,7 +207,7 @@ def _plan_file(
         field.name: build_cast(
             field,
             snapshot.columns[field.name],
-            null_values=snapshot.null_values,
+            null_values=snapshot.columns[field.name].null_values,
             may_be_rounded=snapshot.may_be_rounded,
         )
         for field in required_fields(fields, query)
@@ -260,7 +274,7 @@ def _plan_bulk(
             cell = SnapshotColumn(cell.sql)
         types.append(cell.type)
         has_zone = declared.type == TIMESTAMPTZ
-        cast = build_cast(by_name[name], cell, null_values=snapshot.null_values)
+        cast = build_cast(by_name[name], cell, null_values=declared.null_values)
         column = _Column(by_name[name], replace(cast, has_zone=str(has_zone)), has_zone=has_zone)
         if re.match("DECIMAL|DOUBLE", declared.type):
             native = cell.sql if cell.type == "DOUBLE" else None

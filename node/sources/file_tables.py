@@ -1,10 +1,11 @@
-"""Options, result type and DuckDB setup shared by the readers of all file formats."""
+"""The result type and DuckDB setup shared by the readers of all file formats."""
 
 from __future__ import annotations
 
+import os
+import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Literal
 
 import duckdb
@@ -19,19 +20,17 @@ class InvalidFile(Exception):
     """A file does not match its settings. The message gives a remedy, but never a row's content."""
 
 
-@dataclass(frozen=True, slots=True)
-class Layout:
-    """Where the table is in a CSV file or a spreadsheet.
+class FileHandle:
+    """Owns a file descriptor, and closes it when the last read has dropped its reference.
 
     Attributes:
-        header_lines: The number of lines or rows before the column names.
-        footer_lines: The number of lines or rows after the table, up to the last one with content.
-        column_names: The column names if the file has none, else None.
+        path: The name under which DuckDB can open the file until then. It is never a glob.
     """
 
-    header_lines: int = 0
-    footer_lines: int = 0
-    column_names: tuple[str, ...] | None = None
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+        self.path = f"/dev/fd/{descriptor}"
+        weakref.finalize(self, os.close, descriptor)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,8 +51,8 @@ class FileTable:
         names: The column names in the file. They may be empty or repeated.
         types: The DuckDB type of each column, or a key of `UNSUPPORTED_TYPES`.
         relation: The SQL that follows FROM, without parameters. Each row also has a `number`,
-            which starts at 1 and increases.
-        path: The only file that `relation` reads. It may be a temporary one.
+            which is its position or line in the file, from 1.
+        handle: The only file that `relation` reads.
         has_typed_cells: Whether `n0`, `n1` ... tell which strings stand for a number of the file
             format, to which no declared notation applies.
         text_columns: The indexes of the VARCHAR columns that the file itself marks as text.
@@ -63,7 +62,7 @@ class FileTable:
     names: tuple[str, ...]
     types: tuple[str, ...]
     relation: str
-    path: Path
+    handle: FileHandle
     has_typed_cells: bool = False
     text_columns: frozenset[int] = frozenset()
     faults: Mapping[int, Sequence[ColumnFault]] = field(default_factory=dict)
@@ -101,7 +100,7 @@ def quote_literal(text: object) -> str:
     return parts[0] if len(parts) == 1 else f"({' || chr(0) || '.join(parts)})"
 
 
-def create_database(path: Path) -> duckdb.DuckDBPyConnection:
+def create_database(handle: FileHandle) -> duckdb.DuckDBPyConnection:
     """Create an in-memory database that can read only this file. This takes about 0.1 s."""
     database = duckdb.connect(
         ":memory:",
@@ -113,7 +112,7 @@ def create_database(path: Path) -> duckdb.DuckDBPyConnection:
             "threads": "1",
         },
     )
-    database.execute("SET allowed_paths = [?]", [str(path)])
+    database.execute("SET allowed_paths = [?]", [handle.path])
     database.execute("SET enable_external_access = false")
     database.execute("SET GLOBAL TimeZone = 'UTC'")  # or 9999 could overflow into 10000
     database.execute("SET lock_configuration = true")

@@ -1,9 +1,9 @@
 """A source backed by a CSV, Parquet or JSON file or a spreadsheet.
 
-Each format has a module that opens the file as a DuckDB relation, with extensions and other file
-access disabled. Conditions are pushed down to DuckDB, and `convert_and_filter` evaluates them
-again. Rows are returned in file order. Errors give the location of a problem, but never the file's
-content.
+Parquet is read in place. Any other format is parsed and checked as a whole, once per version of the
+file, and kept in memory. Conditions are pushed down to DuckDB, with extensions and other file
+access disabled, and `convert_and_filter` evaluates them again. Rows are returned in file order.
+Errors give the location of a problem, but never the file's content.
 
 A read fails if the file changes during it. A partially written file cannot always be detected, so
 writers must replace the file atomically by renaming.
@@ -11,15 +11,16 @@ writers must replace the file atomically by renaming.
 
 from __future__ import annotations
 
+import os
 import re
-import tempfile
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
+from weakref import WeakValueDictionary
 
 import duckdb
 
@@ -45,31 +46,33 @@ from node.sources.casts import build_cast
 from node.sources.file_filters import Clause, push_down
 from node.sources.file_tables import (
     UNSUPPORTED_TYPES,
+    FileHandle,
     FileKind,
     FileTable,
     InvalidFile,
-    Layout,
     create_database,
 )
 from node.sources.json_documents import parse_location
 from node.sources.json_files import load_json
+from node.sources.layouts import Layout
 from node.sources.parquet_files import get_field_type, open_parquet
 from node.sources.snapshots import FileSnapshot, SnapshotColumn
 from node.sources.spreadsheets import load_sheet
-
-DELIMITERS = (",", ";", "\t", "|")
-"""The common delimiters, which drafts and errors suggest."""
 
 DESCRIBE_TIMEOUT_S = 60.0
 
 SPREADSHEET_KINDS = ("xlsx", "xls", "ods")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class _OpenFile:
     version: object
     table: FileTable
     database: duckdb.DuckDBPyConnection
+
+
+_OPEN_FILES: WeakValueDictionary[object, _OpenFile] = WeakValueDictionary()
+"""The files that any source has open, so that reloading the configuration parses none again."""
 
 
 class FileSource(Source):
@@ -78,7 +81,7 @@ class FileSource(Source):
     Args:
         columns: Column names by field name, where they differ.
         delimiter: Of a CSV file, like `encoding`.
-        header_lines: See `Layout`, also for `footer_lines` and `column_names`.
+        header_lines: See `Layout`, also for the arguments up to `totals`.
         sheet: The name of a workbook's sheet. It is required if there are several.
         rows: The JSONPath to the rows of a JSON file, if they are not at its top level.
 
@@ -99,6 +102,8 @@ class FileSource(Source):
         header_lines: int = 0,
         footer_lines: int = 0,
         column_names: tuple[str, ...] | None = None,
+        skipped_labels: tuple[str, ...] = (),
+        totals: Literal["keep", "skip"] | None = None,
         sheet: str | None = None,
         rows: str | None = None,
         notations: Notations = NO_NOTATIONS,
@@ -109,12 +114,13 @@ class FileSource(Source):
         self._columns = dict(columns or {})
         self._delimiter = delimiter
         self._encoding = get_codec(encoding)
-        self._layout = Layout(header_lines, footer_lines, column_names)
+        self._layout = Layout(header_lines, footer_lines, column_names, skipped_labels, totals)
         self._sheet = sheet
         self._rows = None if rows is None else parse_location(rows)
-        self._notations = replace(notations, may_be_rounded=file_format not in ("parquet", "json"))
+        self.notations = replace(notations, may_be_rounded=file_format not in ("parquet", "json"))
         self._lock = threading.Lock()
         self._cached: _OpenFile | None = None
+        self._failure: tuple[object, str] | None = None
 
     def stream(
         self,
@@ -138,12 +144,9 @@ class FileSource(Source):
             pushed = [clause for clause in clauses if clause is not None]
             where = " AND ".join(f"({clause.sql})" for clause in pushed) or "true"
             values = [value for clause in pushed for value in clause.parameters]
-            excludes_blank_rows = any(each.value is not None for each in query.conditions)
-            rows = (
-                file.table.relation if excludes_blank_rows else self._without_blank_rows(file.table)
-            )
-            statement = f"FROM {rows} SELECT {', '.join([*selected, 'number'])} WHERE {where}"
-            if all(each and each.is_exact and not self._notations.null_values for each in clauses):
+            outputs = ", ".join([*selected, "number"])
+            statement = f"FROM {file.table.relation} SELECT {outputs} WHERE {where}"
+            if all(each and each.is_exact and not self.notations.null_values for each in clauses):
                 statement += " LIMIT ?"
                 values.append(min(query.limit or rows_max + 1, rows_max + 1))
             yield from convert_and_filter(
@@ -151,30 +154,26 @@ class FileSource(Source):
                 self._iter_rows(connection.execute(statement, values), file.version),
                 query=query,
                 deadline_s=deadline_s,
-                notations=self._notations,
-                position=lambda row: self._describe_position(file.table, int(str(row[-1]))),
+                notations=self.notations,
+                position=lambda row: self._describe_position(row[-1]),
             )
 
     @contextmanager
     def open_snapshot(
         self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
-    ) -> Iterator[FileSnapshot | None]:
+    ) -> Iterator[FileSnapshot]:
         """Provide the file as a DuckDB relation, with its encoding and layout applied.
 
-        The columns of CSV and JSON files are strings. Leaving the context raises SourceUnavailable
-        if the file has changed. A spreadsheet provides None, since it is in memory.
+        Only Parquet has columns other than strings. Leaving the context raises SourceUnavailable if
+        the file has changed.
         """
-        if self._kind in (*SPREADSHEET_KINDS, "json"):
-            yield None
-            return
         with self._open(timeout_s) as file:
             columns = self._find_fields(file.table, required_fields(fields, query))
             yield FileSnapshot(
-                path=str(file.table.path),
-                relation=self._without_blank_rows(file.table),
+                path=file.table.handle.path,
+                relation=file.table.relation,
                 columns=columns,
-                null_values=tuple(sorted(self._notations.null_values)),
-                may_be_rounded=self._notations.may_be_rounded,
+                may_be_rounded=self.notations.may_be_rounded,
             )
             self._check_unchanged(file.version)
 
@@ -188,6 +187,23 @@ class FileSource(Source):
                 columns.append(Column(name, get_field_type(native) if is_typed else None, native))
             return tuple(columns)
 
+    def query_column(self, field: str, select: str, **parameters: object) -> list[tuple[Any, ...]]:
+        """Run a query over one field's cells, without converting them. Drafts use this.
+
+        Args:
+            select: Reads the table `cells`. Its columns are `value` (a string), `is_typed` (see
+                `FileTable.has_typed_cells`) and `number`.
+
+        Raises:
+            SourceDataError, SourceUnavailable: The column cannot be read.
+        """
+        with self._open(DESCRIBE_TIMEOUT_S) as file, _connect(file, DESCRIBE_TIMEOUT_S) as cursor:
+            index = self._find_column(file.table, self._columns.get(field, field))
+            is_typed = f"n{index}" if file.table.has_typed_cells else "false"
+            columns = f"c{index}::VARCHAR AS value, {is_typed} AS is_typed, number"
+            cells = f"FROM {file.table.relation} SELECT {columns}"
+            return cursor.execute(f"WITH cells AS ({cells}) {select}", parameters).fetchall()
+
     def probe(self) -> None:
         """Check that the file has a header and the configured columns."""
         with self._open(PROBE_TIMEOUT_S) as file, _connect(file, PROBE_TIMEOUT_S) as connection:
@@ -196,12 +212,12 @@ class FileSource(Source):
             connection.execute(f"FROM {file.table.relation} SELECT 1 LIMIT 1").fetchall()
 
     def version(self) -> object:
-        """Return the file's modification time, size and inode, or None if it is missing."""
+        """Return the file's timestamps, size and inode, or None if it is missing."""
         try:
             status = self._path.stat()
         except OSError:
             return None
-        return status.st_mtime_ns, status.st_size, status.st_ino
+        return status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino
 
     def close(self) -> None:
         """Drop the in-memory database. It is freed after the last read that uses it."""
@@ -216,45 +232,35 @@ class FileSource(Source):
             declared = table.types[index]
             if reason := UNSUPPORTED_TYPES.get(declared):
                 raise SourceConfigError(f"{self.name}: {table.names[index]} {reason}")
+            null_values = self.notations.get_null_values(field)
             for fault in table.faults.get(index, ()):
-                if fault.placeholder not in self._notations.null_values:
+                if fault.placeholder not in null_values:
                     raise SourceConfigError(f"{self.name}: {fault.message}")
-            notation = self._notations.for_field(field) if declared == "VARCHAR" else None
+            notation = self.notations.for_field(field) if declared == "VARCHAR" else None
             columns[field.name] = SnapshotColumn(
-                table.expression(index, field, notation), declared, notation
+                table.expression(index, field, notation), declared, notation, null_values
             )
         return columns
 
     def _push_down(self, condition: Condition, column: SnapshotColumn) -> Clause | None:
         if condition.value is None:
-            cast = build_cast(condition.field, column, null_values=self._notations.null_values)
+            cast = build_cast(condition.field, column, null_values=column.null_values)
             return Clause(cast.is_null, ())
-        return push_down(condition, column, self._notations.may_be_rounded)
+        return push_down(condition, column, self.notations.may_be_rounded)
 
     def _find_column(self, table: FileTable, column: str) -> int:
         """Return a column's index. The error has a hint if the delimiter may be wrong."""
         try:
             return table.names.index(find_column(column, table.names, source=self.name))
         except SourceConfigError as error:
-            others = set(DELIMITERS) & set("".join(table.names)) - {self._delimiter}
-            if self._kind != "csv" or not others:
+            if self._kind != "csv":
                 raise
-            choices = " or ".join(f'"{each}"'.replace("\t", r"\t") for each in sorted(others))
-            raise SourceConfigError(
-                f"{error}; if other characters separate the cells, set delimiter = {choices}"
-            ) from None
+            advice = csv_files.advise_delimiter(table.names, self._delimiter)
+            raise SourceConfigError(f"{error}{advice}") from None
 
-    def _without_blank_rows(self, table: FileTable) -> str:
-        if self._kind != "csv":
-            return table.relation
-        cells = ", ".join(f"c{index}" for index in range(len(table.names)))
-        return f"(FROM {table.relation} WHERE coalesce({cells}) IS NOT NULL)"
-
-    def _describe_position(self, table: FileTable, number: int) -> str:
+    def _describe_position(self, number: object) -> str:
         if self._kind == "csv":
-            return csv_files.describe_position(
-                table, number, delimiter=self._delimiter, layout=self._layout
-            )
+            return f"line {number} of the file"
         return f"row {number} of the {'sheet' if self._kind in SPREADSHEET_KINDS else 'file'}"
 
     def _iter_rows(self, cursor: Any, version: object) -> Iterator[Sequence[object]]:
@@ -277,82 +283,73 @@ class FileSource(Source):
             raise SourceUnavailable(f"{self.name}: {self._path.name} is {reason}")
         version = self.version()
         error_type: type[SourceDataError] = SourceConfigError
-        with ExitStack() as cleanup:
-            try:
-                file = self._get_file(version, cleanup, timeout_s)
-                error_type = SourceDataError  # from here on, errors may depend on which rows match
-                yield file
-            except duckdb.InterruptException:
-                raise SourceUnavailable(
-                    f"{self.name}: the query timed out", cause="timeout"
-                ) from None
-            except duckdb.IOException:
-                raise SourceUnavailable(f"{self.name}: the file cannot be read") from None
-            except (InvalidFile, duckdb.Error, UnicodeError) as error:
-                self._check_unchanged(version)
-                raise error_type(
-                    f"{self.name}: the file is not valid {self._kind}{self._explain(error)}"
-                ) from None
+        try:
+            file = self._get_file(version, timeout_s)
+            error_type = SourceDataError  # from here on, errors may depend on which rows match
+            yield file
+        except duckdb.InterruptException:
+            raise SourceUnavailable(f"{self.name}: the query timed out", cause="timeout") from None
+        except duckdb.IOException:
+            raise SourceUnavailable(f"{self.name}: the file cannot be read") from None
+        except InvalidFile as error:
+            self._check_unchanged(version)
+            raise error_type(
+                f"{self.name}: the file cannot be read as {self._kind}: {error}"
+            ) from None
+        except (duckdb.Error, UnicodeError):  # their messages may quote the file
+            self._check_unchanged(version)
+            raise error_type(
+                f"{self.name}: the file is not valid {self._kind}, or its rows are too large"
+            ) from None
 
-    def _explain(self, error: Exception) -> str:
-        if isinstance(error, InvalidFile):
-            return f": {error}"
-        if self._kind == "json":
-            return ": it is not Unicode, or too large for memory; save it as UTF-8 or Parquet"
-        return csv_files.explain_error(error, self._layout.header_lines)
+    def _get_file(self, version: object, timeout_s: float) -> _OpenFile:
+        """Return the open file. Both it and the reason why it is invalid are cached.
 
-    def _get_file(self, version: object, cleanup: ExitStack, timeout_s: float) -> _OpenFile:
-        """Return the open file, which is cached unless it needs a temporary file.
-
-        Opening may outlast an exchange's timeout. The next exchange then uses the result.
+        Loading may outlast an exchange's timeout. The next exchange then uses the result.
         """
-
-        def temporary_path() -> Path:
-            directory = tempfile.TemporaryDirectory(prefix="concordat-source-")
-            return Path(cleanup.enter_context(directory)) / f"table.{self._kind}"
-
-        with ExitStack() as locked:
-            if self._kind != "csv":  # readers share one scan, but not the copy of a CSV file
-                if not self._lock.acquire(timeout=timeout_s):
-                    raise SourceUnavailable(
-                        f"{self.name}: the file is being loaded; try again", cause="timeout"
-                    )
-                locked.callback(self._lock.release)
-            file = self._cached
-            if file is None or file.version != version:
-                try:
-                    file = _OpenFile(version, *self._read_table(temporary_path))
-                except OSError as error:
-                    reason = error.strerror or "the file cannot be read"
-                    raise SourceUnavailable(f"{self.name}: {reason}") from None
-                self._check_unchanged(version)
-                self._cached = file if file.table.path == self._path else None
-            return file
-
-    def _read_table(
-        self, temporary_path: Callable[[], Path]
-    ) -> tuple[FileTable, duckdb.DuckDBPyConnection]:
-        path = self._path
-        if self._kind in SPREADSHEET_KINDS:
-            database = create_database(path)
-            return load_sheet(database, path, self._sheet, self._layout), database
-        if self._kind == "json":
-            database = create_database(path)
-            return load_json(database, path, self._rows, self._columns.values()), database
-        if set(str(path)) & set("*?["):  # DuckDB would treat the name as a glob
-            path = temporary_path()
-            path.symlink_to(self._path.absolute())
-        if self._kind == "csv":
-            table = csv_files.open_csv(
-                path,
-                encoding=self._encoding,
-                delimiter=self._delimiter,
-                layout=self._layout,
-                temporary_path=temporary_path,
+        if not self._lock.acquire(timeout=timeout_s):
+            raise SourceUnavailable(
+                f"{self.name}: the file is being loaded; try again", cause="timeout"
             )
-            return table, create_database(table.path)
-        database = create_database(path)
-        return open_parquet(database, path), database
+        try:
+            if self._failure is not None and self._failure[0] == version:
+                raise InvalidFile(self._failure[1])
+            key = self._get_cache_key(version)
+            file = self._cached = _OPEN_FILES.get(key)
+            if file is None:
+                file = _OpenFile(version, *self._read_table())
+                self._check_unchanged(version)
+                self._cached = _OPEN_FILES[key] = file
+            return file
+        except InvalidFile as error:
+            self._failure = version, str(error)
+            raise
+        except OSError as error:
+            reason = error.strerror or "the file cannot be read"
+            raise SourceUnavailable(f"{self.name}: {reason}") from None
+        finally:
+            self._lock.release()
+
+    def _get_cache_key(self, version: object) -> object:
+        """Return everything on which the result of `_read_table` depends."""
+        paths = frozenset(self._columns.values()) if self._kind == "json" else None
+        settings = self._encoding, self._delimiter, self._layout, self._sheet, self._rows, paths
+        return self._path, version, self._kind, settings
+
+    def _read_table(self) -> tuple[FileTable, duckdb.DuckDBPyConnection]:
+        if self._kind == "parquet":
+            handle = FileHandle(os.open(self._path, os.O_RDONLY))
+            database = create_database(handle)
+            return open_parquet(database, handle), database
+        if self._kind == "csv":
+            table = csv_files.load_csv(
+                self._path, encoding=self._encoding, delimiter=self._delimiter, layout=self._layout
+            )
+        elif self._kind == "json":
+            table = load_json(self._path, self._rows, self._columns.values())
+        else:
+            table = load_sheet(self._path, self._sheet, self._layout)
+        return table, create_database(table.handle)
 
 
 @contextmanager

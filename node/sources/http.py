@@ -372,7 +372,7 @@ class HttpSource(Source):
         for row in rows:
             with suppress(CoercionError):  # reported when the row is converted
                 value = self._notations.convert(field, self._get_value(row, field.name, known))
-                is_placeholder = value is None and self._notations.null_values
+                is_placeholder = value is None and self._notations.get_null_values(field)
                 if not is_placeholder and (value is None or _fold(field, value) not in requested):
                     raise SourceDataError(
                         f"{self.name}: the API ignored the filter on {field.name}; check filters, "

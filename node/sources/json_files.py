@@ -11,17 +11,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import duckdb
 import msgspec
 from msgspec import Raw
 
 from node.sources import locale_formats
-from node.sources.file_tables import FileTable, InvalidFile
+from node.sources.file_tables import FileTable, InvalidFile, create_database
 from node.sources.json_documents import EXPECTED, Location, find_rows, read_documents
-from node.sources.memory_tables import TABLE, TextRow, create_table, encode_batches
+from node.sources.memory_tables import TextRow, encode_batches, store_table
 
 KEYS_MAX = 1_000
 """Maximum number of columns. If nested objects would exceed it, they are not divided."""
@@ -35,7 +35,6 @@ class _TooManyKeys(InvalidFile):
 
 
 def load_json(
-    connection: duckdb.DuckDBPyConnection,
     path: Path,
     location: Location | None,
     configured: Collection[str],
@@ -67,15 +66,8 @@ def load_json(
     columns = flattener.get_columns()
     if not columns:
         raise InvalidFile(f"it has no rows with keys; {EXPECTED}")
-    create_table(connection, list(columns.values()), batches)
-    return FileTable(
-        tuple(columns),
-        ("VARCHAR",) * len(columns),
-        TABLE,
-        path,
-        has_typed_cells=True,
-        text_columns=_find_text_columns(connection, len(columns)),
-    )
+    table = store_table(list(columns), columns.values(), batches, has_typed_cells=True)
+    return replace(table, text_columns=_find_text_columns(table))
 
 
 class _Flattener:
@@ -172,10 +164,14 @@ def _list_parents(paths: Iterable[str]) -> set[str]:
     return {path[:end] for path in paths for end, letter in enumerate(path) if letter == "."}
 
 
-def _find_text_columns(connection: duckdb.DuckDBPyConnection, width: int) -> frozenset[int]:
+def _find_text_columns(table: FileTable) -> frozenset[int]:
     """Return the columns with a string that is not a date. JSON has no other way to write one."""
     tests = ", ".join(
-        f"bool_or(NOT n{index} AND NOT regexp_full_match(c{index}, $1))" for index in range(width)
+        f"bool_or(NOT n{index} AND NOT regexp_full_match(c{index}, $1))"
+        for index in range(len(table.names))
     )
-    [results] = connection.execute(f"FROM {TABLE} SELECT {tests}", [_ISO_DATE]).fetchall()
+    with create_database(table.handle) as database:
+        [results] = database.execute(
+            f"FROM {table.relation} SELECT {tests}", [_ISO_DATE]
+        ).fetchall()
     return frozenset(index for index, is_text in enumerate(results) if is_text)

@@ -1,22 +1,31 @@
-"""Passes rows that Python has parsed to an in-memory DuckDB table.
+"""Keeps the rows of a parsed file in memory, as a compressed Parquet file without a name.
 
-They travel as JSON, which is far faster than a parameter for each value and needs no file.
+Lookups and exports read it like any Parquet file, each with its own database and limits. The
+operating system frees it when the process ends, so no copy survives a crash.
 """
 
-from __future__ import annotations
-
+import os
+import tempfile
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
 
-import duckdb
 import msgspec
 
-TABLE = "loaded"
+from node.sources.copy_runner import CopyRunner
+from node.sources.file_tables import FileHandle, FileTable, InvalidFile
 
-BATCH_ROWS = 10_000
-"""Number of rows passed to DuckDB per statement."""
+TABLE_BYTES_MAX = 1024 * 1024 * 1024
+"""Maximum size of a table after compression."""
 
-_BATCH_TYPE = '[{"number": "BIGINT", "cells": ["VARCHAR"], "is_typed": ["BOOLEAN"]}]'
+ROW_BYTES_MAX = 16 * 1024 * 1024
+"""Maximum size of a row, as JSON."""
+
+MEMORY_LIMIT = "1GiB"
+"""DuckDB's memory limit while it compresses. It gets one thread, which keeps rows in order."""
+
+BATCH_BYTES = 1024 * 1024
+
+_ROW_TYPE = "{number: 'BIGINT', cells: 'VARCHAR[]', is_typed: 'BOOLEAN[]'}"
+_OPTIONS = "FORMAT parquet, COMPRESSION zstd, ROW_GROUP_SIZE_BYTES '16MB'"
 
 
 class TextRow(msgspec.Struct):
@@ -29,29 +38,70 @@ class TextRow(msgspec.Struct):
 
     number: int
     cells: Sequence[str | None]
-    is_typed: Sequence[bool]
+    is_typed: Sequence[bool] = ()
 
 
-def encode_batches(rows: Iterator[TextRow]) -> Iterator[bytes]:
-    """Encode rows for `create_table`."""
-    while batch := list(islice(rows, BATCH_ROWS)):
-        yield msgspec.json.encode(batch)
+def encode_batches(rows: Iterable[TextRow]) -> Iterator[bytes]:
+    """Encode rows as JSON Lines for `store_table`. Raises InvalidFile if one is too large."""
+    batch = bytearray()
+    for row in rows:
+        line = msgspec.json.encode(row) + b"\n"
+        if len(line) > ROW_BYTES_MAX:
+            raise InvalidFile(f"row {row.number} has more than {ROW_BYTES_MAX} bytes; shorten it")
+        batch += line
+        if len(batch) >= BATCH_BYTES:
+            yield bytes(batch)
+            batch.clear()
+    yield bytes(batch)
 
 
-def create_table(
-    connection: duckdb.DuckDBPyConnection, cell_indexes: Sequence[int], batches: Iterable[bytes]
-) -> None:
-    """Create `TABLE` as the relation of a `FileTable` with typed cells.
+def store_table(
+    names: Sequence[str],
+    cell_indexes: Iterable[int],
+    batches: Iterable[bytes],
+    *,
+    has_typed_cells: bool,
+) -> FileTable:
+    """Store rows in order, and return them as a table of strings.
 
     Args:
-        cell_indexes: For each column, the index of its cell in a row, from 0.
+        cell_indexes: For each name, the index of its cell in a row, from 0.
+
+    Raises:
+        InvalidFile: The table is too large. Errors of `batches` are propagated.
     """
-    columns = ", ".join(
-        f"cells[{cell + 1}] AS c{column}, is_typed[{cell + 1}] AS n{column}"
-        for column, cell in enumerate(cell_indexes)
+    columns = []
+    for column, cell in enumerate(cell_indexes):
+        columns.append(f"cells[{cell + 1}] AS c{column}")
+        if has_typed_cells:
+            columns.append(f"is_typed[{cell + 1}] AS n{column}")
+    handle = FileHandle(_create_anonymous_file())
+    with (
+        os.fdopen(handle.descriptor, "wb", closefd=False) as file,
+        CopyRunner(lambda: None, threads=1, path=None, memory_limit=MEMORY_LIMIT) as runner,
+    ):
+
+        def write(piece: bytes) -> None:
+            if file.tell() + len(piece) > TABLE_BYTES_MAX:
+                raise InvalidFile("it is too large to keep in memory; convert it to Parquet")
+            file.write(piece)
+
+        rows = (
+            f"read_ndjson('{runner.input_path}', columns = {_ROW_TYPE}, "
+            f"maximum_object_size = {ROW_BYTES_MAX})"
+        )
+        runner.copy(f"FROM {rows} SELECT {', '.join(columns)}, number", _OPTIONS, batches, write)
+    return FileTable(
+        tuple(names),
+        ("VARCHAR",) * len(names),
+        f"read_parquet('{handle.path}')",
+        handle,
+        has_typed_cells=has_typed_cells,
     )
-    rows = f"SELECT unnest(from_json(?, '{_BATCH_TYPE}'), max_depth := 2)"
-    select = f"FROM ({rows}) SELECT {columns}, number"
-    connection.execute(f"CREATE TABLE {TABLE} AS {select}", ["[]"])
-    for batch in batches:
-        connection.execute(f"INSERT INTO {TABLE} {select}", [batch.decode()])
+
+
+def _create_anonymous_file() -> int:
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("concordat-source")
+    with tempfile.TemporaryFile() as file:  # macOS: on disk, but deleted before it is written
+        return os.dup(file.fileno())

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import duckdb
 
 from contracts.catalogue import FieldType
 from node.sources.file_filters import INTEGER_TYPES
-from node.sources.file_tables import DIGITS_MAX, FileTable, quote_literal
+from node.sources.file_tables import DIGITS_MAX, FileHandle, FileTable, quote_literal
 
 _FIELD_TYPES: dict[str, FieldType] = {
     INTEGER_TYPES.pattern: "integer",
@@ -27,10 +26,10 @@ def get_field_type(declared: str) -> FieldType | None:
     return next(kinds, None)
 
 
-def open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> FileTable:
+def open_parquet(connection: duckdb.DuckDBPyConnection, handle: FileHandle) -> FileTable:
     """Open a Parquet file with its original column names, which DuckDB would deduplicate."""
     schema = connection.execute(
-        "SELECT name, num_children, precision, type FROM parquet_schema(?)", [str(path)]
+        "SELECT name, num_children, precision, type FROM parquet_schema(?)", [handle.path]
     ).fetchall()
     names: list[str] = []
     unsupported = {}
@@ -47,7 +46,7 @@ def open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> FileTable
             _, child_count, _, _ = schema[index]
             nodes_to_skip += (child_count or 0) - 1
             index += 1
-    arguments = f"{quote_literal(path)}, hive_partitioning = false"
+    arguments = f"{quote_literal(handle.path)}, hive_partitioning = false"
     rows = f"read_parquet({arguments}, file_row_number = true)"
     if "file_row_number" in map(str.casefold, names):  # the name is taken: use a slower method
         rows = f"(FROM read_parquet({arguments}) SELECT *, row_number() OVER () - 1)"
@@ -57,5 +56,5 @@ def open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> FileTable
         tuple(names),
         tuple(unsupported.get(index, row[1]) for index, row in enumerate(types[:-1])),
         f"(FROM {rows} AS t({columns}, number) SELECT {columns}, number + 1 AS number)",
-        path,
+        handle,
     )

@@ -14,11 +14,13 @@ class SnapshotColumn:
         sql: Its name or expression in a `FileSnapshot`. A `CsvSnapshot` goes by position.
         type: Its DuckDB type, such as `VARCHAR`, `DECIMAL(12,2)` or `TIMESTAMP WITH TIME ZONE`.
         notation: For a `VARCHAR` column, the argument that a lookup passes to `to_value`.
+        null_values: The strings that stand for null.
     """
 
     sql: str = ""
     type: str = "VARCHAR"
     notation: Notation | None = None
+    null_values: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,14 +31,12 @@ class FileSnapshot:
         path: The only file that `relation` may open.
         relation: The SQL that follows FROM, without parameters.
         columns: By field name.
-        null_values: The strings that stand for null.
         may_be_rounded: See `Notations`.
     """
 
     path: str
     relation: str
     columns: Mapping[str, SnapshotColumn]
-    null_values: tuple[str, ...] = ()
     may_be_rounded: bool = False
 
 
@@ -49,12 +49,10 @@ class CsvSnapshot:
             empty cell without quotation marks. Values of types other than `VARCHAR` are written
             as PostgreSQL writes them with `DateStyle = ISO`. Iterated on the caller's thread.
         columns: By field name, in the order of the cells.
-        null_values: The strings that stand for null.
     """
 
     chunks: Iterable[bytes]
     columns: Mapping[str, SnapshotColumn]
-    null_values: tuple[str, ...] = ()
 
 
 Snapshot = FileSnapshot | CsvSnapshot

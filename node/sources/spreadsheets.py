@@ -6,25 +6,23 @@ The package `workbooks` reads and checks the sheet. Each cell becomes the string
 from __future__ import annotations
 
 import io
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import date, timedelta
 from pathlib import Path
 from zipfile import ZipFile
 
-import duckdb
-
-from node.sources.file_tables import FileTable, InvalidFile, Layout
-from node.sources.memory_tables import TABLE, TextRow, create_table, encode_batches
+from node.sources.file_tables import FileTable, InvalidFile
+from node.sources.layouts import Layout, Record
+from node.sources.memory_tables import TextRow, encode_batches, store_table
 from node.sources.workbooks.grid import Grid
 from node.sources.workbooks.ods import OdsWorkbook
 from node.sources.workbooks.sheet import Cell, Sheet, Workbook, name_cell
 from node.sources.workbooks.xlsx import XlsxWorkbook
 
 
-def load_sheet(
-    connection: duckdb.DuckDBPyConnection, path: Path, name: str | None, layout: Layout
-) -> FileTable:
+def load_sheet(path: Path, name: str | None, layout: Layout) -> FileTable:
     """Load a sheet, by default the only one. Rows are numbered as in the sheet.
 
     Raises:
@@ -37,15 +35,9 @@ def load_sheet(
     grid = Grid(sheet, layout.header_lines if has_header else None, rows)
     grid.check()
     columns = grid.columns if has_header else range(len(names))
-    create_table(connection, columns, encode_batches(_to_row(row, sheet.rows[row]) for row in rows))
-    return FileTable(
-        tuple(names[column] for column in columns),
-        ("VARCHAR",) * len(columns),
-        TABLE,
-        path,
-        has_typed_cells=True,
-        faults=dict(enumerate(map(grid.find_faults, columns))),
-    )
+    batches = encode_batches(_to_row(row, sheet.rows[row]) for row in rows)
+    table = store_table([names[each] for each in columns], columns, batches, has_typed_cells=True)
+    return replace(table, faults=dict(enumerate(map(grid.find_faults, columns))))
 
 
 def _find_table(sheet: Sheet, layout: Layout) -> tuple[Sequence[str], list[int]]:
@@ -62,16 +54,30 @@ def _find_table(sheet: Sheet, layout: Layout) -> tuple[Sequence[str], list[int]]
         )
     if sheet.rows and len(names) != sheet.width:
         raise InvalidFile(f"it has {sheet.width} columns, but column_names has {len(names)}")
-    rows = [row for row in range(first, end) if any(cell != "" for cell in sheet.rows[row])]
-    if totals := sheet.totals.keys() & rows:
+    formula_totals = sheet.totals if layout.totals != "keep" else {}
+    if layout.totals is None and (totals := [row for row in formula_totals if first <= row < end]):
         cell = name_cell(min(totals), sheet.totals[min(totals)])
-        raise InvalidFile(f"cell {cell} is a total of other rows; skip it with footer_lines")
-    return names, rows
+        raise InvalidFile(
+            f'cell {cell} is a total of other rows; skip it with footer_lines or totals = "skip", '
+            'or set totals = "keep"'
+        )
+    rows = layout.select_rows(
+        _to_records(sheet, range(layout.header_lines)),
+        _to_records(sheet, (row for row in range(first, end) if row not in formula_totals)),
+        _to_records(sheet, (row for row in range(end, len(sheet.rows)) if row not in sheet.totals)),
+        len(names),
+    )
+    return names, [row.number - 1 for row in rows]
 
 
-def read_sheet(path: Path, sheet: str | None) -> list[list[str]]:
+def _to_records(sheet: Sheet, rows: Iterable[int]) -> Iterator[Record]:
+    return (Record(row + 1, [_to_text(cell) for cell in sheet.rows[row]]) for row in rows)
+
+
+def read_sheet(path: Path, name: str | None) -> Iterator[Record]:
     """Return the text of all cells from A1 on, without checking them. Raises InvalidFile."""
-    return [[_to_text(cell) for cell in row] for row in _read(path, sheet).rows]
+    sheet = _read(path, name)
+    return _to_records(sheet, range(len(sheet.rows)))
 
 
 def measure_sheets(path: Path) -> dict[str, tuple[int, int]]:

@@ -177,14 +177,18 @@ class SqlSource(Source):
             name = by_field[field.name]
             if copy_type := dialects.get_copy_type(field, by_name[name], table.kinds[name]):
                 notation = self._notations.for_field(field)
-                columns[field.name] = SnapshotColumn(type=copy_type, notation=notation)
+                columns[field.name] = SnapshotColumn(
+                    type=copy_type,
+                    notation=notation,
+                    null_values=self._notations.get_null_values(field),
+                )
         if len(columns) < len(required):
             yield None
             return
         predicates = self._push_down(table, by_field, query)
         select = self._bind(table, tuple(by_field.values()), predicates, None, timeout_s)
         with closing(self._copy(select)) as chunks:
-            yield CsvSnapshot(chunks, columns, tuple(self._notations.null_values))
+            yield CsvSnapshot(chunks, columns)
 
     @contextmanager
     def cancel_on(self, cancelled: threading.Event) -> Iterator[None]:
@@ -271,7 +275,7 @@ class SqlSource(Source):
             column = by_field[condition.field.name]
             kind, charset = table.kinds[column], table.charsets[column]
             if condition.value is None:
-                placeholders = self._notations.null_values
+                placeholders = self._notations.get_null_values(condition.field)
                 predicate = dialects.push_down_null(
                     self._dialect, condition.field, column, kind, placeholders
                 )

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.drafting.field_types import infer_type, suggest_null_values
+from node.drafting.field_types import infer_type
 
 
 @pytest.mark.parametrize(
@@ -31,8 +31,3 @@ from node.drafting.field_types import infer_type, suggest_null_values
 )
 def test_codes_are_text_and_quantities_are_numbers(name: str, cells: str, kind: str) -> None:
     assert infer_type(name, cells.split()) == kind
-
-
-def test_letter_is_no_placeholder_if_text_uses_it() -> None:
-    assert suggest_null_values({"a": ["1", "-", "x", "."]}) == ["-", ".", "x"]
-    assert suggest_null_values({"a": ["1", "-", "x"], "sex": ["f", "x"]}) == ["-"]

@@ -8,7 +8,8 @@ import xlsxwriter
 
 from contracts.catalogue import Query, SourceField
 from node.drafting.datasets import infer_draft
-from node.drafting.file_settings import AmbiguousSetting, open_source, suggest_settings
+from node.drafting.file_settings import suggest_settings
+from node.drafting.questions import AmbiguousSetting, DeclarationRequired
 
 STATISTICS = (
     "数据库：示例\n指标：示例\n时间：2024\n"
@@ -19,14 +20,14 @@ STATISTICS = (
 
 def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, Any]], list[Any]]:
     """Return the suggested settings, the drafted fields and the rows."""
-    settings, *_ = suggest_settings({"dataset": "a", "path": path.name, **given}, path.parent)
-    with open_source(settings, path.parent) as source:
-        draft = infer_draft(source, "a", {})
+    settings, source, _ = suggest_settings(
+        {"dataset": "a", "path": path.name, **given}, path.parent
+    )
+    draft = infer_draft(source, "a", settings.get("columns", {}))
     fields = [SourceField(each["name"], each["type"]) for each in draft.offer["fields"]]
-    with open_source(settings | {"columns": draft.columns}, path.parent) as source:
-        read = source.read(
-            fields=fields, query=Query(limit=1000), rows_max=10**5, bytes_max=10**8, timeout_s=60
-        )
+    read = source.read(
+        fields=fields, query=Query(limit=1000), rows_max=10**5, bytes_max=10**8, timeout_s=60
+    )
     return settings, draft.offer["fields"], list(read.rows)
 
 
@@ -44,7 +45,7 @@ def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, An
             [("1", "张三"), ("2", "李四"), ("3", "买买提·艾力")],
         ),
         (
-            "Fees;;\n\nday;fee;note\n31.01.2024;1.234,5;a, b\n01.02.2024;x;c\n;;\nSource: us;;\n",
+            "Fees;;\n\nday;fee;note\n31.01.2024;1.234,5;a, b\n01.02.2024;;c\n;;\nSource: us;;\n",
             "utf-8-sig",
             [("2024-01-31", "1234.5", "a, b"), ("2024-02-01", None, "c")],
         ),
@@ -54,7 +55,8 @@ def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, An
             "ascii",
             [("A", 1, "cat"), ("B", 2, "dog"), ("C", None, None)],
         ),
-        ("A;1\nB;2\n", "ascii", [("A", 1), ("B", 2)]),
+        ("A1;1\nB2;2\n", "ascii", [("A1", 1), ("B2", 2)]),
+        ("town,2020-01-22,,\nA,1,,\n", "ascii", [("A", 1)]),
         ("name\nAda Example\nBo Example\n", "ascii", [("Ada Example",), ("Bo Example",)]),
         ('[{"zip": 80331, "size": 1.234}]', "ascii", [("80331", "1.234")]),
     ],
@@ -68,7 +70,7 @@ def test_suggested_settings_read_the_rows(
 
 def test_statistics_export_loses_its_notes_and_keeps_its_headings(tmp_path: Path) -> None:
     (tmp_path / "a.csv").write_bytes(STATISTICS.encode("gb18030"))
-    settings, fields, rows = propose(tmp_path / "a.csv")
+    settings, fields, rows = propose(tmp_path / "a.csv", null_values=["-"])
     assert (settings["header_lines"], settings["footer_lines"]) == (3, 2)
     assert [(field["name"], field["title"]) for field in fields] == [
         ("column_1", "地区"),
@@ -78,13 +80,24 @@ def test_statistics_export_loses_its_notes_and_keeps_its_headings(tmp_path: Path
     assert rows == [("甲市", 120, "30.5"), ("乙市", None, "70")]
 
 
-@pytest.mark.parametrize(("footer_lines", "last_row"), [(1, "Total 3"), (2, "B 2")])
-def test_last_row_is_reported_so_that_a_total_is_noticed(
-    tmp_path: Path, footer_lines: int, last_row: str
+@pytest.mark.parametrize(
+    ("text", "first_choice", "second_choice"),
+    [
+        ("town,0,1\nA,5,6\n", [("A", 5, 6)], [("town", 0, 1), ("A", 5, 6)]),
+        ("Ada,Rome\nBo,Rome\n", [("Bo", "Rome")], [("Ada", "Rome"), ("Bo", "Rome")]),
+        ("ISO\n" + "EST\n" * 10, [("EST",)] * 10, [("ISO",), *[("EST",)] * 10]),
+        ("town,n,n\nA,5,6\n", [("A", 5, 6)], [("A",)]),
+        ("name,\nAda,\nBo,moved\n", [], [("Ada", None), ("Bo", "moved")]),
+    ],
+)
+def test_doubtful_column_names_are_not_guessed(
+    tmp_path: Path, text: str, first_choice: list[Any], second_choice: list[Any]
 ) -> None:
-    (tmp_path / "a.csv").write_text("town,count\nA,1\nB,2\nTotal,3\nSource: us\n\n")
-    given = {"dataset": "a", "path": "a.csv", "footer_lines": footer_lines}
-    assert suggest_settings(given, tmp_path).last_row == last_row
+    (tmp_path / "a.csv").write_text(text)
+    with pytest.raises(DeclarationRequired) as stop:
+        propose(tmp_path / "a.csv")
+    outcomes = [propose(tmp_path / "a.csv", **each)[2] for each in stop.value.choices.values()]
+    assert outcomes == [first_choice, second_choice]
 
 
 @pytest.mark.parametrize(
@@ -94,10 +107,10 @@ def test_last_row_is_reported_so_that_a_total_is_noticed(
 def test_ambiguous_notation_is_not_guessed(
     tmp_path: Path, cell: str, setting: str, answer: str, value: str
 ) -> None:
-    (tmp_path / "a.csv").write_text(f"a;b\nA;{cell}\n")
+    (tmp_path / "a.csv").write_text(f"a;b;c;d\nA;{cell};0,5;31/01/2024\n")
     with pytest.raises(AmbiguousSetting, match=setting):
         propose(tmp_path / "a.csv")
-    assert propose(tmp_path / "a.csv", **{setting: answer})[2] == [("A", value)]
+    assert propose(tmp_path / "a.csv", **{setting: answer})[2][0][1] == value
 
 
 def test_table_is_found_in_a_workbook(tmp_path: Path) -> None:
@@ -107,7 +120,7 @@ def test_table_is_found_in_a_workbook(tmp_path: Path) -> None:
         rows = [["Towns"], [], ["PLZ", "area"], [80331, 1.234], [10115, "."], ["Source: us"]]
         for number, row in enumerate(rows):
             sheet.write_row(number, 0, row)
-    settings, _, read = propose(tmp_path / "a.xlsx")
+    settings, _, read = propose(tmp_path / "a.xlsx", null_values={"area": ["."]})
     assert (settings["kind"], settings["sheet"]) == ("xlsx", "Towns")
     assert read == [("80331", "1.234"), ("10115", None)]
 
@@ -118,7 +131,6 @@ def test_table_is_found_in_a_workbook(tmp_path: Path) -> None:
         ("apteegid150220.csv", 2, ("106", "Abja Apteek")),
         ("lisakoodidadditionalcodes.csv", None, ("Q001", "Diislikütus")),
         ("meetmedmeasures.csv", None, ("I", "2204298000")),
-        ("meetmeliigidmeasuretypes.csv", None, ("EKE", "Riiklik ekspordikeeld")),
     ],
 )
 def test_files_of_estonian_public_bodies(

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from node.drafting.datasets import infer_draft
-from node.drafting.file_settings import AmbiguousSetting, open_source, suggest_settings
+from node.drafting.file_settings import create_source, suggest_settings
+from node.drafting.questions import AmbiguousSetting
 from node.sources.base import SourceConfigError
 
 
@@ -59,6 +60,6 @@ def test_strings_are_proposed_as_text_or_dates(tmp_path: Path) -> None:
         {"a": "12", "b": 1, "c": "true", "d": "2024-01-31", "e": 12, "f": 1.234, "g": True},
         {"b": "", "h": "2024-01-31T08:15:00Z"},
     ]
-    with open_source(suggest(tmp_path / "t.json", json.dumps(rows)), tmp_path) as source:
-        types = [field["type"] for field in infer_draft(source, "d", {}).offer["fields"]]
+    source = create_source(suggest(tmp_path / "t.json", json.dumps(rows)), tmp_path)
+    types = [field["type"] for field in infer_draft(source, "d", {}).offer["fields"]]
     assert types == ["text", "text", "text", "date", "integer", "decimal", "boolean", "timestamp"]

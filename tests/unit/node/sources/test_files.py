@@ -1,6 +1,7 @@
 """`node.sources.files`: CSV and Parquet sources, and query parsing."""
 
 import json
+import sys
 import tracemalloc
 import zlib
 from base64 import b85decode
@@ -370,10 +371,9 @@ def test_row_with_too_few_cells_is_rejected_with_remedy(
         read(csv_source(tmp_path, f"name,age,b{end}{rows}"), TEXT, {})
 
 
-def test_error_after_very_long_cell_reports_row_number(tmp_path: Path) -> None:
-    """Python's CSV reader rejects such a cell, so the line number cannot be determined."""
+def test_error_after_very_long_cell_reports_line_number(tmp_path: Path) -> None:
     source = csv_source(tmp_path, f"age,name\n1,{'x' * 200_000}\nMueller,b\n")
-    with pytest.raises(SourceDataError, match="row 2 below the header"):
+    with pytest.raises(SourceDataError, match="line 3 of the file"):
         read(source, NUMBER, {})
 
 
@@ -567,4 +567,30 @@ def test_snapshot_applies_layout_and_fails_if_file_is_replaced(tmp_path: Path) -
         statement = f"FROM {snapshot.relation} SELECT {snapshot.columns['name'].sql}"
         assert connection.execute(statement).fetchall() == [("Zoë",), ("Eva",)]
         (tmp_path / "table.csv").write_text("name\n")
-    assert not Path(snapshot.path).exists()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has memfd_create")
+def test_copy_is_in_memory_and_is_freed_with_its_last_source(tmp_path: Path) -> None:
+    first = csv_source(tmp_path, "name\n张三\n".encode("gbk"), encoding="gbk")
+    second = FileSource("b", path=tmp_path / "table.csv", file_format="csv", encoding="gbk")
+    paths = set()
+    for source in (first, second):
+        with source.open_snapshot(fields=[TEXT], query=Query(), timeout_s=30) as snapshot:
+            paths.add(Path(snapshot.path))
+    [copy] = paths
+    first.close()
+    assert str(copy.readlink()).startswith("/memfd:")
+    second.close()
+    assert not copy.exists()
+
+
+def test_rows_of_a_large_file_stay_in_order(tmp_path: Path) -> None:
+    source = csv_source(tmp_path, "age\n" + "".join(f"{n}\n" for n in range(150_000)))
+    ages = list(range(0, 150_000, 5_000))
+    assert read(source, NUMBER, {"where": {"age": {"in": ages}}}) == ages
+
+
+def test_declared_label_may_end_with_any_text(tmp_path: Path) -> None:
+    content = "name,age\nAnna,1\nAs of 3 May,\n"
+    source = csv_source(tmp_path, content, footer_lines=1, skipped_labels=("As of*",))
+    assert read(source, TEXT, {}) == ["Anna"]

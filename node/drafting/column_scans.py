@@ -1,0 +1,113 @@
+"""Reduces a whole column of a file to a few values that stand for all of them.
+
+DuckDB groups the values by whatever could change the outcome of drafting, such as the pattern of
+their digits. So a column gets the same type wherever its odd value is, in bounded memory.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from contracts.catalogue import TRIMMED_CHARACTERS
+from node.drafting.field_types import PLACEHOLDERS
+from node.sources.files import FileSource
+from node.sources.layouts import TOTAL_PATTERN
+from node.sources.locale_formats import DATES, PATTERNS, TIME
+
+GROUPS_MAX = 200_000
+"""Maximum number of groups in a column. A century of dates has 36,525."""
+
+SAMPLE_VALUES = 100
+"""Number of a column's first values that are returned in any case."""
+
+_DATE = "|".join(PATTERNS[notation].partition(TIME)[0] for notation in DATES)
+
+_EXAMPLES = r"""
+    FROM (
+        FROM cells
+        SELECT trim(value, $whitespace) AS text, is_typed, number AS line
+        WHERE value IS NOT NULL
+    )
+    SELECT [arg_min(text, line), min(text), max(text)], min(line), is_typed
+    WHERE text <> ''
+    GROUP BY is_typed, CASE
+        WHEN line <= $sample OR list_contains($words, lower(text)) THEN text
+        WHEN regexp_full_match(text, $total) THEN 'total'
+        WHEN regexp_full_match(text, '[-+.,:/0-9eETZ ''’\x{a0}\x{202f}]+') THEN concat_ws('|',
+            translate(text, '012345678', '999999999'),
+            regexp_extract(text, $date),
+            regexp_extract(text, ':\d\d[.,\d]* ?([+-].*)', 1))
+    END
+    LIMIT $limit
+"""
+"""Groups numbers by their pattern, times also by date and offset, and all other text together.
+
+A group's smallest value shows whether it has leading zeros.
+"""
+
+_SPELLINGS = """
+    FROM cells SELECT min(value) WHERE value IS NOT NULL
+    GROUP BY value = trim(value, $whitespace), value = lower(value), value = upper(value),
+        strlen(value) = length(value), starts_with(value, '''')
+"""
+
+_SUMS = """
+    FROM (
+        FROM cells SELECT number, TRY_CAST(
+            if(is_typed, value, replace(regexp_replace(value, $grouping, '', 'g'), ',', '.'))
+            AS DOUBLE) AS figure
+    )
+    SELECT sum(figure), count_if(figure > 0), min(figure), max(figure), arg_max(number, figure)
+"""
+
+
+class Example(NamedTuple):
+    """A value that stands for a group of similar ones.
+
+    Attributes:
+        line: The first line with a value of the group.
+        is_typed: Whether the file stores it as a number, to which no notation applies.
+    """
+
+    text: str
+    line: int
+    is_typed: bool
+
+
+def find_examples(source: FileSource, field: str, words: Sequence[str] = ()) -> list[Example]:
+    """Return values that stand for all of a field's, or none if they are too varied for a type.
+
+    Args:
+        words: Further values to return if they occur, besides common placeholders and totals.
+
+    Raises:
+        SourceDataError, SourceUnavailable: The column cannot be read.
+    """
+    groups = source.query_column(
+        field,
+        _EXAMPLES,
+        whitespace=TRIMMED_CHARACTERS,
+        sample=SAMPLE_VALUES,
+        words=[each.lower() for each in (*PLACEHOLDERS, "true", "false", *words)],
+        total=TOTAL_PATTERN,
+        date=f"^({_DATE})",
+        limit=GROUPS_MAX + 1,
+    )
+    if len(groups) > GROUPS_MAX:
+        return []
+    return [Example(text, line, is_typed) for texts, line, is_typed in groups for text in {*texts}]
+
+
+def find_spellings(source: FileSource, field: str) -> list[str]:
+    """Return a value for each use of case, surrounding whitespace and a leading apostrophe."""
+    rows = source.query_column(field, _SPELLINGS, whitespace=TRIMMED_CHARACTERS)
+    return [value for (value,) in rows]
+
+
+def find_sum_line(source: FileSource, field: str, decimal_sign: str) -> int | None:
+    """Return the line whose number is the sum of all others, of which there are at least three."""
+    grouping = f"[^-+0-9eE{decimal_sign}]"
+    [(total, count, smallest, largest, line)] = source.query_column(field, _SUMS, grouping=grouping)
+    if total is None or count < 4 or smallest < 0:
+        return None
+    others = total - largest
+    return int(line) if abs(largest - others) <= largest / 1000 else None  # figures may be rounded

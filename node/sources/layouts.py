@@ -1,0 +1,142 @@
+"""Separates the rows of a CSV file or a sheet from titles, notes and totals.
+
+A layout is checked whenever the file changes, because a new edition may have more or fewer notes:
+
+1. A skipped line is evidently not a row, or its label is declared.
+2. The table neither starts nor ends with a line that should have been skipped.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Literal, NamedTuple
+
+from node.sources.file_tables import InvalidFile
+
+_TOTAL_WORDS = (
+    "(grand |sub[- ]?|sous-)?total(s|e|es|t| g[eé]n[eé]ral| geral)?|totaux|totaal|sum|summa"
+    "|(gesamt|zwischen)?summe|(ins)?gesamt|zusammen|ensemble|kokku|yhteensä|i alt|razem|ogółem"
+    "|celkem|összesen|ukupno|toplam|σύνολο|итого|всего|합계|총계|소계"
+)
+_TOTAL_IDEOGRAPHS = "[合总總総小共][ \u3000]*[计計]"
+
+TOTAL_PATTERN = f"(?i)[ \u3000]*({_TOTAL_WORDS}|{_TOTAL_IDEOGRAPHS})[ \u3000:：]*"
+"""A pattern for a cell that says only "Total", valid in both Python and DuckDB."""
+
+_TOTAL = re.compile(TOTAL_PATTERN)
+_CONTAINS_TOTAL = re.compile(rf"(?i)\b({_TOTAL_WORDS})\b|{_TOTAL_IDEOGRAPHS}")
+_NOTE = re.compile(
+    r"(?i)©|((data )?sources?|not[ae]s?|quelle|hinweis|fuente|fonte|bron|allikas|источник"
+    r"|[备備]?[注註]|说明|(数据|资料)?来源|出典|資料) ?[:：]"
+)
+
+
+class Record(NamedTuple):
+    """A row of a sheet, or one or more lines of a CSV file.
+
+    Attributes:
+        number: The number of its first line, from 1.
+    """
+
+    number: int
+    cells: Sequence[str]
+
+    @property
+    def filled(self) -> int:
+        """The number of cells that are not blank."""
+        return sum(bool(cell.strip()) for cell in self.cells)
+
+    @property
+    def label(self) -> str:
+        """The first cell that is not blank, without surrounding whitespace."""
+        return next(filter(None, map(str.strip, self.cells)), "")
+
+    @property
+    def is_note(self) -> bool:
+        """Whether its only text starts with a word such as `Source:`."""
+        return self.filled == 1 and _NOTE.match(self.label) is not None
+
+    @property
+    def is_total(self) -> bool:
+        """Whether it has figures, and a word such as `Total` in its first text."""
+        words = next((cell for cell in self.cells if any(map(str.isalpha, cell))), "")
+        has_figures = any(re.search("[0-9]", cell) for cell in self.cells)
+        return has_figures and _CONTAINS_TOTAL.search(words) is not None
+
+    @property
+    def has_total_cell(self) -> bool:
+        """Whether one of its cells matches `TOTAL_PATTERN`."""
+        return any(map(_TOTAL.fullmatch, self.cells))
+
+    def may_be_row(self, width: int) -> bool:
+        """Return whether it could be data of a table with this number of columns."""
+        lacks_delimiter = len(self.cells) == 1 < width
+        says_total = _TOTAL.fullmatch(self.label) is not None
+        return self.filled > 0 and not (lacks_delimiter or says_total or self.is_note)
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """Where the table is in a CSV file or a sheet.
+
+    Attributes:
+        header_lines: The number of lines before the column names.
+        footer_lines: The number of lines after the table, up to the last one with content.
+        column_names: The column names if the file has none, else None.
+        skipped_labels: The labels of the header and footer lines that could be rows. A final `*`
+            stands for any text.
+        totals: What to do with rows that have a cell such as `Total`, if that is declared.
+    """
+
+    header_lines: int = 0
+    footer_lines: int = 0
+    column_names: tuple[str, ...] | None = None
+    skipped_labels: tuple[str, ...] = ()
+    totals: Literal["keep", "skip"] | None = None
+
+    def select_rows(
+        self, above: Iterable[Record], table: Iterable[Record], below: Iterable[Record], width: int
+    ) -> Iterator[Record]:
+        """Yield the rows that are not empty, and then check the lines around them.
+
+        Args:
+            above: The header lines. Like the footer lines `below`, they are read after `table`.
+            width: The number of columns.
+
+        Raises:
+            InvalidFile: The file contradicts this layout.
+        """
+        first = last = None
+        for row in table:
+            is_skipped = self.totals == "skip" and row.has_total_cell
+            if any(row.cells) and not is_skipped:
+                first, last = first or row, row
+                yield row
+        if self.column_names is not None:  # otherwise, finding the names confirms header_lines
+            self._check_boundary("header_lines", list(above), first, width)
+        self._check_boundary("footer_lines", list(below), last, width)
+        if last is not None and last.is_total and self.totals != "keep":
+            raise InvalidFile(
+                f"line {last.number} is labelled as a total; increase footer_lines, or set "
+                'totals = "keep" if it is a row'
+            )
+
+    def _check_boundary(
+        self, setting: str, skipped: Sequence[Record], adjacent: Record | None, width: int
+    ) -> None:
+        for record in skipped:
+            if record.may_be_row(width) and not self._is_declared(record):
+                raise InvalidFile(
+                    f"line {record.number} may be a row, but {setting} skips it; reduce {setting}, "
+                    "or add the line's first cell to skipped_labels"
+                )
+        if adjacent is None or width == 1 or adjacent.label in {each.label for each in skipped}:
+            return
+        if adjacent.is_note or (skipped and self._is_declared(adjacent)):
+            raise InvalidFile(
+                f"line {adjacent.number} does not look like a row; increase {setting}"
+            )
+
+    def _is_declared(self, record: Record) -> bool:
+        prefixes = tuple(label[:-1] for label in self.skipped_labels if label.endswith("*"))
+        return record.label in self.skipped_labels or record.label.startswith(prefixes)
