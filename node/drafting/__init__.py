@@ -7,7 +7,10 @@ Code that serves data never imports this package, as the import layers enforce.
 | suggest the settings of a file source             | `file_settings` |
 | find a text file's encoding                       | `encodings`     |
 | find the table among a file's titles and notes    | `layouts`       |
-| infer types, notations and placeholders for null  | `field_types`   |
+| notice rows that may be totals                    | `totals`        |
+| stop instead of guessing                          | `questions`     |
+| examine all values of a file's column             | `column_scans`  |
+| infer types and notations                         | `field_types`   |
 | draft a dataset from a source's columns           | `datasets`      |
 | propose a service from its OpenAPI or WSDL file   | `services`      |
 | read those files                                  | `openapi`,      |

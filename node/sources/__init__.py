@@ -13,6 +13,7 @@ before releasing it.
 | SQL databases                                     | `sql`, `dialects`, `drivers`            |
 | indexes for lookups in SQL databases              | `lookup_keys`, `indexes`                |
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
+| titles, notes and totals around a table           | `layouts`                               |
 | CSV and JSON files                                | `csv_files`, `json_files`               |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |
 | HTTP APIs                                         | `http`, `http_requests`, `pagination`   |
