@@ -360,3 +360,20 @@ def test_identifier_with_a_null_character_is_found(register: Register) -> None:
     register.create("text", CODES)
     register.run(f"INSERT INTO {register.table} VALUES ('a' || char(0) || 'é1', 0)")
     assert look_up(register.open(), NORMALIZED, "A\0é1") == ["A\0é1"]
+
+
+@on("mariadb")
+@pytest.mark.parametrize("mode", ["ANSI", "PAD_CHAR_TO_FULL_LENGTH,EMPTY_STRING_IS_NULL", "ORACLE"])
+def test_sql_mode_of_the_server_is_irrelevant(register: Register, mode: str) -> None:
+    register.create("char(20)", [*CODES, *SPELLINGS[1:], "é"])
+    register.cleanup.callback(
+        register.run, "SET GLOBAL sql_mode = DEFAULT, SESSION sql_mode = DEFAULT"
+    )
+    register.run(f"SET GLOBAL sql_mode = '{mode}', SESSION sql_mode = '{mode}'")
+    source = register.open()
+    assert look_up(source, NORMALIZED, "é") == ["é"]
+    check_advice(register, source, NORMALIZED, "AK78")
+    register.run("FLUSH TABLES")
+    assert not register.is_scanned(source, NORMALIZED, "AK77")
+    assert len(look_up(source, NORMALIZED, "AK77")) == len(SPELLINGS)
+    assert look_up(source, NORMALIZED, "é") == ["é"]
