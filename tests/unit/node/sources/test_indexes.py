@@ -182,7 +182,14 @@ def check_advice(register: Register, source: SqlSource, field: SourceField, valu
 
 @on_all
 @pytest.mark.parametrize("field", [PLAIN, NORMALIZED], ids=["plain", "normalized"])
-@pytest.mark.parametrize("column_type", ["text", "char(20)", "varchar(2000)", "bigint"])
+@pytest.mark.parametrize(
+    "column_type",
+    [
+        "text",
+        "bigint",
+        *(pytest.param(each, marks=pytest.mark.interop) for each in ("char(20)", "varchar(2000)")),
+    ],
+)
 def test_printed_sql_ends_scans(register: Register, column_type: str, field: SourceField) -> None:
     values = NUMBERS if column_type == "bigint" else CODES
     register.create(column_type, values)

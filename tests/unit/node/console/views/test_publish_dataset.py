@@ -141,7 +141,9 @@ def test_form_preserves_input_and_co_approvers(
     async def warned(*given: Any) -> PublishResult:
         done = await publish_dataset(*given)
         assert isinstance(done, PublishResult)
-        return done.model_copy(update={"warnings": ["there is no column span"]})
+        return done.model_copy(
+            update={"warnings": ["there is no column span", "ADD INDEX (`a b`);"]}
+        )
 
     monkeypatch.setattr(publishing, "publish_dataset", warned)
     folder = cluster["taxes"].folder
@@ -166,6 +168,7 @@ def test_form_preserves_input_and_co_approvers(
 
             page = await visit("/console/publish/spans", **form, idempotency_key="k1")
             assert "its source needs attention" in page.text
+            assert "ADD INDEX (`a b`);" in page.text
             assert 'value="k1"' not in page.text  # the next edit gets a new idempotency key
             assert (
                 "within 3 working days. Decide within 10 working days at the latest." in page.text
