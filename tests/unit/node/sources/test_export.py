@@ -153,7 +153,7 @@ def no_leaks() -> Iterator[None]:
 CELLS = st.tuples(
     st.sampled_from([" a1", "B2\u3000", "é3"]),
     st.none() | st.text('ae\u0301李 ,"\n\\NA', max_size=4),
-    st.sampled_from([None, " ", "NA", "1", "007", "1.200", "-5,0", "1e3"]),
+    st.sampled_from([None, " ", "NA", "1", "+7", "1.200", "-5,0", "1e3"]),
     st.sampled_from([None, "NA", "0", "12,50", "1.234,5", "-,001", "1,5e20"]),
     st.sampled_from([None, "t", " FALSE", "1"]),
     st.sampled_from([None, "31.01.2024", "1-12-1999", "2024-01-31 00:00"]),
