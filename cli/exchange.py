@@ -91,7 +91,7 @@ def exchange_get(
         next_row = result["next"] = page["next"]
     title = format_count(len(result["rows"]), "row")
     if output.format == "csv":
-        output.rows(title, result["fields"], result["rows"])
+        output.csv(result["fields"], result["rows"])
     else:
         output.result(result, lambda: print_table(title, result["fields"], result["rows"]))
     if not output.is_json:

@@ -122,8 +122,9 @@ class Output:
     def json(self, value: Any) -> None:
         """Print one JSON value, whatever the format."""
         text = json.dumps(to_json(value), ensure_ascii=False, indent=2)
-        # JSON already escapes the other control characters.
-        text = re.sub("[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text)
+        # The control characters that JSON does not escape, and those that reverse adjacent text.
+        unsafe = "[\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
+        text = re.sub(unsafe, lambda match: f"\\u{ord(match[0]):04x}", text)
         with self._open() as stream:
             stream.write(f"{text}\n")
 
@@ -190,9 +191,12 @@ class Output:
         return nullcontext() if self.is_table else redirect_stdout(sys.stderr)
 
     def _write_csv(self, columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
-        """Write RFC 4180 CSV. Without a byte order mark, Excel assumes a legacy encoding."""
-        columns, rows = format_times(columns, rows, timespec="milliseconds")
+        self.csv(*format_times(columns, rows, timespec="milliseconds"))
+
+    def csv(self, columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
+        """Print RFC 4180 CSV, whatever the format. No column is taken for timestamps."""
         with self._open() as stream:
+            # Without a byte order mark, Excel assumes a legacy encoding.
             stream.write("\N{BYTE ORDER MARK}")
             writer = csv.writer(stream)
             if columns:

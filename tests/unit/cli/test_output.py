@@ -210,3 +210,9 @@ def test_csv_escapes_control_characters_only_on_a_terminal() -> None:
     for file, expected in ((Terminal(), rb"a\x1b[2J"), (BytesIO(), b"a\x1b[2J")):
         Output("csv", file).rows("", ["name"], [["a\x1b[2J"]])
         assert expected in file.getvalue()
+
+
+def test_json_escapes_text_direction_controls_without_changing_the_value() -> None:
+    file = BytesIO()
+    Output("json", file).json("\u202e李\u2067")
+    assert file.getvalue().decode() == '"\\u202e李\\u2067"\n'
