@@ -10,7 +10,7 @@ import re
 import string
 import unicodedata
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple, cast, get_args
@@ -417,6 +417,7 @@ class Query:
         has_where: Whether the query has a "where" key, even an empty one.
         published: All fields of the dataset, or empty if they are unknown.
         file_format: The format of an export ("format"), or None if the query asks for rows.
+        spellings: The operands that `normalize_text` has changed, as they were written.
     """
 
     conditions: tuple[Condition, ...] = ()
@@ -425,6 +426,7 @@ class Query:
     has_where: bool = False
     published: tuple[SourceField, ...] = ()
     file_format: FileFormat | None = None
+    spellings: tuple[str, ...] = ()
 
 
 def parse_query(
@@ -495,8 +497,15 @@ def parse_query(
         if not select_all:
             raise QueryRefused('since applies only to exports, which have "all": true')
         conditions.append(_parse_since(content["since"], filterable, published))
-    has_where, file_format = "where" in content, _parse_format(content)
-    return Query(tuple(conditions), limit, select_all, has_where, tuple(published), file_format)
+    query = Query(tuple(conditions), limit, select_all, "where" in content, tuple(published))
+    return replace(query, file_format=_parse_format(content), spellings=_find_spellings(where))
+
+
+def _find_spellings(operand: object) -> tuple[str, ...]:
+    if isinstance(operand, dict | list):
+        parts = operand.values() if isinstance(operand, dict) else operand
+        return tuple(text for part in parts for text in _find_spellings(part))
+    return (operand,) if isinstance(operand, str) and normalize_text(operand) != operand else ()
 
 
 def _parse_format(content: dict[str, Any]) -> FileFormat | None:

@@ -54,7 +54,7 @@ from node.sources.base import (
     required_fields,
 )
 from node.sources.coercion import CoercionError
-from node.sources.http_requests import Request, RequestSettings, RequestTemplate
+from node.sources.http_requests import Request, RequestSettings, RequestTemplate, add_spellings
 from node.sources.pagination import (
     IncompleteResponse,
     JsonObject,
@@ -125,6 +125,7 @@ class HttpSource(Source):
         self._columns = dict(columns or {})
         self._notations = notations
         self._template = RequestTemplate(declaration, self._columns)
+        self._unconfirmed = self._template.required.intersection(declaration.optional)
         self._paginator = Paginator(declaration, self._identify)
         self._rows = Selector("rows", declaration.rows)
         self._error = Selector("error", declaration.error)
@@ -242,12 +243,13 @@ class HttpSource(Source):
         plan = self._template.plan(sorted(query.conditions, key=lambda c: c.operator != "="))
         if is_export and len(plan) > 1:
             raise QueryRefused(_NO_SNAPSHOT)
-        for sent in plan:
+        for requests in add_spellings(plan, query.spellings, excluded=self._unconfirmed):
+            sent = requests[0]
             # Keep only this request's rows, in case an upstream that ignores case repeats some.
             narrowed = replace(query, conditions=(*query.conditions, *sent))
             names = [field.name for field in required_fields(fields, narrowed)]
             known = self._template.get_placeholder_values(sent)
-            pages = self._read_pages(sent, page_bytes_max, deadline_s)
+            pages = self._read_spellings(requests, page_bytes_max, deadline_s)
             rows = _get_only_page(pages) if is_export else chain.from_iterable(pages)
             raw = ([self._get_value(row, name, known) for name in names] for row in rows)
             yield from convert_and_filter(
@@ -260,15 +262,30 @@ class HttpSource(Source):
         An upstream may take `A1 ` or `A1.json` for `A1`. The node could not notice, and would
         release that person's record under the tag of somebody who does not exist.
         """
-        unconfirmed = self._template.required.intersection(self._declaration.optional)
         for condition in naming_conditions(query):
-            if condition.field.name in unconfirmed and not all(
+            if condition.field.name in self._unconfirmed and not all(
                 map(_PLAIN_IDENTIFIER.fullmatch, named_identifiers(condition))
             ):
                 raise QueryRefused(
                     f"{condition.field.name}: this source takes only identifiers of ASCII letters, "
                     "digits and hyphens between them"
                 )
+
+    def _read_spellings(
+        self, requests: Sequence[Sequence[Condition]], bytes_max: int, deadline_s: float
+    ) -> Iterator[list[JsonObject]]:
+        """Yield the pages of requests that differ only in spelling, with each row only once.
+
+        An upstream returns either all rows with the same stored spelling, or none of them.
+        """
+        names = [each.field.name for each in requests[0] if each.operator == "in"]
+        seen: set[str] = set()
+        for sent in requests:
+            earlier = frozenset(seen)
+            for rows in self._read_pages(sent, bytes_max, deadline_s):
+                keys = [repr([self._get_value(row, name, {}) for name in names]) for row in rows]
+                seen.update(keys)
+                yield [row for row, key in zip(rows, keys, strict=True) if key not in earlier]
 
     def _read_pages(
         self, sent: Sequence[Condition], bytes_max: int, deadline_s: float
@@ -461,8 +478,24 @@ def _fold(field: SourceField, value: object) -> object:
     return "".join(letter for letter in decomposed if not unicodedata.combining(letter))
 
 
+def _decode(body: bytes, charset: str | None) -> str:
+    """Decode JSON in its declared charset, or else as Unicode (RFC 8259 §8.1).
+
+    Many servers declare Latin-1 by default, so that applies only to text that is not Unicode. Other
+    charsets cannot be treated like this: 郑伟 in GBK is also valid UTF-8.
+    """
+    try:
+        codec = get_codec(charset or "utf-8")
+    except LookupError:
+        codec = "utf-8"
+    if codec.startswith("utf") or codec in ("ascii", "cp1252"):
+        with suppress(UnicodeDecodeError):
+            return body.decode(json.detect_encoding(body))
+    return body.decode(codec)
+
+
 def _parse_json(body: bytes, charset: str | None) -> Any:
-    """Parse JSON with exact numbers. It is Unicode (RFC 8259 §8.1), or else in `charset`."""
+    """Parse JSON with exact numbers."""
 
     def build_object(members: list[tuple[str, Any]]) -> JsonObject:
         if len(result := dict(members)) < len(members):
@@ -472,10 +505,7 @@ def _parse_json(body: bytes, charset: str | None) -> Any:
     def reject_constant(_: str) -> None:
         raise ValueError("JSON has no NaN and no infinity")
 
-    try:
-        text = body.decode(json.detect_encoding(body))
-    except UnicodeDecodeError:
-        text = body.decode(get_codec(charset or "utf-8"))
+    text = _decode(body, charset)
     return json.loads(
         text, parse_float=Decimal, parse_constant=reject_constant, object_pairs_hook=build_object
     )

@@ -7,7 +7,8 @@ meaning of a request is never sent.
 import json
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import product
 from typing import Any, Literal
@@ -137,8 +138,7 @@ class RequestTemplate:
                 choices.setdefault((name, operator), [Condition(source_field, operator, value)])
         if missing := sorted(name for name in self.required if (name, "in") not in choices):
             raise QueryRefused(f"this dataset needs a condition = or in on {', '.join(missing)}")
-        if math.prod(map(len, choices.values())) > REQUESTS_MAX:
-            raise QueryRefused(f"the query needs over {REQUESTS_MAX} requests; list fewer values")
+        _check_request_count(math.prod(map(len, choices.values())))
         return list(product(*choices.values()))
 
     def build(self, conditions: Sequence[Condition]) -> Request:
@@ -206,6 +206,45 @@ class RequestTemplate:
         parts = [f"({fixed[parameter]})"] if fixed.get(parameter) else []
         parts += [_write_comparison(self._syntax, name, condition) for name, condition in terms]
         return [(parameter, " and ".join(parts))]
+
+
+def add_spellings(
+    plan: Sequence[tuple[Condition, ...]], spellings: Sequence[str], *, excluded: Collection[str]
+) -> list[list[tuple[Condition, ...]]]:
+    """Return each entry of a plan, followed by its repetitions with text as the query spells it.
+
+    Conditions are in NFC, in which an upstream may not find the very text that it has returned.
+
+    Args:
+        spellings: See `Query`.
+        excluded: The fields whose values must be sent only in NFC.
+
+    Raises:
+        QueryRefused: There are too many requests.
+    """
+    by_normal_form = defaultdict(list)
+    for text in dict.fromkeys(spellings):
+        by_normal_form[normalize_text(text)].append(text)
+
+    def list_choices(condition: Condition) -> list[Condition]:
+        if condition.operator != "in" or condition.field.name in excluded:
+            return [condition]
+        texts = [text for value in condition.value for text in by_normal_form[value]]
+        return [condition, *(condition._replace(value=(text,)) for text in texts)]
+
+    groups = []
+    count = 0
+    for entry in plan:
+        choices = [list_choices(condition) for condition in entry]
+        count += math.prod(map(len, choices))
+        _check_request_count(count)
+        groups.append(list(product(*choices)))
+    return groups
+
+
+def _check_request_count(count: int) -> None:
+    if count > REQUESTS_MAX:
+        raise QueryRefused(f"the query needs over {REQUESTS_MAX} requests; list fewer values")
 
 
 def _write_comparison(syntax: str, name: str, condition: Condition) -> str:
