@@ -8,7 +8,7 @@ string is validated by the patterns that lookups use, and taken apart.
 import re
 import unicodedata
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from decimal import Decimal
 from functools import cache
@@ -32,16 +32,18 @@ from node.sources.coercion import (
 from node.sources.file_filters import INTEGER_TYPES
 from node.sources.file_tables import quote_literal
 from node.sources.locale_formats import GROUPED, ISO_8601, PATTERNS, Notation
+from node.sources.parquet_files import PRINTED_TYPES
 from node.sources.snapshots import SnapshotColumn
 
 TIMESTAMPTZ = "TIMESTAMP WITH TIME ZONE"
+ZONED_TYPES = (TIMESTAMPTZ, "TIMESTAMPTZ_NS")
 
 _WHITESPACE = "".join(filter(str.isspace, map(chr, range(0x3001))))
 """The characters that `str.strip` removes."""
 
 _NUMBER_TYPES = f"{INTEGER_TYPES.pattern}|DECIMAL.*|FLOAT|DOUBLE"
 _SUPPORTED_TYPES = {
-    "text": f"VARCHAR|UUID|{INTEGER_TYPES.pattern}",
+    "text": f"VARCHAR|{PRINTED_TYPES}|{INTEGER_TYPES.pattern}",
     "integer": f"VARCHAR|{_NUMBER_TYPES}",
     "decimal": f"VARCHAR|{_NUMBER_TYPES}",
     "boolean": f"VARCHAR|BOOLEAN|{_NUMBER_TYPES}",
@@ -82,6 +84,13 @@ def can_cast(field: SourceField, column: SnapshotColumn) -> bool:
     return re.fullmatch(_SUPPORTED_TYPES[field.type], column.type) is not None
 
 
+def widen_float(column: SnapshotColumn) -> SnapshotColumn:
+    """Read a FLOAT as a DOUBLE with the shortest decimal that identifies it. Keep other types."""
+    if column.type != "FLOAT":
+        return column
+    return replace(column, sql=f"CAST(CAST({column.sql} AS VARCHAR) AS DOUBLE)", type="DOUBLE")
+
+
 def build_cast(
     field: SourceField,
     column: SnapshotColumn,
@@ -90,10 +99,9 @@ def build_cast(
     may_be_rounded: bool = False,
 ) -> Cast:
     """Translate `Notations.convert` for a column that `can_cast` accepts."""
-    if column.type == "UUID":
+    if re.fullmatch(PRINTED_TYPES, column.type):
         column = SnapshotColumn(f"CAST({column.sql} AS VARCHAR)")
-    elif column.type == "FLOAT":  # the shortest decimal that identifies the 32-bit value
-        column = SnapshotColumn(f"CAST(CAST({column.sql} AS VARCHAR) AS DOUBLE)", "DOUBLE")
+    column = widen_float(column)
     raw = column.sql
     text = raw if column.type == "VARCHAR" else f"CAST({raw} AS VARCHAR)"
     is_null = f"{raw} IS NULL"
@@ -112,7 +120,7 @@ def build_cast(
         is_placeholder = f"if({found}, {_strip(spelled)} IN ({_list(null_values)}), false)"
         is_null += f" OR {is_placeholder}"
         value = f"if({is_placeholder}, NULL, {value})"
-    has_zone = str(column.type == TIMESTAMPTZ)
+    has_zone = str(column.type in ZONED_TYPES)
     if column.type == "VARCHAR":
         has_zone = rf"regexp_matches({raw}, '\d[Tt ]+\d+([:.,].*| ?)[Z+-]')"
     return Cast(f"({is_null})", value, has_zone)
@@ -169,6 +177,8 @@ def _compare_timestamp(operator: str, operand: str) -> str:
 def _from_native(field: SourceField, raw: str, column_type: str) -> str:
     is_integer = re.fullmatch(INTEGER_TYPES.pattern, column_type)
     text = f"CAST({raw} AS VARCHAR)"
+    if column_type == "DOUBLE":  # the cast prints some large powers of two doubled, such as 2**81
+        text = f"if(abs({raw}) < 1e21, {text}, CAST(to_json({raw}) AS VARCHAR))"
     match field.type, column_type:
         case "text", _:
             return text
@@ -221,11 +231,13 @@ def _to_text(field: SourceField, raw: str, *, may_be_rounded: bool) -> str:
 def _normalize_text(raw: str) -> str:
     """Translate `normalize_text`."""
     has_long_marks = f"if(strlen({raw}) > {2 * MARKS_MAX}, {_has_long_marks(raw)}, false)"
-    # `nfc_normalize` stops at a NUL.
-    parts = f"[nfc_normalize(part) FOR part IN string_split({raw}, chr(0))]"
+    # `nfc_normalize` stops at a NUL, and drops U+11A7 after a syllable. Neither ever combines.
+    mishandled = r"\x00\x{11A7}"
+    split = f"regexp_extract_all({raw}, '[{mishandled}]|[^{mishandled}]+')"
+    parts = f"[nfc_normalize(part) FOR part IN {split}]"
     return (
         f"CASE WHEN strlen({raw}) = length({raw}) OR {has_long_marks} THEN {raw} "
-        f"WHEN contains({raw}, chr(0)) THEN array_to_string({parts}, chr(0)) "
+        f"WHEN regexp_matches({raw}, '[{mishandled}]') THEN array_to_string({parts}, '') "
         f"ELSE nfc_normalize({raw}) END"
     )
 

@@ -326,6 +326,7 @@ def unicode_variants(texts: Iterable[str]) -> tuple[list[str], bool]:
         is_plain = text.isascii() and not _ASCII_WITH_VARIANTS.intersection(text)
         if is_plain or has_long_marks(text):
             variants.append(text)
+            complete = complete and is_plain
             continue
         limit = max(1, min(VARIANTS_MAX, budget // len(text)))
         equivalents = _canonical_equivalents(text, limit)

@@ -890,7 +890,9 @@ def _has_non_ascii(dialect: str, column: Any) -> Any:
         pattern: Any = sqlalchemy.literal_column(r"'[^\x01-\x7f]'")
         return _binary_collated(dialect, column, "text").op("~")(pattern)
     if dialect == "sqlite":
-        return column.op("GLOB")(sqlalchemy.literal_column("'*[^\x01-\x7f]*'"))
+        nul_offset = sqlalchemy.func.instr(column, sqlalchemy.literal_column("char(0)"))
+        matches = column.op("GLOB")(sqlalchemy.literal_column("'*[^\x01-\x7f]*'"))
+        return sqlalchemy.or_(matches, nul_offset)  # GLOB stops at a NUL
     return sqlalchemy.func.octet_length(_utf8(column)) != sqlalchemy.func.char_length(column)
 
 

@@ -17,7 +17,7 @@ import codecs
 import re
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from itertools import chain
@@ -27,7 +27,15 @@ import duckdb
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from node.sources.base import Row, Source, SourceDataError, SourceUnavailable, required_fields
-from node.sources.casts import TIMESTAMPTZ, Cast, build_cast, build_match, can_cast
+from node.sources.casts import (
+    TIMESTAMPTZ,
+    ZONED_TYPES,
+    Cast,
+    build_cast,
+    build_match,
+    can_cast,
+    widen_float,
+)
 from node.sources.copy_runner import CopyRunner
 from node.sources.snapshots import CsvSnapshot, FileSnapshot, Snapshot, SnapshotColumn
 
@@ -146,6 +154,9 @@ def write_export(
         if time.monotonic() > deadline_s:
             raise SourceUnavailable(f"{source.name}: the export timed out", cause="timeout")
 
+    def stream(subset: Sequence[SourceField]) -> Generator[Row, None, None]:
+        return source.stream_snapshot(fields=subset, query=query, timeout_s=timeout_s)
+
     def run(runner: CopyRunner, plan: _Plan) -> int:
         select = _build_select(plan, file_format)
         return runner.copy(select, _OPTIONS[file_format], plan.chunks, write)
@@ -162,9 +173,8 @@ def write_export(
             ) as runner,
         ):
             if snapshot is None or not _is_supported(snapshot, required):
-                rows = source.stream_snapshot(fields=fields, query=query, timeout_s=timeout_s)
-                with closing(rows):
-                    return run(runner, _plan_stream(rows, fields, runner.input_path, check))
+                with _open_stream(stream, fields, file_format, runner.input_path, check) as plan:
+                    return run(runner, plan)
             if isinstance(snapshot, CsvSnapshot):
                 return run(runner, _plan_bulk(snapshot, fields, query, runner.input_path))
             return run(runner, _plan_file(snapshot, fields, query, runner, file_format))
@@ -216,11 +226,11 @@ def _plan_file(
     columns: dict[str, _Column] = {}
     unmeasured: list[str] = []
     for field in fields:
-        cast, declared = casts[field.name], snapshot.columns[field.name]
+        cast, declared = casts[field.name], widen_float(snapshot.columns[field.name])
         column = _Column(field, cast)
         if field.type == "timestamp":
             first = f"SELECT {cast.has_zone} FROM {rows} AND NOT {cast.is_null} LIMIT 1"
-            (has_zone,) = runner.fetch_row(first) or (declared.type == TIMESTAMPTZ,)
+            (has_zone,) = runner.fetch_row(first) or (declared.type in ZONED_TYPES,)
             column = replace(column, has_zone=has_zone)
         elif field.type == "decimal" and re.match("DECIMAL|DOUBLE", declared.type):
             column = replace(column, decimal_type=declared.type, native=declared.sql)
@@ -287,11 +297,59 @@ def _plan_bulk(
     return _Plan(rows, [columns[field.name] for field in fields], chunks)
 
 
+@contextmanager
+def _open_stream(
+    stream: Callable[[Sequence[SourceField]], Generator[Row, None, None]],
+    fields: Sequence[SourceField],
+    file_format: FileFormat,
+    path: str,
+    check: Callable[[], None],
+) -> Iterator[_Plan]:
+    """Provide the plan for a source that is read row by row.
+
+    Parquet declares before the first row whether a column has a time zone. If the first rows do not
+    show that, those columns are searched for a value, and the export starts again.
+    """
+    with closing(stream(fields)) as rows:
+        plan = _plan_stream(rows, fields, path, check, zones={})
+        timestamps = [column for column in plan.columns if column.field.type == "timestamp"]
+        undecided = [column.field for column in timestamps if column.has_zone is None]
+        if file_format == "csv" or not undecided:
+            yield plan
+            return
+    with closing(stream(undecided)) as rows:
+        zones = _find_time_zones(rows, undecided, check)
+    zones |= {each.field.name: each.has_zone for each in timestamps if each.has_zone is not None}
+    with closing(stream(fields)) as rows:
+        yield _plan_stream(rows, fields, path, check, zones=zones)
+
+
+def _find_time_zones(
+    rows: Iterable[Row], fields: Sequence[SourceField], check: Callable[[], None]
+) -> dict[str, bool]:
+    """Return whether each field's first timestamp has a time zone, or False if all are null."""
+    found: dict[str, bool] = {}
+    for row in rows:
+        check()
+        for field, value in zip(fields, row, strict=True):
+            if value is not None:
+                found.setdefault(field.name, str(value).endswith("+00:00"))
+        if len(found) == len(fields):
+            break
+    return {field.name: found.get(field.name, False) for field in fields}
+
+
 def _plan_stream(
-    rows: Iterator[Row], fields: Sequence[SourceField], path: str, check: Callable[[], None]
+    rows: Iterator[Row],
+    fields: Sequence[SourceField],
+    path: str,
+    check: Callable[[], None],
+    *,
+    zones: Mapping[str, bool],
 ) -> _Plan:
-    """Plan the export of canonical rows, choosing the types from the first ones."""
+    """Plan the export of canonical rows, choosing the types from the first ones or from `zones`."""
     first_rows = list(_take(rows, LOOKAHEAD_BYTES, check))
+    has_all_rows = sum(len(line) for _, line in first_rows) < LOOKAHEAD_BYTES
     columns = []
     for index, field in enumerate(fields):
         cell = f"c{index}"
@@ -300,6 +358,8 @@ def _plan_stream(
         seen = [str(row[index]) for row, _ in first_rows if row[index] is not None]
         if field.type == "timestamp" and seen:
             column = replace(column, has_zone=seen[0].endswith("+00:00"))
+        elif field.type == "timestamp":
+            column = replace(column, has_zone=False if has_all_rows else zones.get(field.name))
         elif field.type == "decimal" and seen:
             column = replace(column, decimal_type=_choose_decimal_type(seen))
         columns.append(column)

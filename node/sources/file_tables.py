@@ -90,6 +90,7 @@ UNSUPPORTED_TYPES = {
         "has times of type INT96, which have no defined time zone; write it as TIMESTAMP_MICROS "
         "(in Spark: spark.sql.parquet.outputTimestampType)"
     ),
+    "NESTED": "has objects or arrays; write each of their values in a column of its own",
 }
 """The types of columns that cannot be read, each with the reason and the remedy."""
 

@@ -10,13 +10,16 @@ from contracts.catalogue import FieldType
 from node.sources.file_filters import INTEGER_TYPES
 from node.sources.file_tables import DIGITS_MAX, FileHandle, FileTable, quote_literal
 
+PRINTED_TYPES = r'ENUM.*|UUID|JSON|TIME(_NS| WITH TIME ZONE)?|"NULL"'
+"""A pattern for the types that are served as text, as DuckDB prints them."""
+
 _FIELD_TYPES: dict[str, FieldType] = {
     INTEGER_TYPES.pattern: "integer",
     r"DECIMAL.*|FLOAT|DOUBLE": "decimal",
     "BOOLEAN": "boolean",
     "DATE": "date",
     "TIMESTAMP.*": "timestamp",
-    r"VARCHAR|ENUM.*|UUID|TIME": "text",
+    f"VARCHAR|{PRINTED_TYPES}": "text",
 }
 
 
@@ -51,6 +54,9 @@ def open_parquet(connection: duckdb.DuckDBPyConnection, handle: FileHandle) -> F
     if "file_row_number" in map(str.casefold, names):  # the name is taken: use a slower method
         rows = f"(FROM read_parquet({arguments}) SELECT *, row_number() OVER () - 1)"
     types = connection.execute(f"DESCRIBE FROM {rows}").fetchall()
+    for index, (_, declared, *_) in enumerate(types):
+        if declared.endswith("]") or declared.startswith(("STRUCT", "MAP")):
+            unsupported[index] = "NESTED"
     columns = ", ".join(f"c{index}" for index in range(len(names)))
     return FileTable(
         tuple(names),

@@ -8,6 +8,8 @@ and None. They never come from the product's conversions. Numbers are compared b
 timestamps by instant, but text by code point. No refusal is tolerated unless a test expects it.
 """
 
+from __future__ import annotations
+
 import json
 import re
 import tempfile
@@ -226,9 +228,14 @@ def _read_parquet(content: bytes, fields: Sequence[SourceField]) -> list[Sequenc
         file.write(content)
         file.flush()
         table = get_plain_duckdb().read_parquet(file.name)
+        columns = []
         for field, declared in zip(fields, table.types, strict=True):
             assert re.fullmatch(_PARQUET_TYPES[field.type], str(declared)), (field.name, declared)
-        return [table.columns, *table.select("COLUMNS(*)::VARCHAR").fetchall()]
+            # DuckDB misprints some doubles, so Python formats them.
+            columns.append(f'"{field.name}"' + ("" if str(declared) == "DOUBLE" else "::VARCHAR"))
+        rows = table.select(", ".join(columns)).fetchall()
+        texts = [[None if value is None else str(value) for value in row] for row in rows]
+        return [table.columns, *texts]
 
 
 @cache
