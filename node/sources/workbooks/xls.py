@@ -24,6 +24,15 @@ _AGGREGATE = re.compile(
 )
 """The tokens of a formula that aggregates one range (§2.5.198)."""
 
+_ADDITION = re.compile(
+    rb"""
+    (?:[\x24\x44] | (?P<relative>[\x2c\x4c])) .. (?P<left>.) (?P<flags>.)  # PtgRef or PtgRefN
+    (?:[\x24\x44\x2c\x4c] .. (?P=left) . \x03)+                            # another, and PtgAdd
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+"""The tokens of a formula that adds cells of one column."""
+
 _COLUMN_IS_RELATIVE = 0x40
 
 
@@ -83,19 +92,23 @@ class XlsWorkbook:
             return
         stream, offset = self._book.mem, self._book._sh_abs_posn[index]
         kind = row = column = 0
+        tokens = b""
+        shared: dict[bytes, bytes] = {}  # by the token that refers to it
         while kind != _EOF:
             kind, size = struct.unpack_from("<HH", stream, offset)
             record = stream[offset + 4 : offset + 4 + size]
             offset += 4 + size
             if kind == _FORMULA:  # §2.4.127
                 row, column = struct.unpack_from("<HH", record)
-                yield row, column, record[22:]
+                tokens = record[22:]
+                yield row, column, shared.get(tokens, tokens)
             elif kind == _SHARED_FORMULA:  # §2.4.260: it follows the first cell that uses it
-                yield row, column, record[10:]
+                shared[tokens] = record[10:]
+                yield row, column, shared[tokens]
 
 
 def _is_total(tokens: bytes, column: int) -> bool:
-    match = _AGGREGATE.fullmatch(tokens)
+    match = _AGGREGATE.fullmatch(tokens) or _ADDITION.fullmatch(tokens)
     if match is None:
         return False
     is_offset = match["relative"] and ord(match["flags"]) & _COLUMN_IS_RELATIVE

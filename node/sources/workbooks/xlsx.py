@@ -50,10 +50,11 @@ class XlsxWorkbook:
     def read(self, name: str) -> Sheet:
         """Read one of the sheets."""
         sheet, row = Sheet(), -1
+        shared_totals: set[str] = set()
         for tag, element in self._iter_elements(self._parts[name], "row", "col", "mergeCell"):
             if tag == "row":
                 row = int(element.get("r", row + 2)) - 1
-                self._read_row(sheet, row, element)
+                self._read_row(sheet, row, element, shared_totals)
             elif tag == "mergeCell":
                 sheet.merged.append(_parse_area(element.attrib["ref"]))
             elif _is_hidden(element, "width"):
@@ -66,7 +67,7 @@ class XlsxWorkbook:
                     sheet.totals.setdefault(area.rows[-1], area.columns[0])
         return sheet
 
-    def _read_row(self, sheet: Sheet, row: int, element: Element) -> None:
+    def _read_row(self, sheet: Sheet, row: int, element: Element, shared_totals: set[str]) -> None:
         if row < 0:
             raise ValueError("rows are numbered from 1")
         if _is_hidden(element, "ht"):
@@ -75,9 +76,12 @@ class XlsxWorkbook:
         for cell in element.findall(f"{namespace}c"):
             letters = cell.get("r", "").rstrip("0123456789")
             column = parse_column(letters) if letters else column + 1
-            formula = cell.findtext(f"{namespace}f")
-            if formula and is_total(formula, row, column):
-                sheet.totals.setdefault(row, column)
+            formula = cell.find(f"{namespace}f")
+            if formula is not None:
+                group = formula.get("si")  # only the first cell of a shared formula has its text
+                if group in shared_totals or is_total(formula.text or "", row, column):
+                    sheet.totals.setdefault(row, column)
+                    shared_totals.update([group] if group else [])
             sheet.put(row, column, self._read_cell(cell, namespace, formula is not None))
 
     def _read_cell(self, cell: Element, namespace: str, has_formula: bool) -> Cell:

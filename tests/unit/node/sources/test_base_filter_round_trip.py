@@ -554,7 +554,7 @@ def test_json_file(tmp_path: Path, in_depth: bool) -> None:
 
 @DEPTHS
 def test_spreadsheet(tmp_path: Path, in_depth: bool) -> None:
-    """XLS and ODS files differ only in how calamine parses them."""
+    """XLS and ODS files differ only in how they are parsed."""
     table: dict[str, list[Any]] = {
         "text": TEXTS[2:],
         "integer": [38001010001, "5", *map(int, INTEGERS)],

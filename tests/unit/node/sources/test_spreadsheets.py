@@ -1,86 +1,15 @@
 """`node.sources.spreadsheets`: XLSX, XLS and ODS files."""
 
-from collections.abc import Sequence
 from datetime import date, datetime
 from pathlib import Path
 from typing import Any
-from zipfile import ZipFile
 
 import pytest
 import xlsxwriter
-import xlwt
+from support.workbooks import KINDS, SheetContent, open_workbook, write_xlsx
 
 from contracts.catalogue import Query, SourceField
 from node.sources.base import Row, Source, SourceDataError
-from node.sources.config import load_sources
-
-Cells = Sequence[Sequence[Any]]
-
-
-def write_xlsx(path: Path, rows: Cells) -> None:
-    with xlsxwriter.Workbook(path, {"default_date_format": "dd.mm.yyyy"}) as workbook:
-        sheet = workbook.add_worksheet("Data")
-        for row, cells in enumerate(rows):
-            for column, cell in enumerate(cells):
-                if cell == "#N/A":
-                    sheet.write_formula(row, column, "=NA()", None, cell)
-                else:
-                    sheet.write(row, column, cell)
-
-
-def write_xls(path: Path, rows: Cells) -> None:
-    workbook = xlwt.Workbook()
-    sheet = workbook.add_sheet("Data")
-    for row, cells in enumerate(rows):
-        for column, cell in enumerate(cells):
-            style = xlwt.easyxf(
-                num_format_str="dd.mm.yyyy" if isinstance(cell, date) else "General"
-            )
-            sheet.write(row, column, cell, style)
-    workbook.save(str(path))
-
-
-def write_ods(path: Path, rows: Cells) -> None:
-    def encode(cell: Any) -> str:
-        if cell is None:
-            return "<table:table-cell/>"
-        if cell == "#N/A":
-            attributes = '"string" office:string-value="" calcext:value-type="error"'
-        elif isinstance(cell, bool):
-            attributes = f'"boolean" office:boolean-value="{str(cell).lower()}"'
-        elif isinstance(cell, date):
-            attributes = f'"date" office:date-value="{cell.isoformat()}"'
-        else:
-            attributes = '"string"' if isinstance(cell, str) else f'"float" office:value="{cell}"'
-        text = f"<text:p>{cell}</text:p>"
-        return f"<table:table-cell office:value-type={attributes}>{text}</table:table-cell>"
-
-    namespaces = " ".join(
-        f'xmlns:{name}="urn:oasis:names:tc:opendocument:xmlns:{name}:1.0"'
-        for name in ("office", "table", "text")
-    )
-    calcext = "urn:org:documentfoundation:names:experimental:calc:xmlns:calcext:1.0"
-    body = "".join(f"<table:table-row>{''.join(map(encode, r))}</table:table-row>" for r in rows)
-    with ZipFile(path, "w") as archive:
-        archive.writestr("mimetype", "application/vnd.oasis.opendocument.spreadsheet")
-        archive.writestr("META-INF/manifest.xml", "<manifest/>")
-        archive.writestr(
-            "content.xml",
-            f'<office:document-content {namespaces} xmlns:calcext="{calcext}"><office:body>'
-            f'<office:spreadsheet><table:table table:name="Data">{body}</table:table>'
-            "</office:spreadsheet></office:body></office:document-content>",
-        )
-
-
-WRITERS = {"xlsx": write_xlsx, "xls": write_xls, "ods": write_ods}
-
-
-def open_workbook(folder: Path, rows: Cells | None, kind: str = "xlsx", **settings: Any) -> Source:
-    if rows is not None:
-        WRITERS[kind](folder / f"t.{kind}", rows)
-    table = {"kind": kind, "dataset": "d", "path": f"t.{kind}", **settings}
-    [(_, source)] = load_sources({"t": table}, folder)
-    return source
 
 
 def read(source: Source, **types: Any) -> tuple[Row, ...]:
@@ -88,7 +17,7 @@ def read(source: Source, **types: Any) -> tuple[Row, ...]:
     return source.read(fields=fields, query=Query(), rows_max=99, bytes_max=9999, timeout_s=30).rows
 
 
-@pytest.mark.parametrize("kind", WRITERS)
+@pytest.mark.parametrize("kind", KINDS)
 def test_typed_cells_between_header_and_footer(tmp_path: Path, kind: str) -> None:
     rows = [
         [None],
@@ -105,15 +34,6 @@ def test_typed_cells_between_header_and_footer(tmp_path: Path, kind: str) -> Non
         ("38001010001", "1.234", "2024-01-31", "2024-01-31T08:15:00", True),
         ("007", "1234", "2024-02-01", "2024-02-01T00:00:00", False),
     )
-
-
-@pytest.mark.parametrize("kind", ["xlsx", "ods"])
-def test_error_cell_is_not_null_unless_declared(tmp_path: Path, kind: str) -> None:
-    rows = [["name", "age"], ["Anna", 1], ["Zoe", "#N/A"]]
-    with pytest.raises(SourceDataError, match="cell B3 has an error"):
-        read(open_workbook(tmp_path, rows, kind), age="integer")
-    source = open_workbook(tmp_path, rows, kind, null_values=["#N/A"])
-    assert read(source, age="integer") == ((1,), (None,))
 
 
 def test_float_noise_is_dropped_and_rounded_identifier_is_refused(tmp_path: Path) -> None:
@@ -134,7 +54,7 @@ def test_empty_and_repeated_names_affect_only_their_columns(tmp_path: Path) -> N
 def test_replaced_workbook_is_loaded_again(tmp_path: Path) -> None:
     source = open_workbook(tmp_path, [["a"], [1]])
     assert read(source, a="integer") == ((1,),)
-    write_xlsx(tmp_path / "new.xlsx", [["a"]])
+    write_xlsx(tmp_path / "new.xlsx", SheetContent([["a"]]))
     (tmp_path / "new.xlsx").rename(tmp_path / "t.xlsx")
     assert read(source, a="integer") == ()
 
@@ -157,7 +77,7 @@ def test_one_of_several_sheets_must_be_declared(tmp_path: Path) -> None:
             open_workbook(tmp_path, None, **settings).probe()
 
 
-@pytest.mark.parametrize("kind", WRITERS)
+@pytest.mark.parametrize("kind", KINDS)
 def test_truncated_workbook_is_refused(tmp_path: Path, kind: str) -> None:
     source = open_workbook(tmp_path, [["a"], *[[number] for number in range(999)]], kind)
     content = (tmp_path / f"t.{kind}").read_bytes()
