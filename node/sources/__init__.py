@@ -16,6 +16,7 @@ before releasing it.
 | titles, notes and totals around a table           | `layouts`                               |
 | CSV and JSON files                                | `csv_files`, `json_files`               |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |
+| locate rows in JSON; read and check a sheet       | `json_documents`, `workbooks`           |
 | HTTP APIs                                         | `http`, `http_requests`, `pagination`   |
 | REST and SOAP services, which are not tables      | `service`                               |
 | export a whole table as Parquet or CSV            | `export`, `snapshots`                   |

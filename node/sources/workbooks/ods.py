@@ -110,6 +110,8 @@ def _read_cell(element: Element, *, has_formula: bool) -> Cell:
     if is_error or (has_formula and _ERROR.fullmatch(shown)):
         return to_error(shown)
     match kind:
+        case "float" if shown in ("TRUE", "FALSE"):  # how LibreOffice saves a comparison
+            return shown == "TRUE"
         case "float" | "percentage" | "currency" if value := element.get(f"{_OFFICE}value"):
             return _to_number(float(value), shown)
         case "boolean" if value := element.get(f"{_OFFICE}boolean-value"):

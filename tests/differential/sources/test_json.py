@@ -3,11 +3,12 @@
 import json
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from support.source_values import (
@@ -22,7 +23,7 @@ from support.source_values import (
     with_codes,
 )
 
-from node.drafting.file_settings import open_source, suggest_settings
+from node.drafting.file_settings import create_source, suggest_settings
 from node.sources.base import Source
 
 WRAPPERS = (
@@ -37,7 +38,7 @@ def open_json(content: bytes, **columns: str) -> Iterator[Source]:
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "register").write_bytes(content)
         settings = suggest_settings({"dataset": "d", "path": "register"}, Path(folder)).settings
-        with open_source({**settings, "columns": columns}, Path(folder)) as source:
+        with closing(create_source({**settings, "columns": columns}, Path(folder))) as source:
             yield source
 
 

@@ -136,7 +136,7 @@ def test_ods_whitespace_comments_and_durations(tmp_path: Path) -> None:
     duration = OdsCell('office:value-type="time" office:time-value="PT36H00M00.25S"')
     untyped = OdsCell("", "<text:p>x</text:p>")
     pairs = [(text, "a  b\tc\nd"), (duration, "36:00:00.250000"), (untyped, "x")]
-    check_column(tmp_path, "ods", pairs)
+    check_column(tmp_path, "ods", [*pairs, (Formatted(1, "General", "TRUE"), "true")])
 
 
 @each_kind
