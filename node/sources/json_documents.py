@@ -60,12 +60,12 @@ def read_documents(path: Path) -> list[Raw]:
 
 def is_object(value: Raw) -> bool:
     """Return whether a value is a JSON object."""
-    return memoryview(value)[:1] == b"{"
+    return memoryview(value)[0] == ord("{")
 
 
 def is_array(value: Raw) -> bool:
     """Return whether a value is a JSON array."""
-    return memoryview(value)[:1] == b"["
+    return memoryview(value)[0] == ord("[")
 
 
 def get_items(value: Raw) -> list[Raw]:

@@ -2,7 +2,7 @@
 
 1. No value is merged across several of its rows or columns.
 2. No row is hidden.
-3. Each column with values has a name, except for a first column of row labels.
+3. Each column with values has a name in one row, except for a first column of row labels.
 4. No second table is beside or below it.
 
 A hidden column and an unreadable cell block only their column. Titles and notes are not checked.
@@ -51,6 +51,7 @@ class Grid:
             )
         if self._header is not None:
             self._check_names(self._header)
+            self._check_second_heading()
             self._check_beside(self._header)
             self._check_below(self._header)
 
@@ -103,6 +104,25 @@ class Grid:
                     f"{name_cell(header, column)}, or skip all headings with header_lines and set "
                     "column_names"
                 )
+
+    def _check_second_heading(self) -> None:
+        """Refuse a first row of text, such as units, above columns that have only figures."""
+        rows = [self._sheet.rows[row] for row in self._rows]
+        if len(rows) < 2 or not all(isinstance(cell, str) for cell in rows[0]):
+            return
+        first, *others = rows
+        headings = {}
+        for column in self.columns:
+            if self._is_filled(self._rows[0], column):
+                types = {type(cells[column]) for cells in others if cells[column] != ""}
+                if types and str not in types:
+                    headings[column] = str(first[column])
+        words = set(filter(_WORD.search, headings.values()))  # a single one may be a placeholder
+        if len(words) > 1 or (headings and first[self.columns[0]] == ""):
+            raise InvalidFile(
+                f"cell {name_cell(self._rows[0], min(headings))} seems to be in a second row of "
+                "headings; skip all headings with header_lines and set column_names"
+            )
 
     def _check_beside(self, header: int) -> None:
         """Accept an empty column as a spacer, unless its sides end apart or start with one name."""

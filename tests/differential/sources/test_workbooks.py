@@ -149,6 +149,7 @@ def test_ods_whitespace_comments_and_durations(tmp_path: Path) -> None:
         ([NAMES, ["a", 1, None, "Mueller"]], "D2 is in a column without a name"),
         ([[*NAMES, None, "x", "y"], ["a", 1, None, "b", 2], ["c", 3]], "D1 .* second table"),
         ([NAMES, *ROWS, [], ["Towns"], ["town", "area"], ["c", 3]], "A6 .* second table"),
+        ([NAMES, [None, "km2"], *ROWS], "B2 .* second row of headings"),
         ([NAMES, *ROWS, NAMES, ["c", 3]], "A4 .* second table"),
         ([NAMES, *ROWS, [None, Formula("SUM(B2:B3)", 3)]], "B4 is a total"),
         ([NAMES, *ROWS, ["North", Formula("B2+B3", 3)]], "B4 is a total"),
