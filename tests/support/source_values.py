@@ -10,6 +10,7 @@ timestamps by instant, but text by code point. No refusal is tolerated unless a 
 
 from __future__ import annotations
 
+import atexit
 import json
 import re
 import tempfile
@@ -243,6 +244,7 @@ def get_plain_duckdb() -> duckdb.DuckDBPyConnection:
     """Return a shared database that has none of the product's settings or expressions."""
     database = duckdb.connect(config={"threads": 1, "enable_external_file_cache": False})
     database.execute("SET TimeZone = 'UTC'")
+    atexit.register(get_plain_duckdb.cache_clear)  # or DuckDB reports a leak
     return database
 
 
