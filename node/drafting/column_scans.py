@@ -4,6 +4,7 @@ DuckDB groups the values by whatever could change the outcome of drafting, such 
 their digits. So a column gets the same type wherever its odd value is, in bounded memory.
 """
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -16,26 +17,21 @@ from node.sources.locale_formats import DATES, PATTERNS, TIME
 GROUPS_MAX = 200_000
 """Maximum number of groups in a column. A century of dates has 36,525."""
 
-SAMPLE_VALUES = 100
-"""Number of a column's first values that are returned in any case."""
+SAMPLE_LINES = 100
+"""Number of lines at the start whose values are returned in any case."""
 
 _DATE = "|".join(PATTERNS[notation].partition(TIME)[0] for notation in DATES)
 
 _EXAMPLES = r"""
-    FROM (
-        FROM cells
-        SELECT trim(value, $whitespace) AS text, is_typed, number AS line
-        WHERE value IS NOT NULL
-    )
-    SELECT [arg_min(text, line), min(text), max(text)], min(line), is_typed
-    WHERE text <> ''
+    FROM cells
+    SELECT [min(value), max(value)], min(number), is_typed
+    WHERE value IS NOT NULL
     GROUP BY is_typed, CASE
-        WHEN line <= $sample OR list_contains($words, lower(text)) THEN text
-        WHEN regexp_full_match(text, $total) THEN 'total'
-        WHEN regexp_full_match(text, '[-+.,:/0-9eETZ ''’\x{a0}\x{202f}]+') THEN concat_ws('|',
-            translate(text, '012345678', '999999999'),
-            regexp_extract(text, $date),
-            regexp_extract(text, ':\d\d[.,\d]* ?([+-].*)', 1))
+        WHEN number <= $sample OR regexp_full_match(value, $words) THEN value
+        WHEN regexp_full_match(value, '[-+.,:/0-9eETZ''’\s\pZ]*') THEN concat_ws('|',
+            translate(value, '012345678', '999999999'),
+            if(regexp_matches(value, $date), left(ltrim(value), 10), ''),
+            regexp_matches(value, ':.*[+-][0:]*[1-9]'))
     END
     LIMIT $limit
 """
@@ -82,19 +78,22 @@ def find_examples(source: FileSource, field: str, words: Sequence[str] = ()) -> 
     Raises:
         SourceDataError, SourceUnavailable: The column cannot be read.
     """
+    known = "|".join(map(re.escape, (*PLACEHOLDERS, "true", "false", *words)))
     groups = source.query_column(
         field,
         _EXAMPLES,
-        whitespace=TRIMMED_CHARACTERS,
-        sample=SAMPLE_VALUES,
-        words=[each.lower() for each in (*PLACEHOLDERS, "true", "false", *words)],
-        total=TOTAL_PATTERN,
-        date=f"^({_DATE})",
+        sample=SAMPLE_LINES,
+        words=rf"(?i)[\s\pZ]*({known}|{TOTAL_PATTERN})[\s\pZ]*",
+        date=f"^ *({_DATE})",
         limit=GROUPS_MAX + 1,
     )
     if len(groups) > GROUPS_MAX:
         return []
-    return [Example(text, line, is_typed) for texts, line, is_typed in groups for text in {*texts}]
+    return [
+        Example(text, line, is_typed)
+        for extremes, line, is_typed in groups
+        for text in set(map(str.strip, extremes)) - {""}
+    ]
 
 
 def find_spellings(source: FileSource, field: str) -> list[str]:

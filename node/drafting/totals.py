@@ -54,6 +54,8 @@ def check_sum(outline: TableOutline, field: str, line: int | None) -> None:
 
 def check_final_rows(outline: TableOutline, field: str, values: Sequence[Example]) -> None:
     """Stop if a column of numbers or dates has other text, but only in its final rows."""
+    if infer_value_type({each.text for each in values}) != "text":
+        return
     text_lines = [
         each.line
         for each in values

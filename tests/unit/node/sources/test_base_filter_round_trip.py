@@ -39,7 +39,7 @@ from contracts.catalogue import (
     SourceField,
     normalize_text,
 )
-from node.drafting.datasets import read_cells
+from node.drafting.column_scans import find_examples
 from node.drafting.field_types import infer_value_type
 from node.sources.base import NO_NOTATIONS, Notations, Source, SourceDataError
 from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
@@ -127,9 +127,8 @@ def assert_round_trip(
     counts: Counter[str] = Counter()
     for column in source.describe():
         own_type = column.type
-        if own_type is None and isinstance(source, FileSource):
-            for cells in read_cells(source, [column.name]).values():
-                own_type = infer_value_type({cell.strip() for cell in cells} - {""})
+        if own_type is None and isinstance(source, FileSource) and column.native == "VARCHAR":
+            own_type = infer_value_type({each.text for each in find_examples(source, column.name)})
         if own_type == "text" and has_lookups:
             assert_every_spelling_is_found(source, column.name)
         for kind in TYPES if in_depth else (own_type or "text",):
