@@ -31,6 +31,9 @@ class Client:
     """Client for one node's HTTP API, authenticated with a bearer token.
 
     Request methods raise `CommandError` for network errors and error responses.
+
+    Attributes:
+        timeout_s: The timeout of each request, in seconds.
     """
 
     def __init__(self, url: str, token: str) -> None:
@@ -39,6 +42,7 @@ class Client:
         Raises:
             CommandError: The URL or the CA bundle is invalid.
         """
+        self.timeout_s = TIMEOUT_S
         self.url = url.rstrip("/").removesuffix("/v1")
         try:
             self._http = httpx2.Client(
@@ -124,7 +128,7 @@ class Client:
                 json=body,
                 content=content,
                 headers=headers,
-                timeout=TIMEOUT_S if content is None else None,
+                timeout=self.timeout_s if content is None else None,
             )
         except (ValueError, httpx2.InvalidURL) as error:
             raise CommandError(

@@ -154,6 +154,7 @@ class FileSourcePlan(SourcePlan):
 
     def _reload(self, client: Client) -> None:
         client.post(RELOAD_PATH)
+        client.timeout_s = CHECK_TIMEOUT_S  # the node loads the whole file
         try:
             client.get(f"/v1/sources/{self.name}")
         except CommandError as error:

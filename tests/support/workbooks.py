@@ -28,7 +28,7 @@ class Formatted(NamedTuple):
 
 
 class Formula(NamedTuple):
-    """A formula and its saved value. xlwt never saves one."""
+    """A formula and its saved value."""
 
     text: str
     value: float | None = None
@@ -107,8 +107,6 @@ def write_xls(path: Path, content: SheetContent) -> None:
         for column, cell in enumerate(cells):
             if cell == ERROR:
                 sheet.row(row).set_cell_error(column, "#N/A!")
-            elif isinstance(cell, Formula):
-                sheet.write(row, column, xlwt.Formula(cell.text))
             elif isinstance(cell, Formatted):
                 sheet.write(row, column, cell.value, xlwt.easyxf(num_format_str=cell.code))
             elif isinstance(cell, date):

@@ -151,14 +151,27 @@ def test_ods_whitespace_comments_and_durations(tmp_path: Path) -> None:
         ([NAMES, *ROWS, [], ["Towns"], ["town", "area"], ["c", 3]], "A6 .* second table"),
         ([NAMES, [None, "km2"], *ROWS], "B2 .* second row of headings"),
         ([NAMES, *ROWS, NAMES, ["c", 3]], "A4 .* second table"),
-        ([NAMES, *ROWS, [None, Formula("SUM(B2:B3)", 3)]], "B4 is a total"),
-        ([NAMES, *ROWS, ["North", Formula("B2+B3", 3)]], "B4 is a total"),
-        ([NAMES, ["North", Formula("SUBTOTAL(9,B3:B4)", 3)], *ROWS], "B2 is a total"),
     ],
 )
 def test_other_than_a_grid_is_refused(tmp_path: Path, kind: str, content: Any, reason: str) -> None:
     source = open_workbook(tmp_path, content, kind)
     check_refused(source, TEXT[:1], match=f"^(?!.*Mueller).*{reason}", routes=["query"])
+
+
+@pytest.mark.parametrize("kind", ["xlsx", "ods"])
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [
+        ([NAMES, *ROWS, [None, Formula("SUM(B2:B3)", 3)]], "B4 is a total"),
+        ([NAMES, *ROWS, ["North", Formula("B2+B3", 3)]], "B4 is a total"),
+        ([NAMES, ["North", Formula("SUBTOTAL(9,B3:B4)", 3)], *ROWS], "B2 is a total"),
+        ([NAMES, ["a", Formula("1+1")]], "B2 has a formula without a saved value"),
+    ],
+)
+def test_total_or_uncalculated_formula_is_refused(
+    tmp_path: Path, kind: str, content: Any, reason: str
+) -> None:
+    check_refused(open_workbook(tmp_path, content, kind), NUMBER, match=reason, routes=["query"])
 
 
 def test_totals_row_of_a_table_is_refused(tmp_path: Path) -> None:
@@ -174,7 +187,6 @@ def test_totals_row_of_a_table_is_refused(tmp_path: Path) -> None:
     ("content", "reason"),
     [
         ([NAMES, ["a", ERROR]], "B2 has an error"),
-        ([NAMES, ["a", Formula("1+1")]], "B2 has a formula without a saved value"),
         ([NAMES, ["a", 1234567890123456]], "B2 has a number that a spreadsheet rounded"),
         (SheetContent([NAMES, ["a", 1]], hidden_column=1), "B1 is hidden"),
     ],

@@ -138,7 +138,7 @@ def assert_round_trip(
                 assert kind != column.type, fault
                 reasons = ("published as", "ambiguous", "no one value", "a row has no column")
                 assert column.name in fault.message
-                assert any(reason in fault.message for reason in reasons)
+                assert any(reason in fault.message for reason in reasons), fault
                 counts["refused"] += 1
                 assert partial_query_fails(source, field), f"{source.name}: {field}"
                 continue
@@ -370,7 +370,7 @@ JSON = {
     "decimal": [*DECIMALS, "12345678901234567.89", "0.12345678901234567891", "1e3"],
     "boolean": ["true", "false"],
     "flag": ["1", "0"],
-    "number": ['"007"', '"7"', '"12"'],
+    "number": ['"+7"', '"7"', '"12"'],
     "date": [f'"{each}"' for each in DAYS],
     "timestamp": [f'"{each}"' for each in TIMES],
     "zoned": [f'"{each}Z"' for each in TIMES],
