@@ -18,7 +18,7 @@ import sqlalchemy
 from concordat_client import Client, Problem
 from demo.cluster import free_ports
 from faults.load import wait_for
-from support.databases import mariadb
+from support.databases import mariadb, mysql
 from support.dev_consortium import PURPOSE
 from support.source_values import ODD_TEXTS, Row, make_fields, parse_export
 
@@ -303,20 +303,24 @@ def test_the_command_does_not_take_a_field_for_a_timestamp(consortium: Consortiu
     assert grant.print_rows("csv") == "\N{BYTE ORDER MARK}" + table
 
 
-def test_common_chinese_names_are_found_in_three_byte_utf8(consortium: Consortium) -> None:
+@pytest.mark.parametrize("server", [mariadb, mysql])
+def test_common_chinese_names_are_found_in_three_byte_utf8(
+    consortium: Consortium, server: Any
+) -> None:
     rows = [("SYN-1", "张三"), ("SYN-2", "王五"), ("SYN-3", "周八"), ("SYN-4", "李丽")]
-    with mariadb() as url:
+    name = f"{server.__name__}-names"
+    with server() as url:
         driver_url = sqlalchemy.make_url(url).set(drivername="mysql+pymysql")
         engine = sqlalchemy.create_engine(driver_url, poolclass=sqlalchemy.NullPool)
         with engine.begin() as database:
             database.exec_driver_sql("CREATE TABLE t (person text, name varchar(20)) CHARSET=utf8")
             database.exec_driver_sql("INSERT INTO t VALUES (%s, %s)", rows)
         settings = {"kind": "sql", "url": url, "table": "t"}
-        grant = consortium.publish("names", settings, person="text", name="text")
+        grant = consortium.publish(name, settings, person="text", name="text")
         for row in rows:
             assert grant.query(name=row[1]) == [row]
         row_filter = [{"field": "name", "operator": "=", "values": ["王五"]}]
-        assert Grant(consortium, "names", row_filter=row_filter).export() == [rows[1]]
+        assert Grant(consortium, name, row_filter=row_filter).export() == [rows[1]]
 
 
 def find_files_with(folder: Path, content: bytes) -> list[Path]:
