@@ -467,7 +467,7 @@ def test_rotated_password_is_used_for_next_connection(
     for _ in range(2):
         with pytest.raises(ConnectionError):
             engine.connect()
-    assert used == ["new", "newer"]
+    assert used == ([b"new", b"newer"] if kind == "mysql" else ["new", "newer"])
 
 
 def test_connect_timeout_is_split_across_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
