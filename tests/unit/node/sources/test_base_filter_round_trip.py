@@ -136,7 +136,13 @@ def assert_round_trip(
             fault = source.sample([field], timeout_s=30).get(column.name)
             if fault is not None:
                 assert kind != column.type, fault
-                reasons = ("published as", "ambiguous", "no one value", "a row has no column")
+                reasons = (
+                    "published as",
+                    "ambiguous",
+                    "no one value",
+                    "a row has no column",
+                    "has objects or arrays",
+                )
                 assert column.name in fault.message
                 assert any(reason in fault.message for reason in reasons), fault
                 counts["refused"] += 1
