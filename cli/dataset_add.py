@@ -290,7 +290,8 @@ def _choose_normalization(
     for problem in problems:
         error_console.print(f"{subject.name}: {problem}")
     question = f"Normalization of identifiers (any of {', '.join(_STEPS)})"
-    return prompter.ask(question, "--normalize").replace(",", " ").split()
+    options = "--normalize trim, --normalize uppercase or both, as stated above"
+    return prompter.ask(question, options).replace(",", " ").split()
 
 
 def _check_offer(write: Callable[..., Any]) -> list[str]:

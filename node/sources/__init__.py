@@ -10,10 +10,13 @@ before releasing it.
 | create sources from the configuration             | `config`                                |
 | convert values and evaluate conditions            | `coercion`                              |
 | parse localized numbers and dates                 | `locale_formats`                        |
-| SQL databases                                     | `sql`, `dialects`, `drivers`            |
+| SQL databases                                     | `sql`, `drivers`, `sql_errors`          |
+| their types and character sets                    | `sql_columns`, `charsets`               |
+| the SELECT statement of a query                   | `sql_statements`                        |
 | indexes for lookups in SQL databases              | `lookup_keys`, `indexes`                |
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
 | titles, notes and totals around a table           | `layouts`                               |
+| keep a parsed file in memory                      | `memory_tables`                         |
 | CSV and JSON files                                | `csv_files`, `json_files`               |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |
 | locate rows in JSON; read and check a sheet       | `json_documents`, `workbooks`           |

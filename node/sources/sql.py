@@ -2,7 +2,7 @@
 
 It selects only the required columns, with bound parameters.
 
-`drivers` runs the statements, and `dialects` builds them and pushes conditions down. The node
+`drivers` runs the statements, and `sql_statements` builds them with their conditions. The node
 evaluates the conditions again, so the database may return more rows than match, but never fewer.
 LIMIT is pushed down only if all predicates are exact.
 
@@ -26,7 +26,7 @@ from cachetools import LRUCache
 from sqlalchemy import exc
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.sources import dialects, indexes
+from node.sources import indexes, sql_columns, sql_errors, sql_statements
 from node.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
@@ -42,11 +42,12 @@ from node.sources.base import (
     find_column,
     required_fields,
 )
-from node.sources.dialects import Predicate, Table
 from node.sources.drivers.base import Driver, Password, Select
 from node.sources.drivers.sqlite import SqliteDriver
 from node.sources.lookup_keys import quote_name
 from node.sources.snapshots import CsvSnapshot, SnapshotColumn
+from node.sources.sql_columns import Table
+from node.sources.sql_statements import Predicate
 
 STATEMENTS_MAX = 128
 """Size of the compiled statement cache. Queries that differ only in their values share an entry."""
@@ -77,7 +78,7 @@ class _Statement:
 
     def bind(self, predicates: Sequence[Predicate], limit: int | None) -> Any:
         """Return the parameters in the form that the driver takes."""
-        values = {**self.constants, **dialects.bind_values(predicates)}
+        values = {**self.constants, **sql_statements.bind_values(predicates)}
         if limit is not None:
             values["row_limit"] = limit
         return values if self.order is None else tuple(values[name] for name in self.order)
@@ -175,7 +176,7 @@ class SqlSource(Source):
         columns = {}
         for field in required if self._driver.can_copy else ():
             name = by_field[field.name]
-            if copy_type := dialects.get_copy_type(field, by_name[name], table.kinds[name]):
+            if copy_type := sql_columns.get_copy_type(field, by_name[name], table.kinds[name]):
                 notation = self._notations.for_field(field)
                 columns[field.name] = SnapshotColumn(
                     type=copy_type,
@@ -244,7 +245,7 @@ class SqlSource(Source):
             if table is None or refresh or time.monotonic() - table.reflected_s > SCHEMA_TTL_S:
                 previous = table
                 with self._translate_errors():
-                    table = dialects.reflect_table(
+                    table = sql_columns.reflect_table(
                         self.name,
                         self._dialect,
                         self._driver.reflection_engine,
@@ -276,11 +277,13 @@ class SqlSource(Source):
             kind, charset = table.kinds[column], table.charsets[column]
             if condition.value is None:
                 placeholders = self._notations.get_null_values(condition.field)
-                predicate = dialects.push_down_null(
+                predicate = sql_statements.push_down_null(
                     self._dialect, condition.field, column, kind, placeholders
                 )
             else:
-                predicate = dialects.push_down(self._dialect, condition, column, kind, charset)
+                predicate = sql_statements.push_down(
+                    self._dialect, condition, column, kind, charset
+                )
             predicates.append(predicate)
         return [self._use_key_column(each) for each in predicates if each is not None]
 
@@ -300,7 +303,7 @@ class SqlSource(Source):
         table = self._get_table(refresh=True)
         [column] = self._find_columns(table, [condition.field]).values()
         kind = table.kinds[column]
-        predicate = dialects.push_down(
+        predicate = sql_statements.push_down(
             self._dialect, condition, column, kind, table.charsets[column]
         )
         if predicate is not None and predicate.operator == "in+":  # peculiar to this identifier
@@ -341,7 +344,7 @@ class SqlSource(Source):
         """Provide the given columns of the rows that satisfy the predicates."""
         select = self._bind(table, names, predicates, limit, timeout_s)
         with self._translate_errors(), self._driver.execute(select) as rows:
-            yield dialects.correct_values(
+            yield sql_columns.correct_values(
                 rows, self._dialect, [table.kinds[name] for name in names]
             )
 
@@ -375,7 +378,7 @@ class SqlSource(Source):
         *,
         is_limited: bool,
     ) -> _Statement:
-        """Return the cached statement for queries of this shape. See `dialects.build_select`."""
+        """Return the cached statement for queries of this shape. See `build_select`."""
         shape = (
             names,
             tuple((each.column, each.key, each.operator, len(each.values)) for each in predicates),
@@ -384,7 +387,7 @@ class SqlSource(Source):
         with self._cache_lock:
             statement = self._statements.get(shape)
             if statement is None:
-                select = dialects.build_select(
+                select = sql_statements.build_select(
                     self._dialect,
                     self._table_clause(names),
                     names,
@@ -417,7 +420,7 @@ class SqlSource(Source):
             yield
         except (exc.SQLAlchemyError, self._driver_error) as error:
             self._table = None
-            raise dialects.translate_error(self.name, error) from None
+            raise sql_errors.translate_error(self.name, error) from None
         except UnicodeError:
             raise SourceDataError(
                 f"{self.name}: a string is not in the database's encoding"

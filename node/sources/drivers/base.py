@@ -28,7 +28,7 @@ class Select:
     Attributes:
         parameters: By name or by position, as the database's library expects them.
         table: The quoted and qualified name of the table or view that it reads.
-        is_computed: See `dialects.Table`.
+        is_computed: See `sql_columns.Table`.
         cancelled: Interrupts the statement when it is set.
     """
 
@@ -44,7 +44,7 @@ class Driver:
     """Runs statements on one database.
 
     Attributes:
-        dialect: The name by which `dialects` knows the database.
+        dialect: The name by which `sql_statements` knows the database.
         engine: The connection pool for queries.
         reflection_engine: The engine for reading the schema.
         default_schema: The schema of a table whose configuration names none.

@@ -25,7 +25,7 @@ from support import databases
 from support.requirements import needs_package
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
-from node.sources import dialects
+from node.sources import sql_columns, sql_errors, sql_statements
 from node.sources.base import Notations, SourceConfigError, SourceDataError, SourceUnavailable
 from node.sources.charsets import UNICODE
 from node.sources.config import load_sources
@@ -221,7 +221,7 @@ def test_driver_error_text_with_data_is_not_exposed() -> None:
         """PEP 249 gives this class the same name in every driver."""
 
     error = DataError("22018", "Conversion failed when converting the varchar value 'SYN-0001'")
-    found = dialects.translate_error("residents", error)
+    found = sql_errors.translate_error("residents", error)
     assert isinstance(found, SourceDataError) and "SYN-0001" not in str(found)
 
 
@@ -229,7 +229,7 @@ def test_wal_database_in_read_only_directory_is_rejected_with_remedy() -> None:
     """The error is simulated, because the tests may run as a user who can write anywhere."""
     error = sqlite3.OperationalError("attempt to write a readonly database")
     error.sqlite_errorcode = sqlite3.SQLITE_READONLY_DIRECTORY
-    found = dialects.translate_error("residents", error)
+    found = sql_errors.translate_error("residents", error)
     assert isinstance(found, SourceConfigError) and "PRAGMA journal_mode=DELETE" in str(found)
 
 
@@ -346,7 +346,7 @@ OTHER_DIALECTS = {"mssql": mssql.dialect(), "oracle": oracle.dialect()}  # type:
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
 def test_mssql_and_oracle_limit_rows(dialect: str) -> None:
     table = sqlalchemy.table("residents", sqlalchemy.column("age"))
-    select = dialects.build_select(
+    select = sql_statements.build_select(
         dialect, table, ("age",), {"age": "integer"}, [], is_limited=True
     )
     assert "row_limit" in select.compile(dialect=OTHER_DIALECTS[dialect]).params
@@ -354,35 +354,39 @@ def test_mssql_and_oracle_limit_rows(dialect: str) -> None:
 
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
 def test_mssql_and_oracle_do_not_compare_long_text(dialect: str) -> None:
-    kind = dialects.classify_type(dialect, types.Text())
-    assert dialects.FIELD_TYPES[kind] == "text"
-    assert dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, UNICODE) is None
+    kind = sql_columns.classify_type(dialect, types.Text())
+    assert sql_columns.FIELD_TYPES[kind] == "text"
+    assert (
+        sql_statements.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, UNICODE) is None
+    )
 
 
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
 def test_mssql_and_oracle_match_padded_strings_and_rounded_times(dialect: str) -> None:
     """Oracle compares the padding of char(n), and both may round the requested time."""
     for declared in (types.CHAR(5), types.NCHAR(5)):
-        kind = dialects.classify_type(dialect, declared)
-        test = dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, UNICODE)
+        kind = sql_columns.classify_type(dialect, declared)
+        test = sql_statements.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, UNICODE)
         assert test is not None and not test.is_exact
         table = sqlalchemy.table("residents", sqlalchemy.column("name"))
-        select = dialects.build_select(
+        select = sql_statements.build_select(
             dialect, table, ("name",), {"name": kind}, [test], is_limited=False
         )
         assert "rtrim(residents.name) IN" in str(select.compile(dialect=OTHER_DIALECTS[dialect]))
-    assert dialects.push_down(dialect, Condition(NAME, "=", ""), "name", "text", UNICODE) is None
+    assert (
+        sql_statements.push_down(dialect, Condition(NAME, "=", ""), "name", "text", UNICODE) is None
+    )
     moment = datetime.fromisoformat("2024-01-31T08:15:00.123")
     condition = Condition(SourceField("at", "timestamp"), "=", moment.isoformat())
-    test = dialects.push_down(dialect, condition, "at", "naive", UNICODE)
+    test = sql_statements.push_down(dialect, condition, "at", "naive", UNICODE)
     day = timedelta(days=1)
-    assert test == dialects.Predicate("at", "between", (moment - day, moment + day), False)
+    assert test == sql_statements.Predicate("at", "between", (moment - day, moment + day), False)
 
 
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
 def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
     compiler = OTHER_DIALECTS[dialect]
-    kinds = {dialects.classify_type(dialect, each()) for each in compiler.ischema_names.values()}
+    kinds = {sql_columns.classify_type(dialect, each()) for each in compiler.ischema_names.values()}
     operands = [
         *((NAME, text) for text in ("王", "7", "")),
         *[(AGE, 1), (AMOUNT, "1.5"), (DAY, "2024-01-31"), (SourceField("b", "boolean"), True)],
@@ -396,8 +400,8 @@ def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
     for kind, (field, value), operator in product(kinds, operands, ("=", "<", "in")):
         count = 600 if value == "王" else 2  # it has two spellings
         condition = Condition(field, operator, (value,) * count if operator == "in" else value)
-        if predicate := dialects.push_down(dialect, condition, "c", kind, UNICODE):
-            select = dialects.build_select(
+        if predicate := sql_statements.push_down(dialect, condition, "c", kind, UNICODE):
+            select = sql_statements.build_select(
                 dialect, table, ("c",), {"c": kind}, [predicate], is_limited=False
             )
             statements.add(re.sub(r":\w+", "?", str(select.compile(dialect=compiler))))
@@ -412,7 +416,7 @@ def test_oracle_number_is_integer_only_with_zero_scale() -> None:
         (oracle.NUMBER(10, 2), "decimal"),
         (oracle.NUMBER(), "decimal"),
     ):
-        assert dialects.classify_type("oracle", declared) == kind
+        assert sql_columns.classify_type("oracle", declared) == kind
 
 
 @given(

@@ -1,0 +1,353 @@
+"""Reflects a table's columns and character sets, and corrects the values that drivers return."""
+
+import io
+import math
+import re
+import struct
+import time
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from typing import Any, Literal
+
+import sqlalchemy
+from sqlalchemy import exc, types
+from sqlalchemy.dialects import postgresql
+
+from contracts.catalogue import FieldType, SourceField
+from node.sources import charsets
+from node.sources.base import (
+    Column,
+    SourceConfigError,
+    not_found_error,
+)
+from node.sources.charsets import Charset
+from node.sources.coercion import (
+    UnconvertibleText,
+)
+from node.sources.drivers.base import CONNECT_TIMEOUT_S
+from node.sources.lookup_keys import KEY_NAME
+
+ColumnKind = Literal[
+    "integer", "decimal", "single", "float", "boolean", "date", "naive", "zoned", "text", "padded",
+    "long", "uuid", "zerofilled", "legacy", "bit", "encoded", "other",
+]  # fmt: skip
+"""A database-independent classification of column types.
+
+`single` is a 32-bit float, `naive` and `zoned` are timestamps without and with a time zone,
+`padded` is char(n), and `long` is a text type that Oracle or SQL Server cannot compare.
+The rest belong to MariaDB and MySQL: `zerofilled` is an integer that is shown with leading zeros,
+`legacy` is text in a character set other than Unicode, `bit` is BIT(1), and `encoded` is a wider
+BIT or a YEAR, which are not compared as other integers are.
+"""
+
+FIELD_TYPES: Mapping[ColumnKind, FieldType] = {
+    "integer": "integer",
+    "decimal": "decimal",
+    "single": "decimal",
+    "float": "decimal",
+    "boolean": "boolean",
+    "date": "date",
+    "naive": "timestamp",
+    "zoned": "timestamp",
+    "text": "text",
+    "padded": "text",
+    "long": "text",
+    "uuid": "text",
+    "zerofilled": "text",
+    "legacy": "text",
+    "bit": "boolean",
+    "encoded": "integer",
+}
+"""The field type that each kind of column maps to without conversion."""
+
+STRING_KINDS = ("text", "padded", "legacy")
+INTEGER_KINDS = ("integer", "zerofilled")
+NUMBER_KINDS = (*INTEGER_KINDS, "decimal")
+FLOAT_KINDS = ("single", "float")
+TIMESTAMP_KINDS = ("naive", "zoned")
+
+
+MYSQL_KINDS: Mapping[str, ColumnKind] = {
+    **dict.fromkeys(["tinyint", "smallint", "mediumint", "int", "bigint"], "integer"),
+    **dict.fromkeys(["char", "varchar", "tinytext", "text", "mediumtext"], "text"),
+    **dict.fromkeys(["longtext", "enum", "set"], "text"),
+    **dict.fromkeys(["bit", "year"], "encoded"),
+    "decimal": "decimal",
+    "float": "single",
+    "double": "float",
+    "date": "date",
+    "datetime": "naive",
+    "timestamp": "zoned",
+    "uuid": "uuid",
+}
+"""The kind of each MariaDB type. Unlisted types are `other`."""
+
+
+def classify_type(dialect: str, declared: Any) -> ColumnKind:
+    """Classify a SQLAlchemy column type."""
+    while isinstance(declared, postgresql.DOMAIN):
+        declared = declared.data_type
+    if dialect == "sqlite":
+        is_integer = isinstance(declared, types.Integer)
+        return (
+            "integer" if is_integer else "text" if isinstance(declared, types.String) else "other"
+        )
+    match declared:
+        case types.Integer() if getattr(declared, "scale", 0) == 0:  # Oracle's NUMBER has a scale
+            return "integer"
+        case types.FLOAT() if dialect == "firebird":
+            return "single"
+        case types.Float():
+            is_single = isinstance(declared, types.REAL) and dialect != "postgresql"
+            return "single" if is_single else "float"
+        case types.Numeric():
+            return "decimal"
+        case types.Boolean():
+            return "boolean"
+        case types.DateTime():
+            return "zoned" if declared.timezone else "naive"
+        case types.Date():
+            return "date"
+        case types.Uuid():
+            return "uuid"
+        case types.Enum():
+            return "other"
+        case types.CHAR() | types.NCHAR():
+            return "padded"
+        case types.Text() if dialect != "postgresql":
+            return "long"
+        case types.String():
+            return "text"
+    return "other"
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """The reflected schema of a table.
+
+    Attributes:
+        reflected_s: When it was read, by the monotonic clock.
+        charsets: The character set of each column.
+        is_computed: Whether it is a MariaDB view or has generated columns.
+    """
+
+    reflected_s: float
+    columns: tuple[Column, ...]
+    kinds: Mapping[str, ColumnKind]
+    charsets: Mapping[str, Charset]
+    is_computed: bool = False
+
+
+def reflect_table(
+    source: str,
+    dialect: str,
+    engine: sqlalchemy.Engine,
+    name: str,
+    schema: str | None,
+) -> Table:
+    """Read a table's schema.
+
+    Raises:
+        SourceConfigError: The table does not exist.
+        SQLAlchemyError: The database reported an error.
+    """
+    with warnings.catch_warnings(), engine.connect() as connection:
+        warnings.simplefilter("ignore", exc.SAWarning)  # a type that SQLAlchemy does not know
+        if dialect == "postgresql":  # other reads wait for the schema
+            connection.exec_driver_sql(f"SET LOCAL statement_timeout = {CONNECT_TIMEOUT_S * 1000}")
+        inspector = sqlalchemy.inspect(connection)
+        try:
+            if dialect == "mysql":
+                return _reflect_mysql_table(connection, name, schema)
+            reflected = inspector.get_columns(name, schema=schema)
+            key = inspector.get_pk_constraint(name, schema=schema)["constrained_columns"]
+        except exc.NoSuchTableError:
+            known = inspector.get_table_names(schema) + inspector.get_view_names(schema)
+            error = not_found_error(source, "table", name, known)
+            hint = f" (searched the schema {schema}; set schema to name another)" if schema else ""
+            raise SourceConfigError(f"{error}{hint}") from None
+        is_untyped = dialect == "sqlite" and name in inspector.get_view_names(schema)
+        kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}
+        by_column = {column["name"]: _get_charset(dialect, column["type"]) for column in reflected}
+        if dialect == "postgresql":
+            (encoding,) = connection.exec_driver_sql("SHOW server_encoding").one()
+            by_column = dict.fromkeys(kinds, charsets.POSTGRESQL.get(encoding, charsets.UNKNOWN))
+            kinds |= _reflect_domains(connection, name, schema)
+    columns = tuple(
+        Column(
+            column["name"],
+            FIELD_TYPES.get(kinds[column["name"]]),
+            str(column["type"]),
+            column["name"] in key,
+        )
+        for column in reflected
+    )
+    if is_untyped:  # a view's column types come from its first SELECT; the others may differ
+        kinds = dict.fromkeys(kinds, "other")
+    return Table(time.monotonic(), columns, kinds, by_column)
+
+
+def _get_charset(dialect: str, declared: Any) -> Charset:
+    is_legacy = dialect == "firebird" and getattr(declared, "charset", None) != "UTF8"
+    return charsets.UNKNOWN if is_legacy else charsets.UNICODE
+
+
+def _reflect_domains(
+    connection: sqlalchemy.Connection, name: str, schema: str | None
+) -> dict[str, ColumnKind]:
+    """Classify the columns of those PostgreSQL domains that SQLAlchemy may misread.
+
+    It ignores whatever follows a modifier, as in `timestamp(3) with time zone` or `char(2)[]`.
+    """
+    by_function: dict[str, ColumnKind] = {"timestamptz_out": "zoned", "array_out": "other"}
+    rows = connection.exec_driver_sql(
+        "SELECT attname, typoutput::text FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid"
+        " WHERE typtype = 'd'"
+        " AND attrelid = to_regclass(quote_ident(%s) || '.' || quote_ident(%s))",
+        (schema, name),
+    )
+    return {column: by_function[output] for column, output in rows if output in by_function}
+
+
+def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
+    """Read the schema from information_schema, which also works with column-level privileges."""
+    where = "WHERE table_name = %(name)s AND table_schema = coalesce(%(schema)s, database())"
+    columns = f"information_schema.columns {where} AND locate('{KEY_NAME}_', column_name) != 1"
+    names = {"name": name, "schema": schema}
+    rows = connection.exec_driver_sql(  # LIMIT overrides the server's sql_select_limit
+        "SELECT column_name, data_type, column_type, column_key, character_set_name"  # noqa: S608
+        f" FROM {columns} ORDER BY ordinal_position LIMIT 65535",
+        names,
+    ).all()
+    if not rows:
+        raise exc.NoSuchTableError(name)
+    (is_computed,) = connection.exec_driver_sql(
+        f"SELECT EXISTS (SELECT 1 FROM {columns}"  # noqa: S608
+        " AND extra LIKE '%%VIRTUAL%%') OR NOT EXISTS (SELECT 1 FROM information_schema.tables"
+        f" {where} AND table_type = 'BASE TABLE') LIMIT 1",
+        names,
+    ).one()
+    kinds, by_column = {}, {}
+    for column, data_type, declared, _, charset in rows:
+        by_column[column] = charsets.MYSQL.get(charset or "utf8mb4", charsets.UNKNOWN)
+        kinds[column] = _classify_mysql_type(data_type.lower(), declared.lower(), by_column[column])
+    return Table(
+        time.monotonic(),
+        tuple(
+            Column(column, FIELD_TYPES.get(kinds[column]), declared, key == "PRI")
+            for column, _, declared, key, _ in rows
+        ),
+        kinds,
+        by_column,
+        is_computed=bool(is_computed),
+    )
+
+
+def _classify_mysql_type(data_type: str, declared: str, charset: Charset) -> ColumnKind:
+    kind = MYSQL_KINDS.get(data_type, "other")
+    if kind == "integer" and "zerofill" in declared:
+        return "zerofilled"
+    if kind == "single" and "," in declared:  # FLOAT(M,D) is sent with all its declared places
+        return "float"
+    if kind == "text" and not charset.is_unicode:
+        return "legacy"
+    return "bit" if declared == "bit(1)" else kind
+
+
+def get_copy_type(field: SourceField, column: Column, kind: ColumnKind) -> str | None:
+    """Return the DuckDB type as which an export reads a column from PostgreSQL's COPY.
+
+    Returns:
+        None if the export might then read the field differently from a lookup.
+    """
+    if kind in ("text", "padded"):
+        return "VARCHAR"
+    match field.type, kind:
+        case "text", "uuid" | "other" if column.native not in ("BYTEA", "OID", "DOMAIN"):
+            return "VARCHAR"
+        case "integer" | "decimal" | "boolean" | "text", "integer":
+            return "BIGINT"
+        case "integer" | "decimal", "decimal":
+            digits = re.fullmatch(r"NUMERIC\((\d+), (\d+)\)", column.native)
+            if digits and int(digits[2]) <= int(digits[1]) <= 38:
+                return f"DECIMAL({digits[1]},{digits[2]})"
+            return "DECIMAL(38,18)"
+    return _COPY_TYPES.get((field.type, kind))
+
+
+_COPY_TYPES = {
+    ("decimal", "float"): "DOUBLE",
+    ("boolean", "boolean"): "BOOLEAN",
+    ("date", "date"): "DATE",
+    ("date", "naive"): "TIMESTAMP",
+    ("timestamp", "naive"): "TIMESTAMP",
+    ("timestamp", "zoned"): "TIMESTAMP WITH TIME ZONE",
+}
+
+
+def correct_values(
+    rows: Iterable[Sequence[Any]], dialect: str, kinds: Sequence[ColumnKind]
+) -> Iterable[Sequence[Any]]:
+    """Correct values that the driver represents differently from the database."""
+    correctors = [_get_corrector(dialect, kind) for kind in kinds]
+    if not any(correctors):
+        return rows
+    return (
+        [
+            value if correct is None or value is None else correct(value)
+            for value, correct in zip(row, correctors, strict=True)
+        ]
+        for row in rows
+    )
+
+
+def round_float32(number: float | None) -> float | None:
+    """Round a widened 32-bit float to the shortest decimal that round-trips."""
+    if number is None or not math.isfinite(number):
+        return number
+    for digits in range(6, 9):
+        short = float(f"{number:.{digits}g}")
+        if abs(short) < 3.4e38 and struct.pack("f", short) == struct.pack("f", number):
+            return short
+    return float(f"{number:.9g}")
+
+
+def _get_corrector(dialect: str, kind: ColumnKind) -> Callable[[Any], Any] | None:
+    """Return the function that corrects a column's values, or None if none is needed."""
+    if kind == "padded":
+        return lambda text: text.rstrip(" ")
+    if kind == "legacy":
+        return _check_question_marks
+    if kind == "long":
+        return _read_large_object
+    if kind == "single":
+        return round_float32
+    if kind == "zoned" and dialect == "mysql":
+        return _format_unix_time
+    return None
+
+
+def _read_large_object(value: Any) -> Any:
+    if not isinstance(value, io.IOBase):
+        return value
+    with value:
+        return value.read()
+
+
+def _check_question_marks(counted: str) -> str:
+    """Split what `_count_question_marks` selects, and mark the text if the server altered it."""
+    count, _, text = counted.partition(":")
+    is_intact = text.count("?") == int(count) and "\ufffd" not in text
+    return text if is_intact else UnconvertibleText(text)
+
+
+def _format_unix_time(unix_s: Decimal) -> str:
+    """Format a MariaDB TIMESTAMP in UTC. Zero stands for the zero date."""
+    if not unix_s:
+        return "0000-00-00 00:00:00"
+    return (
+        datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=int(unix_s * 10**6))
+    ).isoformat(" ")

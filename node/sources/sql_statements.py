@@ -1,0 +1,472 @@
+"""Builds the SELECT statement of a query, and pushes its conditions down to the database.
+
+Each condition becomes a `Predicate` that accepts at least the rows that match under the rules of
+`coercion`: all Unicode variants of a string, nearly equal floats, and times within a day if the
+zone is unknown. If a column's type is too vague, the condition is evaluated only in Python. Every
+collation treats identical strings as equal, so `=` and `in` use the column's own collation and
+index. Strings are ordered by their bytes.
+
+A value of the wrong type might be the requested one, such as the number 37 in a text column.
+SQLite can store such values, so its predicates accept all of them.
+"""
+
+import math
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any, NamedTuple
+from uuid import UUID
+
+import sqlalchemy
+from sqlalchemy import types
+from sqlalchemy.sql import expression, operators
+
+from contracts.catalogue import Condition, SourceField
+from node.sources import charsets
+from node.sources.charsets import Charset
+from node.sources.coercion import (
+    DAY,
+    CoercionError,
+    float_bounds,
+    to_value,
+    unicode_variants,
+)
+from node.sources.lookup_keys import build_key_expression, compute_keys
+from node.sources.sql_columns import (
+    FLOAT_KINDS,
+    INTEGER_KINDS,
+    NUMBER_KINDS,
+    STRING_KINDS,
+    TIMESTAMP_KINDS,
+    ColumnKind,
+)
+
+_SUPPORTED_DIALECTS = ("sqlite", "postgresql", "mysql")
+"""The databases whose rules of comparison are known."""
+
+OPERANDS_MAX = 1_000
+"""The most operands in a predicate for another database. Oracle accepts no longer list."""
+
+MYSQL_DIGITS_MAX = 65
+"""Number of digits beyond which MariaDB and MySQL may truncate an operand."""
+
+FIREBIRD_CHARACTERS_MAX = 255
+"""Length of the type that strings are cast to when they are sent to Firebird."""
+
+
+class Predicate(NamedTuple):
+    """A condition that is pushed down to the database.
+
+    Attributes:
+        operator: A comparison, `in`, or `between` for pairs of values. The suffix `+` also accepts
+            all non-ASCII strings. The prefix `text` compares the column as a string.
+            The prefix `null or` also accepts nulls.
+        is_exact: Whether it accepts only rows that match the original condition.
+        key: The SQL for the column's lookup key, if `in` compares that instead of the column.
+    """
+
+    column: str
+    operator: str
+    values: tuple[Any, ...]
+    is_exact: bool = False
+    key: str = ""
+
+
+def push_down(
+    dialect: str, condition: Condition, column: str, kind: ColumnKind, charset: Charset
+) -> Predicate | None:
+    """Translate a condition into a predicate, or return None if it cannot be pushed down."""
+    operator = condition.operator
+    values = condition.value if operator == "in" else (condition.value,)
+    if dialect == "postgresql" and any("\0" in str(value) for value in values):
+        # PostgreSQL can neither store nor receive a NUL.
+        if operator not in ("=", "in"):
+            return None
+        values = tuple(value for value in values if "\0" not in value)
+    match condition.field.type:
+        case "boolean" if kind == "bit":
+            return Predicate(column, operator, values, is_exact=True)
+        case "integer" if kind == "encoded":
+            return Predicate(column, operator, values, is_exact=True)
+        case _ if kind in ("bit", "encoded"):
+            return None
+        case "text" if kind in INTEGER_KINDS and operator in ("=", "in"):
+            return _integer_code_predicate(dialect, column, values)
+        case "text" if kind == "uuid" and operator in ("=", "in"):
+            return _uuid_predicate(dialect, column, values)
+        case "integer" if kind == "integer":
+            return Predicate(column, operator, values, is_exact=dialect != "sqlite")
+        case "integer" | "decimal" if dialect not in _SUPPORTED_DIALECTS:
+            return _whole_number_predicate(operator, column, kind, values)
+        case "integer" | "decimal" if kind in FLOAT_KINDS or (dialect, kind) == ("sqlite", "other"):
+            return _range_predicate(
+                operator, column, [float_bounds(Decimal(value)) for value in values]
+            )
+        case "text" if kind not in (
+            *NUMBER_KINDS,
+            *FLOAT_KINDS,
+            *TIMESTAMP_KINDS,
+            "date",
+            "boolean",
+        ):
+            is_untyped = (dialect, kind) == ("sqlite", "other")  # an ordinary index is of no use
+            is_lookup = condition.field.is_subject and operator in ("=", "in")
+            if condition.field.normalization or (is_untyped and is_lookup):
+                return _identifier_predicate(dialect, operator, column, kind, values)
+            return _text_predicate(dialect, operator, column, kind, values, charset)
+        case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted
+            return None
+        case "integer" | "decimal" if kind in NUMBER_KINDS:
+            if dialect == "mysql" and any(len(str(each)) > MYSQL_DIGITS_MAX for each in values):
+                return None
+            return Predicate(column, operator, tuple(map(Decimal, values)), is_exact=True)
+        case "boolean" if kind == "boolean":
+            return Predicate(column, operator, values, is_exact=True)
+        case "date" if kind == "date":
+            days = tuple(datetime.fromisoformat(value).date() for value in values)
+            return Predicate(column, operator, days, is_exact=True)
+        case "date" | "timestamp" if kind in TIMESTAMP_KINDS:
+            return _timestamp_predicate(dialect, condition, column, kind, values)
+    return None
+
+
+def _text_predicate(
+    dialect: str,
+    operator: str,
+    column: str,
+    kind: ColumnKind,
+    values: Sequence[str],
+    charset: Charset,
+) -> Predicate | None:
+    is_supported = dialect in _SUPPORTED_DIALECTS
+    can_cast = dialect == "postgresql" or (dialect == "sqlite" and kind == "other")
+    if kind in ("long", "uuid", "other") and not can_cast:
+        return None
+    if not is_supported and "" in values:  # Oracle treats "" as NULL
+        return None
+    prefix = "text " if kind in ("uuid", "other") else ""
+    if dialect == "mysql" and "" in values:  # an ENUM's index omits invalid values, which are ""
+        prefix = "text "
+    if operator not in ("=", "in"):
+        if dialect == "sqlite" and not values[0].isascii():  # a UTF-16 database sorts differently
+            return None
+        if not is_supported or not charset.can_store(values[0]):
+            return None
+        return Predicate(column, f"text {operator}+", tuple(values))
+    variants, is_complete = unicode_variants(values)
+    if not is_supported and len(variants) > OPERANDS_MAX:
+        return None
+    if dialect == "firebird" and any(len(each) > FIREBIRD_CHARACTERS_MAX for each in variants):
+        return None
+    storable = tuple(filter(charset.can_store, variants))
+    if is_complete and None not in map(charset.can_store, variants):
+        return Predicate(column, f"{prefix}in", storable)
+    return Predicate(column, f"{prefix}in+", storable) if is_supported else None
+
+
+def _whole_number_predicate(
+    operator: str, column: str, kind: ColumnKind, values: Sequence[Any]
+) -> Predicate | None:
+    """Widen numbers to 64-bit integers, because a driver may round them to the column's scale."""
+    if kind not in (*NUMBER_KINDS, *FLOAT_KINDS):
+        return None
+    ranges = []
+    for number in map(Decimal, values):
+        low, high = float_bounds(number) if kind in FLOAT_KINDS else (number, number)
+        if abs(number) >= 10**18:
+            return None
+        ranges.append((math.floor(low), math.ceil(high)))
+    return _range_predicate(operator, column, ranges)
+
+
+def _identifier_predicate(
+    dialect: str, operator: str, column: str, kind: ColumnKind, values: Sequence[str]
+) -> Predicate | None:
+    """Build a predicate that accepts every spelling of normalized identifiers."""
+    is_text = kind in STRING_KINDS or dialect == "postgresql"
+    is_supported = dialect == "sqlite" or (dialect in ("postgresql", "mysql") and is_text)
+    if operator not in ("=", "in") or not is_supported:
+        return None
+    key = build_key_expression(dialect, column, is_string=kind in STRING_KINDS)
+    return Predicate(column, "in", compute_keys(dialect, values), key=key)
+
+
+def _integer_code_predicate(dialect: str, column: str, values: Sequence[str]) -> Predicate:
+    """Build an `in` predicate for a text field whose column has integers."""
+    numbers = [int(value) for value in values if re.fullmatch("-?[0-9]{1,255}", value)]
+    # These take only 64 bits. Without an operand, SQLite's strings would not be read either.
+    if dialect in ("sqlite", "firebird"):
+        numbers = [number for number in numbers if -(2**63) <= number < 2**63] or [0]
+    return Predicate(column, "in", tuple(numbers))
+
+
+def _uuid_predicate(dialect: str, column: str, values: Sequence[str]) -> Predicate | None:
+    """Build an `in` predicate for a column of UUIDs, which have one spelling."""
+    if dialect not in ("postgresql", "mysql"):
+        return None
+    uuids = tuple(filter(_is_uuid, map(str.lower, values)))
+    if dialect == "mysql" and any(text[14] >= "8" and text[19:21] <= "80" for text in uuids):
+        return None  # MariaDB rejects some of these versions and variants with a warning
+    return Predicate(column, "in", uuids)
+
+
+def _is_uuid(text: str) -> bool:
+    try:
+        return str(UUID(text)) == text
+    except ValueError:
+        return False
+
+
+def push_down_null(
+    dialect: str, field: SourceField, column: str, kind: ColumnKind, null_values: Iterable[str]
+) -> Predicate | None:
+    """Build a predicate that accepts every value of a change column that is read as null.
+
+    It can use the same index as a comparison, and is None if no comparison can be pushed down.
+    """
+    valid = []
+    invalid = [""] if dialect == "sqlite" else []  # any column of SQLite can hold a blank string
+    for placeholder in filter(None, null_values):
+        try:
+            valid.append(to_value(field, placeholder))
+        except CoercionError:
+            if _is_special_value(dialect, kind, placeholder):
+                invalid.append(placeholder)
+    predicate = push_down(
+        dialect, Condition(field, "in", tuple(valid)), column, kind, charsets.UNICODE
+    )
+    if predicate is None:
+        return None
+    values = predicate.values
+    for text in invalid:
+        values += (text, text) if predicate.operator == "between" else (text,)
+    return Predicate(column, f"null or {predicate.operator}", values, is_exact=not values)
+
+
+def _is_special_value(dialect: str, kind: ColumnKind, text: str) -> bool:
+    """Return whether a typed column can hold a value that is invalid for its field."""
+    if kind in ("date", *TIMESTAMP_KINDS):
+        pattern = r"\d{4}-\d\d-\d\d.*" if dialect == "mysql" else "-?infinity"  # as 0000-00-00
+    else:
+        pattern = r"-?\d+\.\d+|nan|-?inf(inity)?"
+    return kind not in INTEGER_KINDS and re.fullmatch(pattern, text.lower()) is not None
+
+
+def _range_predicate(operator: str, column: str, ranges: Sequence[tuple[Any, Any]]) -> Predicate:
+    """Build a predicate in which each value is widened to a (low, high) range."""
+    if operator in ("<", "<="):
+        return Predicate(column, "<=", tuple(high for _, high in ranges))
+    if operator in (">", ">="):
+        return Predicate(column, ">=", tuple(low for low, _ in ranges))
+    return Predicate(column, "between", tuple(bound for pair in ranges for bound in pair))
+
+
+def _timestamp_predicate(
+    dialect: str, condition: Condition, column: str, kind: ColumnKind, values: Sequence[str]
+) -> Predicate | None:
+    timestamps = [datetime.fromisoformat(value) for value in values]
+    zone = UTC if kind == "zoned" else None
+    # MariaDB compares a TIMESTAMP in the session's time zone. Other databases may round the
+    # operand.
+    is_supported = dialect == "postgresql" or (dialect == "mysql" and kind == "naive")
+    is_exact = (is_supported and condition.field.type == "timestamp") and all(
+        (timestamp.tzinfo is None) == (zone is None) for timestamp in timestamps
+    )
+    if dialect == "mysql":
+        zone = None
+    timestamps = [timestamp.replace(tzinfo=zone) for timestamp in timestamps]
+    if is_exact:
+        return Predicate(column, condition.operator, tuple(timestamps), is_exact=True)
+    try:
+        ranges = [(timestamp - DAY, timestamp + DAY) for timestamp in timestamps]
+    except OverflowError:
+        return None
+    if (dialect, kind) == ("mysql", "zoned"):
+        # MySQL warns of an operand that is out of range, or in the hour that clocks skip in spring.
+        if not all(1970 < timestamp.year < 2038 for timestamp in timestamps):
+            return None
+        ranges = [
+            ((low - DAY / 2).replace(hour=11), (high + DAY / 2).replace(hour=12))
+            for low, high in ranges
+        ]
+    return _range_predicate(condition.operator, column, ranges)
+
+
+def bind_values(predicates: Iterable[Predicate]) -> dict[str, Any]:
+    """Return the bind parameters for a statement with these predicates."""
+    return {
+        f"value_{index}_{number}": value
+        for index, predicate in enumerate(predicates)
+        for number, value in enumerate(predicate.values)
+    }
+
+
+def build_select(
+    dialect: str,
+    table: sqlalchemy.TableClause,
+    selected: Sequence[str],
+    kinds: Mapping[str, ColumnKind],
+    predicates: Sequence[Predicate],
+    *,
+    is_limited: bool,
+) -> sqlalchemy.Select[Any]:
+    """Build the SELECT statement for the given columns and predicates.
+
+    Args:
+        is_limited: Whether to add a parameter for LIMIT.
+    """
+    select = sqlalchemy.select(
+        *(_select_expression(dialect, table.c[name], kinds[name]) for name in selected)
+    )
+    for index, predicate in enumerate(predicates):
+        names = [f"value_{index}_{number}" for number in range(len(predicate.values))]
+        binds: list[Any] = [sqlalchemy.bindparam(name) for name in names]
+        if predicate.key:
+            select = select.where(sqlalchemy.literal_column(f"({predicate.key})").in_(binds))
+            continue
+        column = table.c[predicate.column]
+        select = select.where(
+            _where_clause(dialect, column, kinds[predicate.column], predicate.operator, binds)
+        )
+    if is_limited and dialect == "mssql":  # its LIMIT requires an ORDER BY
+        select = select.order_by(sqlalchemy.literal_column("(SELECT NULL)"))
+    if is_limited:
+        select = select.limit(sqlalchemy.bindparam("row_limit", type_=types.BigInteger()))
+    return select
+
+
+def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
+    """Return an expression that selects a column without loss.
+
+    MariaDB would round a 32-bit float to six digits. MariaDB and PostgreSQL would return a
+    timestamp in the session's time zone, where an hour can repeat and the end of 9999 can fall in
+    the year 10000.
+    """
+    if kind == "zerofilled":  # the driver would drop the zeros
+        return sqlalchemy.func.concat(column).label(None)
+    if kind == "legacy":
+        return _count_question_marks(column).label(None)
+    if kind in ("bit", "encoded"):
+        return _as_number(column).label(None)
+    if dialect == "mysql" and kind == "single":
+        return (column + sqlalchemy.literal_column("0e0")).label(None)
+    if dialect == "mysql" and kind == "zoned":
+        return sqlalchemy.func.unix_timestamp(column).label(None)
+    if dialect == "postgresql" and kind == "zoned":
+        utc = sqlalchemy.func.timezone(sqlalchemy.literal_column("'UTC'"), column)
+        finite = sqlalchemy.func.concat(utc, sqlalchemy.literal_column("'+00:00'"))
+        as_text = sqlalchemy.cast(column, types.Text)
+        return sqlalchemy.case((sqlalchemy.func.isfinite(column), finite), else_=as_text).label(
+            None
+        )
+    if dialect == "postgresql" and kind == "padded":  # the cast removes the padding
+        return sqlalchemy.cast(column, types.Text).label(None)
+    return column
+
+
+def _count_question_marks(column: Any) -> Any:
+    """Prefix a string with the number of question marks in it and a colon.
+
+    MariaDB and MySQL send `?` for a character that they cannot convert, and give no warning.
+    """
+    func = sqlalchemy.func
+    doubled = func.replace(column, "?", "??")
+    # In MariaDB's ORACLE mode, `replace` turns "" into NULL, and `concat` skips NULL.
+    count = func.coalesce(func.char_length(doubled) - func.char_length(column), 0)
+    return sqlalchemy.case((column.is_not(None), func.concat(count, ":", column)))
+
+
+def _as_number(column: Any) -> Any:
+    return column + sqlalchemy.literal_column("0")
+
+
+def _cast_firebird_operand(bind: Any, kind: ColumnKind) -> Any:
+    """Give an operand a wide type. Otherwise it gets the column's, and fails unless it fits."""
+    if kind in STRING_KINDS:
+        return sqlalchemy.cast(bind, types.VARCHAR(FIREBIRD_CHARACTERS_MAX))
+    if kind in ("decimal", *FLOAT_KINDS):
+        return sqlalchemy.cast(bind, types.DOUBLE_PRECISION)
+    return sqlalchemy.cast(bind, types.BIGINT) if kind == "integer" else bind
+
+
+def _binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:
+    """Return the column as a string with binary collation."""
+    if dialect == "postgresql":
+        as_text = sqlalchemy.func.concat(column)
+        return (sqlalchemy.func.rtrim(as_text) if kind == "padded" else as_text).collate("C")
+    if dialect == "sqlite":
+        return column.collate("BINARY")
+    text = column if kind == "other" else _utf8(column)
+    return sqlalchemy.func.convert(text, sqlalchemy.literal_column("BINARY"))
+
+
+def _where_clause(
+    dialect: str, column: Any, kind: ColumnKind, predicate_operator: str, binds: Sequence[Any]
+) -> Any:
+    if predicate_operator.startswith("null or "):
+        rest = predicate_operator.removeprefix("null or ")
+        return sqlalchemy.or_(column.is_(None), _where_clause(dialect, column, kind, rest, binds))
+    if not binds and predicate_operator.endswith("+"):
+        return _has_non_ascii(dialect, column)
+    if not binds:
+        return sqlalchemy.literal_column("0 = 1")  # not every database has FALSE
+    if dialect == "firebird":
+        binds = [_cast_firebird_operand(bind, kind) for bind in binds]
+    left = column
+    if dialect == "sqlite" and kind == "other":
+        left = _without_index(column)
+    elif kind in ("bit", "encoded"):  # the year 24 would equal 2024
+        left = _as_number(column)
+    elif kind == "padded" and dialect not in ("postgresql", "firebird"):
+        left = sqlalchemy.func.rtrim(column)  # Oracle would compare the padding
+    operator = predicate_operator.removeprefix("text ").removesuffix("+")
+    if predicate_operator.startswith("text "):
+        left = _binary_collated(dialect, left, kind)
+    if operator == "between":
+        pairs = zip(binds[::2], binds[1::2], strict=True)
+        clause = sqlalchemy.or_(*(left.between(low, high) for low, high in pairs))
+    elif operator == "in":
+        clause = left.in_(binds)
+    else:
+        clause = left.op(operator, is_comparison=True)(binds[0])
+    if predicate_operator[-1] == "+":
+        clause = sqlalchemy.or_(clause, _has_non_ascii(dialect, column))
+    if dialect == "sqlite":
+        is_text = kind == "text" or predicate_operator.startswith("text ")
+        clause = sqlalchemy.or_(clause, _has_wrong_type(column, kind, is_text=is_text))
+    return clause
+
+
+def _without_index(column: Any) -> Any:
+    """Apply SQLite's unary plus, which disables the column's indexes and type affinity."""
+    return expression.UnaryExpression(column, operator=operators.custom_op("+"))
+
+
+def _has_wrong_type(column: Any, kind: ColumnKind, *, is_text: bool) -> Any:
+    """Build a clause for SQLite values that are not stored as the expected string or number.
+
+    SQLite sorts numbers before strings and strings before BLOBs. In a table, whose text columns
+    cannot contain numbers, an index can therefore find such values.
+    """
+    if kind == "other":
+        wrong_types = "('integer', 'real', 'blob')" if is_text else "('text', 'blob')"
+        return sqlalchemy.func.typeof(column).op("IN")(sqlalchemy.literal_column(wrong_types))
+    return column >= sqlalchemy.literal_column("x''" if is_text else "''")
+
+
+def _has_non_ascii(dialect: str, column: Any) -> Any:
+    """Build a clause for values that contain non-ASCII characters."""
+    if dialect == "postgresql":
+        pattern: Any = sqlalchemy.literal_column(r"'[^\x01-\x7f]'")
+        return _binary_collated(dialect, column, "text").op("~")(pattern)
+    if dialect == "sqlite":
+        nul_offset = sqlalchemy.func.instr(column, sqlalchemy.literal_column("char(0)"))
+        matches = column.op("GLOB")(sqlalchemy.literal_column("'*[^\x01-\x7f]*'"))
+        return sqlalchemy.or_(matches, nul_offset)  # GLOB stops at a NUL
+    return sqlalchemy.func.octet_length(_utf8(column)) != sqlalchemy.func.char_length(column)
+
+
+def _utf8(column: Any) -> Any:
+    """Convert a MariaDB string to the encoding of the operands, UTF-8."""
+    return sqlalchemy.func.convert(column.op("USING")(sqlalchemy.literal_column("utf8mb4")))
