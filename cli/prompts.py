@@ -1,5 +1,6 @@
 """Questions that a command asks unless an option has answered them."""
 
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -31,7 +32,7 @@ class Prompter:
         """
         if self.takes_defaults:
             if default is None:
-                values = f" with one of: {' '.join(choices)}" if choices else ""
+                values = f" with one of: {shlex.join(choices)}" if choices else ""
                 raise CommandError(f"unanswered: {question}", f"Pass {option}{values}")
             return default
         answer = click.prompt(

@@ -29,12 +29,13 @@ from node.sources.csv_files import has_content, open_text, parse_records
 from node.sources.file_tables import InvalidFile
 from node.sources.files import SPREADSHEET_KINDS, FileSource
 from node.sources.layouts import Record
-from node.sources.locale_formats import DATES, NUMBERS
+from node.sources.locale_formats import DATES, NUMBERS, to_plain
 from node.sources.spreadsheets import measure_sheets, read_sheet
 
 HEAD_LINES, TAIL_LINES = 500, 100
 """Number of lines examined at the start and at the end of a file."""
 
+_DECIMAL_SIGNS = {"point": ".", "comma": ","}
 _NUMBER_TYPES = ("integer", "decimal")
 
 
@@ -89,7 +90,7 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
     except (InvalidFile, LookupError, UnicodeError) as error:
         raise SourceConfigError(f"{path.name}: {error}") from None
     if outline is not None and settings.get("totals") != "keep":
-        totals.check_last_label(outline, skips_totals="totals" in settings)
+        totals.check_labels_near_ends(outline, skips_totals="totals" in settings)
     unmapped = create_source(settings, base)
     fields = name_fields(unmapped.describe())
     declared = settings.get("null_values", ())
@@ -173,7 +174,7 @@ def _read_workbook(path: Path, settings: dict[str, Any]) -> FileEnds:
     """Complete the sheet, and return its first and its last rows."""
     if "sheet" not in settings:
         sizes = measure_sheets(path)
-        tables = {name: f"{size[0]} rows" for name, size in sizes.items() if min(size) > 1}
+        tables = {name: f"{size[0]} rows" for name, size in sizes.items() if size[0] > 1}
         if len(tables) > 1:
             raise AmbiguousSetting("sheet", tables)
         settings["sheet"] = next(iter(tables), max(sizes, key=sizes.__getitem__))
@@ -207,8 +208,7 @@ def _check_totals(
     source: FileSource, outline: TableOutline, columns: Sequence[_Column], decimal_sign: str
 ) -> None:
     figures = [column.field for column in columns if column.type in _NUMBER_TYPES]
-    if figures:
-        totals.check_labels(column.values for column in columns)
+    totals.check_labels(column.values for column in columns)
     for field in figures:
         totals.check_sum(outline, field, find_sum_line(source, field, decimal_sign))
     for column in columns:
@@ -266,11 +266,13 @@ def _suggest_notations(settings: dict[str, Any], columns: Sequence[_Column]) -> 
     has_commas = any("," in text for text in chain(*decimals))
     if settings.get("delimiter") == "," and "point" in numbers and not has_commas:
         numbers.pop("comma", None)  # whoever writes decimal commas uses another delimiter
-    signs = {"." if notation == "point" else ",": cell for notation, cell in numbers.items()}
-    orders = find_notations(get_strings("date", "timestamp"), DATES)
-    dates = {str(notation): cell for notation, cell in orders.items()}
-    for setting, choices in (("decimal_sign", signs), ("dates", dates)):
+    dates = find_notations(get_strings("date", "timestamp"), DATES)
+    for setting, notations in (("decimal_sign", numbers), ("dates", dates)):
+        choices = {
+            _DECIMAL_SIGNS.get(notation, notation): f"reads {cell} as {to_plain(notation, cell)}"
+            for notation, cell in notations.items()
+        }
         if choices and setting not in settings:
             if len(choices) > 1:
-                raise AmbiguousSetting(setting, {k: f"as in {v}" for k, v in choices.items()})
+                raise AmbiguousSetting(setting, choices)
             [settings[setting]] = choices

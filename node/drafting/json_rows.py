@@ -21,6 +21,7 @@ from node.sources.json_documents import (
 CHOICES_MAX = 20
 DEPTH_MAX = 10
 
+_METADATA = (".links", ".fields", ".columns", ".errors")
 _JSON_LINES_SUFFIXES = (".jsonl", ".ndjson", ".geojsonl")
 
 
@@ -60,7 +61,8 @@ def find_row_paths(path: Path) -> dict[str, str]:
             "it is an object without an array of rows; write the rows as an array of objects, "
             "or add --rows '$' if the object is the only row"
         )
-    return choices if any(each.has_objects for each in found) else choices | one_row
+    has_rows = any(each.has_objects and not each.path.endswith(_METADATA) for each in found)
+    return choices if has_rows or len(choices) > 1 else choices | one_row
 
 
 def _find_arrays(value: Raw, path: str, depth: int) -> Iterator[_Candidate]:

@@ -3,6 +3,7 @@
 Only lines that cannot be rows are skipped without a declaration.
 """
 
+import glob
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -11,7 +12,7 @@ from itertools import takewhile
 from statistics import median_high
 from typing import Any
 
-from node.drafting.field_types import infer_value_type
+from node.drafting.field_types import PLACEHOLDERS, infer_value_type
 from node.drafting.questions import DeclarationRequired
 from node.sources.csv_files import DELIMITERS, parse_records
 from node.sources.layouts import Record
@@ -76,6 +77,8 @@ def suggest_layout(settings: dict[str, Any], ends: FileEnds) -> TableOutline:
     table = ends.head[len(above) :]
     if not table:  # the source reports it
         return TableOutline(ends, (), above, (), ())
+    if not settings.get("column_names"):
+        _check_single_heading(table)
     if "column_names" not in settings:
         settings["column_names"] = _suggest_names(table, has_titles=bool(above))
     names = settings["column_names"] or table[0].cells
@@ -85,9 +88,20 @@ def suggest_layout(settings: dict[str, Any], ends: FileEnds) -> TableOutline:
         settings["footer_lines"] = _count_notes(ends, tail, len(names))
     below = [each for each in tail if ends.count_lines_from(each) <= settings["footer_lines"]]
     checked = [*above, *below] if settings["column_names"] else below
-    labels = [each.label for each in checked if each.may_be_row(len(names))]
-    settings["skipped_labels"] = list(dict.fromkeys(labels))
-    return TableOutline(ends, names, [*above, *below], rows, tail[: len(tail) - len(below)])
+    rows, tail = ([each for each in part if each not in below] for part in (rows, tail))
+    labels = [
+        _choose_label(each, [*rows, *tail]) for each in checked if each.may_be_row(len(names))
+    ]
+    settings.setdefault("skipped_labels", list(dict.fromkeys(labels)))
+    return TableOutline(ends, names, [*above, *below], rows, tail)
+
+
+def _choose_label(skipped: Record, rows: Sequence[Record]) -> str:
+    """Return the shortest label that tells a line from the rows, such as `2024, Average`."""
+    taken = {label for row in rows if row.label == skipped.label for label in row.labels}
+    unique = [label for label in skipped.labels if label not in taken]
+    worded = [label for label in unique if any(map(str.isalpha, label))]
+    return glob.escape((worded or unique or skipped.labels[-1:])[0])
 
 
 def describe_record(record: Record) -> str:
@@ -123,8 +137,9 @@ def _count_titles(head: Sequence[Record]) -> int:
         return 0
     header, *rows = head[len(titles) :]
     has_sparse_rows = sum(each.filled == 1 for each in rows) >= len(rows) / 2
+    may_be_one_value = all(cell.startswith(" ") for cell in header.cells[1:])  # as in `Acme, Inc`
     for title in titles:
-        if title.filled > 1 or (has_sparse_rows and title.may_be_row(width)):
+        if title.filled > 1 or may_be_one_value or (has_sparse_rows and title.may_be_row(width)):
             raise DeclarationRequired(
                 "the first lines may be titles, or part of the table",
                 {
@@ -135,13 +150,38 @@ def _count_titles(head: Sequence[Record]) -> int:
     return header.number - 1
 
 
+def _check_single_heading(table: Sequence[Record]) -> None:
+    """Stop if the line below the column names may have codes, units or translations of them."""
+    if len(table) < 4:
+        return
+    names, second, *rows = table
+    if any(_get_kind(cell) != "text" for cell in second.cells) or second.is_total:
+        return
+    for index, (name, cell) in enumerate(zip(names.cells, second.cells, strict=False)):
+        if cell.strip() in ("", *PLACEHOLDERS):
+            continue
+        below = _get_column(rows, index)
+        kinds = [_get_kind(each) for each in below if each not in PLACEHOLDERS]
+        is_above_values = len(kinds) > 1 and kinds.count("text") <= len(kinds) / 10
+        if is_above_values or (cell == name and cell not in below):
+            raise DeclarationRequired(
+                f"{describe_record(second)} may be a second line of headings",
+                {
+                    "skips it": start_table_at(rows[0], names.cells),
+                    "takes the names from it": {"header_lines": second.number - 1},
+                    "serves it as a row": start_table_at(second, names.cells),
+                },
+            )
+
+
+def _get_column(rows: Sequence[Record], index: int) -> list[str]:
+    return [cell for row in rows for cell in row.cells[index : index + 1] if cell.strip()]
+
+
 def _suggest_names(table: Sequence[Record], *, has_titles: bool) -> list[str]:
     """Return generated column names if the first record is evidently a row, or else none."""
     first, *rows = table
-    columns = [
-        [cell for row in rows for cell in row.cells[index : index + 1] if cell.strip()]
-        for index in range(len(first.cells))
-    ]
+    columns = [_get_column(rows, index) for index in range(len(first.cells))]
     is_value = list(map(_resembles, first.cells, columns))
     generated = [f"column_{index + 1}" for index in range(len(columns))]
     is_repeated = any(row.cells == first.cells for row in rows)

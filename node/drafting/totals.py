@@ -16,25 +16,38 @@ from node.sources.layouts import TOTAL_PATTERN, Record
 FINAL_ROWS = 10
 """Number of rows at the end of a table that may be a summary, if they are at most half of it."""
 
+ROWS_SHOWN = 5
+
 _KEEP: Mapping[str, Any] = {"totals": "keep"}
 
 
-def check_last_label(outline: TableOutline, *, skips_totals: bool) -> None:
-    """Stop if the last row that would be served is labelled as a total."""
-    served = [row for row in outline.last_rows if not (skips_totals and row.has_total_cell)]
-    if served and served[-1].is_total:
-        raise _ask_about_end(outline, served[-1], "is labelled as a total")
+def check_labels_near_ends(outline: TableOutline, *, skips_totals: bool) -> None:
+    """Stop if one of the first or last rows is labelled as a total, and would be served."""
+    by_line = {row.number: row for row in (*outline.first_rows, *outline.last_rows)}
+    served = [row for row in by_line.values() if not (skips_totals and row.has_total_cell)]
+    totals = [row for row in served if row.is_total]
+    if not totals:
+        return
+    if totals == served[-1:]:
+        raise _ask_about_end(outline, totals[0], "is labelled as a total")
+    if totals == served[:1] and not totals[0].has_total_cell:
+        raise _ask_about_start(outline, "is labelled as a total")
+    lines = "; ".join(map(describe_record, totals[:ROWS_SHOWN]))
+    if all(row.has_total_cell for row in totals):
+        raise _ask_about_cells(lines)
+    if totals[-1] is served[-1]:
+        raise _ask_about_end(outline, totals[-1], "is labelled as a total")
+    raise DeclarationRequired(
+        f"some rows may be subtotals, which only deleting them can leave out: {lines}",
+        {"serves them as rows": _KEEP},
+    )
 
 
 def check_labels(columns: Iterable[Sequence[Example]]) -> None:
-    """Stop if any cell says only "Total"."""
+    """Stop if any cell of the file says only "Total"."""
     labels = [each for cells in columns for each in cells if re.fullmatch(TOTAL_PATTERN, each.text)]
     if labels:
-        first = min(labels, key=lambda each: each.line)
-        raise DeclarationRequired(
-            f"line {first.line} is labelled as a total ({first.text})",
-            {"skips all rows with such a cell": {"totals": "skip"}, "serves them as rows": _KEEP},
-        )
+        raise _ask_about_cells("; ".join(f"line {e.line} ({e.text})" for e in labels[:ROWS_SHOWN]))
 
 
 def check_sum(outline: TableOutline, field: str, line: int | None) -> None:
@@ -44,12 +57,8 @@ def check_sum(outline: TableOutline, field: str, line: int | None) -> None:
         return
     if outline.last_rows and line == outline.last_rows[-1].number:
         raise _ask_about_end(outline, outline.last_rows[-1], problem)
-    first, second, *_ = outline.first_rows
-    if line == first.number:
-        raise DeclarationRequired(
-            f"{describe_record(first)} {problem}",
-            {"skips it": start_table_at(second, outline.names), "serves it as a row": _KEEP},
-        )
+    if line == outline.first_rows[0].number:
+        raise _ask_about_start(outline, problem)
 
 
 def check_final_rows(outline: TableOutline, field: str, values: Sequence[Example]) -> None:
@@ -63,10 +72,26 @@ def check_final_rows(outline: TableOutline, field: str, values: Sequence[Example
     ]
     first_line = min(text_lines, default=0)
     final = [row for row in outline.last_rows if row.number >= first_line]
-    has_values_above = any(each.line < first_line for each in values)
+    above = {each.text for each in values if each.line < first_line}
+    has_values_above = infer_value_type(above) != "text"
     if has_values_above and 0 < len(final) <= min(FINAL_ROWS, len(outline.last_rows) // 2):
         problem = f"may be a total or a note, because its {field} differs in type from those above"
         raise _ask_about_end(outline, final[0], problem)
+
+
+def _ask_about_cells(lines: str) -> DeclarationRequired:
+    return DeclarationRequired(
+        f"rows are labelled as totals, such as {lines}",
+        {"skips every row with such a cell": {"totals": "skip"}, "serves them as rows": _KEEP},
+    )
+
+
+def _ask_about_start(outline: TableOutline, problem: str) -> DeclarationRequired:
+    first, second, *_ = outline.first_rows
+    return DeclarationRequired(
+        f"{describe_record(first)} {problem}",
+        {"skips it": start_table_at(second, outline.names), "serves it as a row": _KEEP},
+    )
 
 
 def _ask_about_end(outline: TableOutline, row: Record, problem: str) -> DeclarationRequired:

@@ -156,9 +156,9 @@ def _check_widths(
             )
         elif record.filled:
             advice = (
-                "put a column without empty cells last, because Excel leaves out empty ones at the "
-                "end of a row, and put cells with a delimiter into quotation marks. For notes "
-                "below the table, set footer_lines"
+                "for notes below the table, increase footer_lines. Otherwise, put cells with a "
+                "delimiter into quotation marks, and a column without empty cells last, because "
+                "Excel leaves out empty ones at the end of a row"
             )
             if index == 0:
                 advice = "if there are lines above the header, set header_lines"

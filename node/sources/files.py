@@ -11,6 +11,7 @@ writers must replace the file atomically by renaming.
 
 from __future__ import annotations
 
+import difflib
 import os
 import re
 import threading
@@ -42,7 +43,7 @@ from node.sources.base import (
     get_codec,
     required_fields,
 )
-from node.sources.casts import build_cast
+from node.sources.casts import build_cast, widen_float
 from node.sources.file_filters import Clause, push_down
 from node.sources.file_tables import (
     UNSUPPORTED_TYPES,
@@ -252,11 +253,15 @@ class FileSource(Source):
         """Return a column's index. The error has a hint if the delimiter may be wrong."""
         try:
             return table.names.index(find_column(column, table.names, source=self.name))
-        except SourceConfigError as error:
-            if self._kind != "csv":
+        except SourceConfigError:
+            if self._kind == "parquet" or column in table.names:
                 raise
-            advice = csv_files.advise_delimiter(table.names, self._delimiter)
-            raise SourceConfigError(f"{error}{advice}") from None
+        # The names are not listed: they are somebody's values if an edition has lost its header.
+        similar = difflib.get_close_matches(column, table.names, n=1, cutoff=0.8)
+        advice = f"; did you mean {similar[0]}?" if similar else "; compare columns with the file"
+        if self._kind == "csv":
+            advice += csv_files.advise_delimiter(table.names, self._delimiter)
+        raise SourceConfigError(f"{self.name}: there is no column {column}{advice}")
 
     def _describe_position(self, number: object) -> str:
         if self._kind == "csv":
@@ -367,7 +372,7 @@ def _connect(file: _OpenFile, timeout_s: float) -> Iterator[duckdb.DuckDBPyConne
 def _select_losslessly(field: SourceField, column: SnapshotColumn) -> str:
     """Return the SQL that selects a column, via a string where Python's type would be lossy."""
     if column.type == "FLOAT":
-        return f"CAST(CAST({column.sql} AS VARCHAR) AS DOUBLE)"
+        return widen_float(column).sql
     needs_cast = field.type in ("date", "timestamp") or (
         field.type == "text" and re.match(r"ENUM|TIME|DATE|UUID", column.type)
     )

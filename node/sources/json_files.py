@@ -54,6 +54,7 @@ def load_json(
     def encode(flattener: _Flattener) -> list[bytes]:
         return list(encode_batches(flattener.read(rows, allows_arrays=bool(location))))
 
+    indivisible: set[str] = set()
     try:
         flattener = _Flattener(configured)
         batches = encode(flattener)
@@ -63,7 +64,9 @@ def load_json(
     except _TooManyKeys:
         flattener = _Flattener(configured, divides_objects=False)
         batches = encode(flattener)
-    columns = flattener.get_columns()
+    # A path into such an object would be null in a row that has an array in its place.
+    inside = tuple(f"{name}." for name in indivisible)
+    columns = {k: v for k, v in flattener.get_columns().items() if not k.startswith(inside)}
     if not columns:
         raise InvalidFile(f"it has no rows with keys; {EXPECTED}")
     table = store_table(list(columns), columns.values(), batches, has_typed_cells=True)

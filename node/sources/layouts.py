@@ -7,24 +7,33 @@ A layout is checked whenever the file changes, because a new edition may have mo
 """
 
 import re
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from itertools import accumulate
 from typing import Literal, NamedTuple
 
 from node.sources.file_tables import InvalidFile
 
+CHECKED_ROWS = 3
+"""Number of rows at each end of a table that must not say "Total"."""
+
 _TOTAL_WORDS = (
-    "(grand |sub[- ]?|sous-)?total(s|e|es|t| g[eé]n[eé]ral| geral)?|totaux|totaal|sum|summa"
-    "|(gesamt|zwischen)?summe|(ins)?gesamt|zusammen|ensemble|kokku|yhteensä|i alt|razem|ogółem"
+    "(grand |sub[- ]?|sous-)?total(s|e|es|t| g[eé]n[eé]ral| geral)?|totaux|totaal"
+    "|(gesamt|zwischen)?summe|(ins)?gesamt|zusammen|kokku|yhteensä|i alt|razem|ogółem"
     "|celkem|összesen|ukupno|toplam|σύνολο|итого|всего|합계|총계|소계"
 )
+_OTHER_WORDS = "sum|summa|ensemble"  # too common as a part of names
 _TOTAL_IDEOGRAPHS = "[合总總総小共][ \u3000]*[计計]"
 
-TOTAL_PATTERN = f"(?i)[ \u3000]*({_TOTAL_WORDS}|{_TOTAL_IDEOGRAPHS})[ \u3000:：]*"
+TOTAL_PATTERN = f"(?i)[ \u3000]*({_TOTAL_WORDS}|{_OTHER_WORDS}|{_TOTAL_IDEOGRAPHS})[ \u3000:：]*"
 """A pattern for a cell that says only "Total", valid in both Python and DuckDB."""
 
 _TOTAL = re.compile(TOTAL_PATTERN)
-_CONTAINS_TOTAL = re.compile(rf"(?i)\b({_TOTAL_WORDS})\b|{_TOTAL_IDEOGRAPHS}")
+_QUALIFIED_TOTAL = re.compile(
+    rf"(?i)^\W*({_TOTAL_WORDS})\b|\b({_TOTAL_WORDS})\W*$|{_TOTAL_IDEOGRAPHS}(\W|$)"
+)
 _NOTE = re.compile(
     r"(?i)©|((data )?sources?|not[ae]s?|quelle|hinweis|fuente|fonte|bron|allikas|источник"
     r"|[备備]?[注註]|说明|(数据|资料)?来源|出典|資料) ?[:：]"
@@ -52,16 +61,21 @@ class Record(NamedTuple):
         return next(filter(None, map(str.strip, self.cells)), "")
 
     @property
+    def labels(self) -> list[str]:
+        """`label`, and its extensions by each further cell, as in `2024` and `2024, Average`."""
+        return list(accumulate(filter(None, map(str.strip, self.cells)), "{}, {}".format))
+
+    @property
     def is_note(self) -> bool:
         """Whether its only text starts with a word such as `Source:`."""
         return self.filled == 1 and _NOTE.match(self.label) is not None
 
     @property
     def is_total(self) -> bool:
-        """Whether it has figures, and a word such as `Total` in its first text."""
+        """Whether it has figures, and a label such as `Total`, `Total cases` or `North total`."""
         words = next((cell for cell in self.cells if any(map(str.isalpha, cell))), "")
         has_figures = any(re.search("[0-9]", cell) for cell in self.cells)
-        return has_figures and _CONTAINS_TOTAL.search(words) is not None
+        return has_figures and (self.has_total_cell or bool(_QUALIFIED_TOTAL.search(words)))
 
     @property
     def has_total_cell(self) -> bool:
@@ -71,8 +85,7 @@ class Record(NamedTuple):
     def may_be_row(self, width: int) -> bool:
         """Return whether it could be data of a table with this number of columns."""
         lacks_delimiter = len(self.cells) == 1 < width
-        says_total = _TOTAL.fullmatch(self.label) is not None
-        return self.filled > 0 and not (lacks_delimiter or says_total or self.is_note)
+        return self.filled > 0 and not (lacks_delimiter or self.has_total_cell or self.is_note)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +96,8 @@ class Layout:
         header_lines: The number of lines before the column names.
         footer_lines: The number of lines after the table, up to the last one with content.
         column_names: The column names if the file has none, else None.
-        skipped_labels: The labels of the header and footer lines that could be rows. A final `*`
-            stands for any text.
+        skipped_labels: The labels of the header and footer lines that could be rows. They are
+            patterns for `fnmatch`, so `*` stands for any text.
         totals: What to do with rows that have a cell such as `Total`, if that is declared.
     """
 
@@ -106,37 +119,43 @@ class Layout:
         Raises:
             InvalidFile: The file contradicts this layout.
         """
-        first = last = None
+        first: list[Record] = []
+        last: deque[Record] = deque(maxlen=CHECKED_ROWS)
         for row in table:
             is_skipped = self.totals == "skip" and row.has_total_cell
             if any(row.cells) and not is_skipped:
-                first, last = first or row, row
+                if len(first) < CHECKED_ROWS:
+                    first.append(row)
+                last.appendleft(row)
                 yield row
         if self.column_names is not None:  # otherwise, finding the names confirms header_lines
             self._check_boundary("header_lines", list(above), first, width)
         self._check_boundary("footer_lines", list(below), last, width)
-        if last is not None and last.is_total and self.totals != "keep":
-            raise InvalidFile(
-                f"line {last.number} is labelled as a total; increase footer_lines, or set "
-                'totals = "keep" if it is a row'
-            )
+        for row in (*first, *last) if self.totals != "keep" else ():
+            if row.is_total and (row.has_total_cell or row is last[0]):
+                remedy = 'set totals = "skip"' if row.has_total_cell else "increase footer_lines"
+                raise InvalidFile(
+                    f'line {row.number} is labelled as a total; {remedy}, or set totals = "keep" '
+                    "if it is a row"
+                )
 
     def _check_boundary(
-        self, setting: str, skipped: Sequence[Record], adjacent: Record | None, width: int
+        self, setting: str, skipped: Sequence[Record], rows: Sequence[Record], width: int
     ) -> None:
         for record in skipped:
             if record.may_be_row(width) and not self._is_declared(record):
                 raise InvalidFile(
                     f"line {record.number} may be a row, but {setting} skips it; reduce {setting}, "
-                    "or add the line's first cell to skipped_labels"
+                    "or add the line's first cells to skipped_labels"
                 )
-        if adjacent is None or width == 1 or adjacent.label in {each.label for each in skipped}:
+        if not rows or width == 1:
             return
+        adjacent = rows[0]
         if adjacent.is_note or (skipped and self._is_declared(adjacent)):
             raise InvalidFile(
                 f"line {adjacent.number} does not look like a row; increase {setting}"
             )
 
     def _is_declared(self, record: Record) -> bool:
-        prefixes = tuple(label[:-1] for label in self.skipped_labels if label.endswith("*"))
-        return record.label in self.skipped_labels or record.label.startswith(prefixes)
+        labels = record.labels
+        return any(fnmatchcase(label, each) for each in self.skipped_labels for label in labels)

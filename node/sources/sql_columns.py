@@ -32,15 +32,15 @@ from node.sources.lookup_keys import KEY_NAME
 
 ColumnKind = Literal[
     "integer", "decimal", "single", "float", "boolean", "date", "naive", "zoned", "text", "padded",
-    "long", "uuid", "zerofilled", "legacy", "bit", "encoded", "other",
+    "long", "uuid", "zerofilled", "non_unicode", "bit", "bits_or_year", "other",
 ]  # fmt: skip
 """A database-independent classification of column types.
 
 `single` is a 32-bit float, `naive` and `zoned` are timestamps without and with a time zone,
 `padded` is char(n), and `long` is a text type that Oracle or SQL Server cannot compare.
 The rest belong to MariaDB and MySQL: `zerofilled` is an integer that is shown with leading zeros,
-`legacy` is text in a character set other than Unicode, `bit` is BIT(1), and `encoded` is a wider
-BIT or a YEAR, which are not compared as other integers are.
+`non_unicode` is text in another character set, `bit` is BIT(1), and `bits_or_year` is a wider BIT
+or a YEAR, which are not compared as other integers are.
 """
 
 FIELD_TYPES: Mapping[ColumnKind, FieldType] = {
@@ -57,13 +57,13 @@ FIELD_TYPES: Mapping[ColumnKind, FieldType] = {
     "long": "text",
     "uuid": "text",
     "zerofilled": "text",
-    "legacy": "text",
+    "non_unicode": "text",
     "bit": "boolean",
-    "encoded": "integer",
+    "bits_or_year": "integer",
 }
 """The field type that each kind of column maps to without conversion."""
 
-STRING_KINDS = ("text", "padded", "legacy")
+STRING_KINDS = ("text", "padded", "non_unicode")
 INTEGER_KINDS = ("integer", "zerofilled")
 NUMBER_KINDS = (*INTEGER_KINDS, "decimal")
 FLOAT_KINDS = ("single", "float")
@@ -74,7 +74,7 @@ MYSQL_KINDS: Mapping[str, ColumnKind] = {
     **dict.fromkeys(["tinyint", "smallint", "mediumint", "int", "bigint"], "integer"),
     **dict.fromkeys(["char", "varchar", "tinytext", "text", "mediumtext"], "text"),
     **dict.fromkeys(["longtext", "enum", "set"], "text"),
-    **dict.fromkeys(["bit", "year"], "encoded"),
+    **dict.fromkeys(["bit", "year"], "bits_or_year"),
     "decimal": "decimal",
     "float": "single",
     "double": "float",
@@ -253,7 +253,7 @@ def _classify_mysql_type(data_type: str, declared: str, charset: Charset) -> Col
     if kind == "single" and "," in declared:  # FLOAT(M,D) is sent with all its declared places
         return "float"
     if kind == "text" and not charset.is_unicode:
-        return "legacy"
+        return "non_unicode"
     return "bit" if declared == "bit(1)" else kind
 
 
@@ -319,7 +319,7 @@ def _get_corrector(dialect: str, kind: ColumnKind) -> Callable[[Any], Any] | Non
     """Return the function that corrects a column's values, or None if none is needed."""
     if kind == "padded":
         return lambda text: text.rstrip(" ")
-    if kind == "legacy":
+    if kind == "non_unicode":
         return _check_question_marks
     if kind == "long":
         return _read_large_object

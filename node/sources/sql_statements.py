@@ -87,9 +87,9 @@ def push_down(
     match condition.field.type:
         case "boolean" if kind == "bit":
             return Predicate(column, operator, values, is_exact=True)
-        case "integer" if kind == "encoded":
+        case "integer" if kind == "bits_or_year":
             return Predicate(column, operator, values, is_exact=True)
-        case _ if kind in ("bit", "encoded"):
+        case _ if kind in ("bit", "bits_or_year"):
             return None
         case "text" if kind in INTEGER_KINDS and operator in ("=", "in"):
             return _integer_code_predicate(dialect, column, values)
@@ -345,9 +345,9 @@ def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
     """
     if kind == "zerofilled":  # the driver would drop the zeros
         return sqlalchemy.func.concat(column).label(None)
-    if kind == "legacy":
+    if kind == "non_unicode":
         return _count_question_marks(column).label(None)
-    if kind in ("bit", "encoded"):
+    if kind in ("bit", "bits_or_year"):
         return _as_number(column).label(None)
     if dialect == "mysql" and kind == "single":
         return (column + sqlalchemy.literal_column("0e0")).label(None)
@@ -416,7 +416,7 @@ def _where_clause(
     left = column
     if dialect == "sqlite" and kind == "other":
         left = _without_index(column)
-    elif kind in ("bit", "encoded"):  # the year 24 would equal 2024
+    elif kind in ("bit", "bits_or_year"):  # the year 24 would equal 2024
         left = _as_number(column)
     elif kind == "padded" and dialect not in ("postgresql", "firebird"):
         left = sqlalchemy.func.rtrim(column)  # Oracle would compare the padding

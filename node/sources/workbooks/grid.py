@@ -82,7 +82,10 @@ class Grid:
                 continue
             if not any(self._is_filled(*cell) for cell in [(top, left), *covered]):
                 continue
-            remedy = "unmerge them and give each its value, or skip a note with footer_lines"
+            remedy = (
+                "unmerge them and give each its value. Delete headings between the rows, and skip "
+                "notes below them with footer_lines"
+            )
             if rows[0] == self._header:
                 remedy = (
                     "give each column one name in one row, or skip all headings with header_lines "

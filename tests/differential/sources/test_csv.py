@@ -143,11 +143,14 @@ HEADER, ROWS = "day,visits\n", "".join(f"{day},{visits}\n" for day, visits in DA
         f"{HEADER}Whole year,14\n{ROWS}",
         f"{HEADER}{ROWS}Mean,3\nPeak,5\n",
         f"{HEADER}{ROWS}Figures are provisional,\n",
+        f"{HEADER}{ROWS}*,provisional\n",
+        f"{HEADER}Total visits,99\n{ROWS}",
+        f"{HEADER}ISO date,persons\n{ROWS}",
         f"Visits,all sites,2020\n{HEADER}{ROWS}",
     ],
 )
 def test_line_with_several_cells_is_skipped_only_by_declaration(tmp_path: Path, text: str) -> None:
-    skip, _keep = get_choices(tmp_path, text)
+    skip, *_ = get_choices(tmp_path, text)
     check_values(*publish(tmp_path, text, **skip), DAYS, searched_rows=0)
 
 
@@ -166,6 +169,8 @@ def test_row_that_resembles_a_footer_is_served_by_declaration(tmp_path: Path, la
         ("Mean,3\n", {"footer_lines": 1}, "", "line 5 may be a row"),
         ("Mean,3\n", {"footer_lines": 1}, "Mean,3\nSource: us\n", "increase footer_lines"),
         ("", {}, "Total,14\n", "line 6 is labelled as a total"),
+        ("", {}, "Total,14\nProvisional,\n", "line 6 is labelled as a total"),
+        ("2020-01-04,n/a\n", {"footer_lines": 1}, "", "line 5 may be a row"),
         ("", {}, "Source: us,\n", "increase footer_lines"),
         ("", {}, "2020-01-05,01\n", "visits is published as integer"),
     ],
@@ -183,3 +188,14 @@ def test_edition_without_its_title_does_not_lose_the_first_row(tmp_path: Path) -
     source, fields = publish(tmp_path, HEADER + ROWS, header_lines=1, column_names=["a", "b"])
     (tmp_path / "a.csv").write_text(ROWS)
     check_refused(source, fields, match="line 1 may be a row")
+
+
+@pytest.mark.parametrize("middle", ["Total,<5", "North total,31"])
+def test_labelled_total_among_the_rows_stops_the_proposal(tmp_path: Path, middle: str) -> None:
+    assert {"totals": "keep"} in get_choices(tmp_path, f"{HEADER}{ROWS}{middle}\n{ROWS * 3}")
+
+
+def test_row_in_place_of_the_header_is_not_quoted_in_the_error(tmp_path: Path) -> None:
+    source, fields = publish(tmp_path, "name,diagnosis\nAda Example,flu\n")
+    (tmp_path / "a.csv").write_text("Ada Example,flu\n")
+    check_refused(source, fields, match="^(?!.*Ada).*no column name")

@@ -38,6 +38,7 @@ def test_only_candidate_is_proposed(tmp_path: Path, content: str, rows: str | No
     [
         ("t.json", '{"fields": [{"a": 1}], "features": [{"b": 1}]}', ["$.fields", "$.features"]),
         ("t.json", '{"fields": [{"id": "a"}], "records": [[1]]}', ["$.fields", "$.records"]),
+        ("t.json", '{"fields": [{"id": "a"}], "records": []}', ["$.fields", "$"]),
         ("t.jsonl", '{"id": 1, "children": [{"id": 2}]}\n', ["$.children", "$"]),
     ],
 )
@@ -63,3 +64,10 @@ def test_strings_are_proposed_as_text_or_dates(tmp_path: Path) -> None:
     source = create_source(suggest(tmp_path / "t.json", json.dumps(rows)), tmp_path)
     types = [field["type"] for field in infer_draft(source, "d", {}).offer["fields"]]
     assert types == ["text", "text", "text", "date", "integer", "decimal", "boolean", "timestamp"]
+
+
+def test_array_in_place_of_a_published_object_is_not_served_as_null(tmp_path: Path) -> None:
+    source = create_source(suggest(tmp_path / "t.json", '[{"a": {"c": "x"}}]'), tmp_path)
+    (tmp_path / "t.json").write_text('[{"a": {"c": "x"}}, {"a": [{"c": "y"}]}]')
+    with pytest.raises(SourceConfigError, match="no column a.c"):
+        source.probe()

@@ -358,7 +358,7 @@ def test_error_reports_physical_line_number(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("rows", "remedy"),
     [
-        ("Anna,1,x\nZoe,2\n", "line 3: 2 cells under 3 columns; put a column without empty cells"),
+        ("Anna,1,x\nZoe,2\n", "line 3: 2 cells under 3 columns;.* without empty cells last"),
         ("Anna,1,x\r\n\x1a", "line 3: it has a DOS end-of-file marker"),
         ("Anna,1\nZoe,2,x\n", "line 2: 2 cells under 3 columns; if there are lines"),
     ],
