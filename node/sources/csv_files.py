@@ -45,9 +45,7 @@ def load_csv(path: Path, *, encoding: str, delimiter: str, layout: Layout) -> Fi
             body = _Body(file, delimiter, layout.header_lines + name_lines + 1)
             table = _check_widths(body.read_table(layout.footer_lines), names, delimiter)
             rows = layout.select_rows(above, table, body.read_footer(), len(names))
-            batches = encode_batches(
-                TextRow(number, [cell or None for cell in cells]) for number, cells in rows
-            )
+            batches = encode_batches(TextRow(row.number, row.cells) for row in rows)
             stored = store_table(names, range(len(names)), batches, has_typed_cells=False)
     except UnicodeError:
         advice = "set encoding to the one that `concordat dataset propose` suggests"
@@ -145,7 +143,7 @@ def _check_widths(
     """Require a cell for each column. Empty cells after the last column are dropped."""
     width = len(names)
     for index, record in enumerate(records):
-        number, cells = record
+        number, cells = record.number, record.cells
         if len(cells) == width:
             yield record
         elif len(cells) > width and not any(cells[width:]):

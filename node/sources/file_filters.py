@@ -105,8 +105,10 @@ def _identifier_clause(
         return None
     folded = fold_identifiers(identifiers)
     placeholders = ", ".join("?" * len(folded))
-    clause = f"lower(translate({column}, ?, '')) IN ({placeholders}) OR {also_accepted}"
-    return Clause(clause, [ASCII_WHITESPACE, *folded])
+    compact = column
+    for character in ASCII_WHITESPACE:  # several times faster than `translate`
+        compact = f"replace({compact}, chr({ord(character)}), '')"
+    return Clause(f"lower({compact}) IN ({placeholders}) OR {also_accepted}", folded)
 
 
 def _range_clause(

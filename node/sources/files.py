@@ -17,7 +17,7 @@ import re
 import threading
 import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
@@ -31,6 +31,7 @@ from node.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
     Column,
+    FieldMismatch,
     Notations,
     Row,
     Source,
@@ -207,10 +208,16 @@ class FileSource(Source):
 
     def probe(self) -> None:
         """Check that the file has a header and the configured columns."""
-        with self._open(PROBE_TIMEOUT_S) as file, _connect(file, PROBE_TIMEOUT_S) as connection:
+        with self._open(DESCRIBE_TIMEOUT_S) as file, _connect(file, PROBE_TIMEOUT_S) as connection:
             for column in self._columns.values():
                 self._find_column(file.table, column)
             connection.execute(f"FROM {file.table.relation} SELECT 1 LIMIT 1").fetchall()
+
+    def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, FieldMismatch]:
+        """Wait until the file is loaded, which may take longer than a sample, and then read one."""
+        with suppress(SourceDataError):  # the sample reports it for each field
+            self.probe()
+        return super().sample(fields, **options)
 
     def version(self) -> object:
         """Return the file's timestamps, size and inode, or None if it is missing."""

@@ -12,7 +12,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from itertools import accumulate
-from typing import Literal, NamedTuple
+from typing import Literal
+
+from msgspec import Struct
 
 from node.sources.file_tables import InvalidFile
 
@@ -40,7 +42,7 @@ _NOTE = re.compile(
 )
 
 
-class Record(NamedTuple):
+class Record(Struct, frozen=True):
     """A row of a sheet, or one or more lines of a CSV file.
 
     Attributes:

@@ -66,15 +66,17 @@ def store_table(
 
     Args:
         cell_indexes: For each name, the index of its cell in a row, from 0.
+        has_typed_cells: Whether the format has types. Otherwise an empty cell is null.
 
     Raises:
         InvalidFile: The table is too large. Errors of `batches` are propagated.
     """
     columns = []
     for column, cell in enumerate(cell_indexes):
-        columns.append(f"cells[{cell + 1}] AS c{column}")
         if has_typed_cells:
-            columns.append(f"is_typed[{cell + 1}] AS n{column}")
+            columns += [f"cells[{cell + 1}] AS c{column}", f"is_typed[{cell + 1}] AS n{column}"]
+        else:
+            columns.append(f"nullif(cells[{cell + 1}], '') AS c{column}")
     handle = FileHandle(_create_anonymous_file())
     with (
         os.fdopen(handle.descriptor, "wb", closefd=False) as file,
