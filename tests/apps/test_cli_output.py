@@ -216,9 +216,11 @@ def test_file_is_published_by_one_command_or_not_at_all(
 
     add = ("add", str(file), "--config", str(config))
     assert "Pass --dates" in run(*add, "--yes").output
-    late = run(*add, "--yes", "--dates", "day-first", "--type", "column_3=integer")
-    assert late.exit_code == 3 and "line 1102" in late.output
-    answers = "\nmonth-first\nn\ndates\nday-first\ny\n\n\ny\n\n\npersonal\ncolumn_1\nconditional\n"
+    dated = (*add, "--yes", "--dates", "day-first")
+    assert "--footer-lines 0" in run(*dated).output
+    late = run(*dated, "--footer-lines", "0", "--type", "column_3=integer")
+    assert late.exit_code == 3 and "line 1102 of the file" in late.output
+    answers = "\nmonth-first\n2\nn\ndates\nday-first\ny\n\n\n\n\npersonal\ncolumn_1\nconditional\n"
     assert run(*add, answers=f"{answers}n\n").exit_code == 3
     with monkeypatch.context() as patch:  # the reload succeeds, and then the user interrupts
         dry_runs = Mock(side_effect=[[], KeyboardInterrupt])
@@ -239,7 +241,7 @@ def test_file_is_published_by_one_command_or_not_at_all(
         ("次数", "text"),
     ]
     assert "already published" in run(*add, "--yes").output
-    proposed = run("propose", *add[1:], "--name", "calls", "--dates", "day-first", "--format=json")
+    proposed = run("propose", *dated[1:], "--name", "calls", "--footer-lines=0", "--format=json")
     assert json.loads(proposed.stdout)["source"]["encoding"] == "gb18030"
     assert "身份证号" in run("propose", "calls").output
 
