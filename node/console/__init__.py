@@ -9,13 +9,15 @@ To add a page, write a view module and list its `PAGES` in `views/__init__.py`:
         consortium = get_consortium(ctx.department)  # from node.handlers.consortium
         return ctx.render("voters.html", voters=consortium.voters)
 
-    PAGES = (WebPage("/console/voters", _show_voters, roles=("steward",), menu_label=N_("Voters")),)
+    PAGES = (WebPage("/console/voters", _show_voters, roles=("steward",)),)
 
-Then add `templates/voters.html`:
+Give it a tab in `navigation.SECTIONS`, and add `templates/voters.html`:
 
     {% extends "base.html" %}
     {% block title %}{{ _("Voters") }}{% endblock %}
     {% block content %}<div class="head"><h1>…</h1></div> <section class="part">…{% endblock %}
+
+The `h1` is a short title, followed by status tags (`tag` in `macros.html`).
 
 The path must match `CONSOLE_PATHS` in `node/http/admission.py`. A synchronous view runs in a worker
 thread and may read the store. An async view runs on the event loop, which writing to the ledger

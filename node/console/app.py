@@ -29,7 +29,7 @@ from contracts.services import get_operation_name
 from contracts.vocabularies import get_current_terms
 from ledger.checkpoints import Certificate
 from ledger.timestamps import format_date
-from node.console import csrf, login, post_redirect, tables
+from node.console import csrf, login, navigation, post_redirect, tables
 from node.console.confirmation import ConfirmationRequired
 from node.console.field_labels import describe_modes
 from node.console.grant_cache import GrantCache
@@ -51,7 +51,7 @@ from node.console.static_files import STATIC_FILES
 from node.console.subject_sessions import HOME as MY_DATA_HOME
 from node.console.subject_sessions import SubjectSessions
 from node.console.views import PAGES
-from node.console.views.grant_history import dataset_title
+from node.console.views.grant_history import dataset_title, grant_purpose
 from node.console.widgets import Widgets
 from node.errors import StatsNotReady, Unavailable, describe_unavailable
 from node.handlers.context import DepartmentContext
@@ -353,13 +353,15 @@ class Console:
             "is_redisplayed": bool(ctx.form) and not (ctx.submitted or ctx.is_revising),
             "csrf_field": csrf.hidden_field(ctx.csrf_token),
             "has_oidc": self.authenticator.provider is not None,
-            "current_path": next((page.path for page in ctx.menu if _is_under_page(ctx, page)), ""),
+            "menu": navigation.build_menu(PAGES, ctx.token.role) if ctx.session else [],
+            "current_path": navigation.find_current_tab(ctx.request.url.path),
             "now_ms": local_node.clock.now_ms(),
             "standstill_end_ms": get_standstill_end_ms(local_node),
             "own_department": ctx.department.name,
             "department": department_title,
             "departments": lambda names: ctx._(", ").join(map(department_title, names)),
             "dataset_title": lambda dataset_id: dataset_title(view, dataset_id, ctx.translator),
+            "grant_purpose": partial(grant_purpose, view, ctx.translator),
             "field_titles": cache(partial(load_field_titles, view, language=ctx.translator)),
             "application_titles": lambda department, names: ctx.translator.format_applications(
                 department, names, get_current_terms(view)
@@ -511,15 +513,9 @@ def _parse_multipart_form(content_type: str, raw: bytes) -> FormData:
 
 
 def _attach_session(ctx: PageContext, session: Session) -> None:
-    """Attach a session, its department and its role's menu to the context."""
+    """Attach a session and its department to the context."""
     ctx.session = session
     ctx.department = session.department
-    ctx.menu = tuple(page for page in PAGES if page.menu_label and session.token.role in page.roles)
-
-
-def _is_under_page(ctx: PageContext, page: WebPage) -> bool:
-    path = ctx.request.url.path
-    return path == page.path or path.startswith(page.path + "/")
 
 
 def _problem_title(problem: Problem) -> str:

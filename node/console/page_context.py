@@ -62,7 +62,6 @@ class WebPage:
         path: URL path, with `{name}` for each path parameter.
         handler: A function, which runs in a worker thread, or a coroutine, which must not block.
         roles: The roles that may access the page.
-        menu_label: Label in the navigation, marked with `N_`. Empty for no entry.
         accepts_files: Whether a signed-in user may post a multipart form. A file's field then has
             its content in Base64.
     """
@@ -72,7 +71,6 @@ class WebPage:
         Callable[["PageContext"], PageResponse] | Callable[["PageContext"], Awaitable[PageResponse]]
     )
     roles: tuple[str, ...] = ROLES
-    menu_label: str = ""
     accepts_files: bool = False
 
 
@@ -85,7 +83,6 @@ class PageContext:
         translator: For the user's language. `ctx._("…")` is a shorthand.
         pseudonyms: Maps the department's pseudonyms to names.
         session: None if the user is not signed in.
-        menu: The pages in this user's navigation.
         form: The posted fields.
         submitted: Whether the view should act on the form, instead of only redisplaying it.
         is_revising: Whether the user has gone back from the form's confirmation page.
@@ -99,7 +96,6 @@ class PageContext:
     open_grants: GrantCache
     inquiries: InquiryCache
     session: Session | None = None
-    menu: tuple[WebPage, ...] = ()
     form: FormData = field(default_factory=FormData)
     submitted: bool = False
     is_revising: bool = False

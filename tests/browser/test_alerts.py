@@ -54,9 +54,9 @@ def test_anomalous_exchange_triggers_alert_inquiry_and_reply(
     with Client(desk.url, desk.token, genesis=desk.genesis) as client:
         for fields in [["registered"]] * BASELINE_EXCHANGES_MIN + [["registered", "name"]]:
             client.exchange(desk.grant_id, purpose=PURPOSE, case="C-1", query=ADA, fields=fields)
-    wait_for(lambda: "1 department shows unusual activity" in title(auditor), "the alert")
-    alert = auditor.get_by_role("listitem").filter(has_text="requested name of Residents")
-    expect(alert).to_contain_text(f"previous {BASELINE_EXCHANGES_MIN} requests did not use")
+    wait_for(lambda: "Unusual activity" in title(auditor), "the alert")
+    alert = auditor.get_by_role("listitem").filter(has_text="new fields from Residents: name")
+    expect(alert).to_contain_text(f"not used in its previous {BASELINE_EXCHANGES_MIN} requests")
     for settings in ({}, PHONE):
         page = open_signed_in(browser, registry, "auditor", **settings)
         page.goto("/console/alerts")
@@ -65,16 +65,14 @@ def test_anomalous_exchange_triggers_alert_inquiry_and_reply(
     alert.get_by_text("Ask Service Desk").click()
     alert.get_by_role("button", name="Request an explanation").click()
     heading = auditor.get_by_role("heading", level=1)
-    expect(heading).to_have_text("1 inquiry is awaiting a reply.")
+    expect(heading).to_have_text("Alerts 1 open inquiry")
     steward = open_signed_in(browser, desk, "steward", java_script_enabled=False)
     steward.goto("/console/inbox")
     steward.get_by_role("link", name="Registry requests an explanation").click()
     assert find_accessibility_violations(open_signed_in(browser, desk, "steward", **PHONE)) == []
     steward.get_by_label("Your explanation").fill("The new form prints the name.")
     steward.get_by_role("button", name="Sign the reply").click()
-    expect(steward.get_by_role("heading", level=1)).to_have_text(
-        "Service Desk has replied to Registry."
-    )
+    expect(steward.get_by_role("heading", level=1)).to_have_text("Inquiry from Registry Answered")
     assert "inquiry" not in title(auditor)
     expect(auditor.get_by_text("The new form prints the name.")).to_be_visible()
     (known,) = call_api(registry, "inquiries?answered=true").json()["items"]

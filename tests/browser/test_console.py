@@ -85,7 +85,13 @@ def submit_decision(page: "Page", decision: str, text: str = "") -> None:
     page.get_by_role("radio", name=decision, exact=True).check()
     if text:
         page.locator("textarea:visible").fill(text)
-    page.get_by_role("button", name="Sign the decision").click()
+    page.get_by_role("button", name=re.compile("Sign the (decision|reply)")).click()
+
+
+def read_summary(page: "Page") -> tuple[str, str]:
+    """Return the title of a grant's page with its tags, and the grant's fields."""
+    fields = page.locator("dt:text-is('Fields') + dd").inner_text()
+    return page.locator("h1").inner_text(), fields
 
 
 def decide(page: "Page", decision: str, text: str = "") -> None:
@@ -100,7 +106,98 @@ def test_steward_approves_request_and_sees_active_grant(city: City) -> None:
     page.locator(f"a[href$='{grant_id}']").click()
     assert "pupils' bus passes" in page.locator(".lead").inner_text().lower()
     decide(page, "Approve")
-    assert "Service Desk has access to name of Companies" in page.locator("h1").inner_text()
+    assert read_summary(page) == ("Service Desk: Companies In force", "name")
+
+
+@pytest.mark.parametrize(
+    ("decision", "verdict", "other", "status"),
+    [
+        ("Not justified", "Ruled unjustified", "Ruled justified", "Revoked"),
+        ("Justified", "Ruled justified", "Ruled unjustified", "In force"),
+    ],
+)
+def test_verdict_on_an_emergency_is_shown_with_the_grant(
+    city: City, decision: str, verdict: str, other: str, status: str
+) -> None:
+    terms = {"provider": "tax-office", "dataset": "companies", "fields": ["employees"]} | ASKED
+    limits = {"valid_for_ms": 3_600_000, "limits": {"exchanges_max": 5}}
+    declared = city.ask("service-desk", "emergencies", situation="a flood", **terms, **limits)
+    grant_id = declared["record_id"]
+    office, desk = city.person("tax-office"), city.person("service-desk")
+    office.goto(f"/console/requests/{grant_id}")
+    decide(office, "Confirm the emergency")
+    decide(office, decision, "The river was measured.")
+    desk.goto(f"/console/requests/{grant_id}")
+    for page in (office, desk):
+        assert page.locator("h1 .tag").all_inner_texts() == [status, verdict]
+        assert "Tax Office: “The river was measured.”" in page.locator(".head").inner_text()
+        latest = page.locator(".uses li").first.inner_text()
+        assert f"Tax Office ruled the emergency {verdict.split()[1]}" in latest
+        assert other not in page.locator("main").inner_text()
+    assert find_accessibility_violations(desk) == []
+    history = desk.request.get(f"/console/requests/{grant_id}?download=history").text()
+    assert f",{verdict.split()[1]},The river was measured." in history
+
+    def is_listed_with_verdict() -> bool:
+        desk.goto(f"/console/grants?q={grant_id}")
+        return verdict in desk.locator("main").inner_text()
+
+    wait_for(is_listed_with_verdict, "the verdict in the list of grants")
+    desk.goto("/console/inbox")
+    if status == "Revoked":
+        expect(desk.locator("#changes")).to_contain_text("emergency was ruled unjustified")
+    else:
+        city.ask("tax-office", f"grants/{grant_id}/revoke", reason="It is over.")
+
+
+@pytest.mark.parametrize(
+    ("role", "landing_page"),
+    [
+        ("steward", "inbox"),
+        ("delegate", "overview"),
+        ("auditor", "overview"),
+        ("dpo", "data-protection"),
+        ("operator", "node"),
+    ],
+)
+def test_role_reaches_all_its_pages_from_at_most_six_sections(
+    city: City, role: str, landing_page: str
+) -> None:
+    page = city.person("tax-office", role)
+    page.goto("/console")
+    assert page.url.endswith(f"/console/{landing_page}")
+    read_paths = "links => links.map(link => link.pathname)"
+    sections = page.locator(".top nav a").evaluate_all(read_paths)
+    assert len(sections) <= 6
+    linked = set(sections)
+    for path in sections:
+        page.goto(path)
+        linked.update(page.locator("nav.tabs a").evaluate_all(read_paths))
+    names = ["inbox", "overview", "grants", "catalogue", "form-check", "alerts", "access-log"]
+    names += ["exchange", "consortium", "node", "data-protection"]
+    names += ["data-protection/processing", "data-protection/retention"]
+    paths = [f"/console/{name}" for name in names]
+    assert linked == {path for path in paths if page.request.get(path).status != 403}
+
+
+def test_similar_requests_show_what_differs(city: City) -> None:
+    variants: list[dict[str, Any]] = [
+        {},
+        {},
+        {"fields": ["district"]},
+        {"modes": ["export"]},
+        {"description": "a census"},
+    ]
+    grant_ids = [city.request(**variant) for variant in variants]
+    for department in ("tax-office", "service-desk"):
+        page = city.person(department)
+        page.goto("/console/inbox")
+        rows = [page.locator("li", has=page.locator(f"a[href$='{each}']")) for each in grant_ids]
+        texts = [row.inner_text() for row in rows]
+        assert len(set(texts)) == len(variants)
+        assert "district" in texts[2]
+        assert "download in full" in texts[3]
+        assert "a census" in texts[4]
 
 
 def test_request_to_data_flow_works_without_javascript(city: City) -> None:
@@ -112,7 +209,7 @@ def test_request_to_data_flow_works_without_javascript(city: City) -> None:
     desk.get_by_label("Purpose").select_option("dpv:ServiceProvision")
     desk.get_by_label("Legal basis").select_option("dpv:PublicInterest")
     desk.get_by_role("button", name="Submit request").click()
-    assert "requests access to district of Companies" in desk.locator("h1").inner_text()
+    assert read_summary(desk) == ("Service Desk: Companies Awaiting a decision", "district")
     grant_id = desk.url.rpartition("/")[2]
     office = city.person("tax-office", java_script_enabled=False)
     office.goto(f"/console/requests/{grant_id}")
@@ -133,7 +230,7 @@ def test_second_steward_sees_decision_of_first(city: City) -> None:
     submit_decision(second, "Refuse", "no legal basis")
     alert = second.get_by_role("alert").inner_text()
     assert "has changed since the page was opened" in alert
-    assert "Service Desk has access to name" in second.locator("h1").inner_text()
+    assert read_summary(second) == ("Service Desk: Companies In force", "name")
     assert "Tax Office approved developer-steward" in second.locator("main").inner_text()
     assert second.get_by_label("Your unsent text").input_value() == "no legal basis"
     assert find_accessibility_violations(second) == []
@@ -170,7 +267,7 @@ def test_grant_can_be_ended_from_stale_page(city: City) -> None:
     change.get_by_text("the grant continues unchanged: name until").wait_for()
     page.get_by_role("button", name="Revoke the grant").click()
     confirm(page)
-    page.get_by_role("heading", name="has no access").wait_for()
+    page.get_by_role("heading", name="Revoked").wait_for()
 
 
 def test_request_is_questioned_answered_and_refused(city: City) -> None:
@@ -189,7 +286,7 @@ def test_request_is_questioned_answered_and_refused(city: City) -> None:
     decision = office.locator("section", has=office.get_by_role("heading", name="Your decision"))
     assert "Service Desk replied: “To print the passes.”" in decision.inner_text()
     decide(office, "Refuse", "Ask for less.")
-    assert "has no access" in office.locator("h1").inner_text()
+    assert "Refused" in office.locator("h1").inner_text()
 
 
 def test_question_without_deadline_does_not_hide_decision_deadline(city: City) -> None:
@@ -200,7 +297,8 @@ def test_question_without_deadline_does_not_hide_decision_deadline(city: City) -
     page = city.person("tax-office")
     page.goto("/console/inbox")
     assert "no deadline" in page.locator("main ol li").first.inner_text()
-    assert "The first is due" in page.locator("h1").inner_text()
+    assert "Action needed" in page.locator("h1").inner_text()
+    assert re.search(r"in \d|until \d", page.locator("main ol .day").nth(1).inner_text())
 
 
 def test_refusal_lists_other_grants_and_shows_full_reason(city: City) -> None:
@@ -213,7 +311,8 @@ def test_refusal_lists_other_grants_and_shows_full_reason(city: City) -> None:
     assert page.locator("#refuse").input_value() == "x" * 501
     decide(page, "Refuse", "No law allows it.")
     assert "of each row under other grants" in page.locator("caption").inner_text()
-    page.get_by_role("link", name="Also has access to district of Companies").first.wait_for()
+    others = page.locator("section", has=page.get_by_role("heading", name="Existing access"))
+    assert "district · look up by identifier" in others.inner_text()
 
 
 def test_consumer_requests_extension_without_other_changes(city: City) -> None:
@@ -243,7 +342,7 @@ def test_reason_accepts_newlines_and_accents_and_reports_unknown_character(city:
     submit_decision(page, "Refuse", "No law allows it \U0001fae9")
     assert "an unsupported character" in page.get_by_role("alert").inner_text()
     decide(page, "Refuse", "No law allows it.\nAsk the Cafe\u0301 Bureau.")
-    assert "has no access" in page.locator("h1").inner_text()
+    assert "Refused" in page.locator("h1").inner_text()
     assert "Ask the Caf\u00e9 Bureau." in page.locator("main").inner_text()
     terms = page.locator("section", has=page.get_by_role("heading", name="Details"))
     assert "Fields\nname\n" in terms.inner_text()
@@ -255,9 +354,7 @@ def test_steward_approves_subset_of_requested_fields(city: City) -> None:
     page.goto(f"/console/requests/{grant_id}")
     page.get_by_role("checkbox", name="employees").uncheck()
     decide(page, "Approve selected fields")
-    assert (
-        "Service Desk has access to district, name of Companies" in page.locator("h1").inner_text()
-    )
+    assert read_summary(page) == ("Service Desk: Companies In force", "district, name")
     assert "Withheld fields: employees" in page.locator("main").inner_text()
 
 
@@ -369,10 +466,11 @@ def test_back_button_returns_to_rejected_form(city: City, scripts: bool) -> None
     page.goto(f"/console/requests/{city.request()}")
     submit_decision(page, "Refuse")
     page.locator("#refuse-error").wait_for()
+    page.get_by_role("link", name="Oversight").click()
     page.get_by_role("link", name="Access log").click()
     page.wait_for_url("**/console/access-log")
     page.go_back()
-    assert "requests access to name of Companies" in page.locator("h1").inner_text()
+    assert read_summary(page) == ("Service Desk: Companies Awaiting a decision", "name")
 
 
 def test_expiry_date_is_consistent_across_pages(city: City) -> None:
@@ -401,14 +499,14 @@ def test_form_input_survives_session_expiry(city: City) -> None:
     page.goto(f"/console/requests/{grant_id}")
     page.context.clear_cookies()
     submit_decision(page, "Refuse", "It took me long to write this.")
-    assert "Your entries have been kept" in page.locator("h1").inner_text()
+    assert "Your entries have been kept" in page.locator(".lead").inner_text()
     page.get_by_label("Token").fill("cct_dev-tax-office-steward")
     page.get_by_role("button", name="Sign in").click()
     assert page.locator("#refuse").input_value() == "It took me long to write this."
     assert page.get_by_label("Refuse", exact=True).is_checked()
     page.get_by_role("button", name="Sign the decision").click()
     confirm(page)
-    assert "has no access" in page.locator("h1").inner_text()
+    assert "Refused" in page.locator("h1").inner_text()
 
 
 def test_wrong_token_ended_session_and_cross_site_request_are_rejected(city: City) -> None:
@@ -550,7 +648,7 @@ def test_pages_report_that_signing_is_unavailable_without_quorum(
             assert said["y"] > head["y"] + head["height"] + 8
             assert find_accessibility_violations(page) == []
             page.get_by_role("link", name="View node status").click()
-            page.get_by_text("No decisions can be recorded").wait_for()
+            page.get_by_text("Cannot record decisions").wait_for()
         finally:
             process.terminate()
             process.wait()

@@ -63,11 +63,11 @@ def test_failed_exchange_lookup_preserves_input(browser: "Browser", node: DevCon
     page.goto("/console/exchange")
     page.get_by_label("Case number").fill(" ")
     page.get_by_role("button", name="Search").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("Track an exchange")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Find an exchange")
     page.get_by_label("Case number").fill("c0" * 32)
     page.get_by_label("Reason for the search").fill("a complaint")
     page.get_by_role("button", name="Search").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("No exchanges")
+    expect(page.locator(".lead")).to_contain_text("No exchanges")
     assert page.get_by_label("Reason for the search").input_value() == "a complaint"
     page.get_by_label("Reason for the search").fill("very new \U0001fae9")
     page.get_by_role("button", name="Search").click()
@@ -89,9 +89,9 @@ def test_language_switch_keeps_the_page_and_selects_titles(
     page.get_by_role("banner").get_by_role("link", name="简体中文").click()
     assert page.url.endswith("/console/catalogue?q=residents&lang=zh-Hans")
     page.get_by_role("link", name="居民", exact=True).click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("居民")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("居民")
     page.get_by_role("banner").get_by_role("link", name="English").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("Residents")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Residents")
 
 
 def test_access_log_shows_served_and_denied_consumers(
@@ -99,4 +99,4 @@ def test_access_log_shows_served_and_denied_consumers(
 ) -> None:
     page = open_signed_in(browser, node, "auditor", java_script_enabled=False)
     page.goto("/console/access-log")
-    expect(page.get_by_role("heading", level=1)).to_contain_text("accessed your data")
+    expect(page.locator(".lead")).to_contain_text("accessed your data")

@@ -83,7 +83,7 @@ def test_user_without_role_is_told_whom_to_contact(office: Office) -> None:
         page = office.open("/console")
         page.get_by_role("link", name="Sign in").click()
         page.get_by_role("button", name="I am Lin Gao").click()
-        page.get_by_text("no role has been assigned to you").wait_for()
+        page.get_by_text("No role assigned:").wait_for()
         assert "canteen" in page.locator("main").inner_text()
     finally:
         office.person.groups = groups

@@ -121,7 +121,7 @@ def test_subject_verifies_access_asks_why_and_receives_reply(city: City) -> None
     office.get_by_label("Your reply").fill("You are on the list for a larger one.")
     office.get_by_role("button", name="Record decision").click()
     confirm(office)
-    expect(office.locator("h1")).to_contain_text("Fulfilled on")
+    expect(office.locator("h1")).to_contain_text("Request fulfilled")
 
     sign_in(page, city.person)
     reload_until(page, request_url, "#reply b")

@@ -1,4 +1,4 @@
-"""The console's views. `PAGES` lists all routes, in navigation order."""
+"""The console's views. `PAGES` lists all routes."""
 
 from node.console import login
 from node.console.page_context import WebPage

@@ -28,7 +28,8 @@ _DECISIONS = {
     "suspend": N_("Your grant was suspended"),
     "resume": N_("A suspension of your grant was lifted"),
     "revoke": N_("Your grant was revoked"),
-    "review": N_("A review has ended your emergency access"),
+    "justified": N_("A review has ended your emergency access"),
+    "unjustified": N_("Your emergency was ruled unjustified"),
 }
 _PROVIDER_VOTES = {
     "suspended": N_("The consortium has suspended the provider"),
@@ -92,7 +93,7 @@ class _ChangeFinder:
         if grant.status == "suspended" or grant.decided.time_ms >= self._now_ms - RECENT_MS:
             for entry in recent_history(view, grant, HISTORY_MAX):
                 is_revoking = grant.status == "revoked" and entry.height == grant.decided.height
-                if entry.kind in _DECISIONS and (entry.kind != "review" or is_revoking):
+                if entry.kind in _DECISIONS and (entry.kind != "justified" or is_revoking):
                     time_ms = find_block_time(view.reader.get, entry.height) or 0
                     cause = _DECISIONS[entry.kind], entry.department, entry.comment
                     yield AccessChange(time_ms, *cause, is_restoring=entry.kind == "resume")

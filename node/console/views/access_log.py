@@ -1,6 +1,5 @@
 """The access log page: who read this department's data in a period, how often and why."""
 
-from common.i18n import N_
 from node.console.dashboard import get_breakdown, get_usage_stats
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.periods import get_period_choice
@@ -36,11 +35,4 @@ def _show_access_log(ctx: PageContext) -> PageResponse:
     )
 
 
-PAGES = (
-    WebPage(
-        "/console/access-log",
-        _show_access_log,
-        roles=("steward", "auditor"),
-        menu_label=N_("Access log"),
-    ),
-)
+PAGES = (WebPage("/console/access-log", _show_access_log, roles=("steward", "auditor")),)

@@ -4,7 +4,6 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
-from common.i18n import N_
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_active_departments
 from contracts.emergencies import get_unreviewed
@@ -16,14 +15,12 @@ from node.console.dashboard import get_usage_stats
 from node.console.page_context import PageContext
 from node.console.periods import PeriodChoice
 from node.console.tables import Cell, Table, Value, time_cell
-from node.console.views.grants import STATUSES, get_grant_status, purpose_cell
+from node.console.views.grants import STATUSES, VERDICTS, get_grant_status, purpose_cell
 from node.errors import StatsNotReady
 from node.storage.leveldb import StateView
 
 READ_MAX = 1_000
 """Maximum number of emergencies, and of grants with exports, that are loaded for one page."""
-
-VERDICTS = {"justified": N_("Ruled justified"), "unjustified": N_("Ruled unjustified")}
 
 _EMERGENCIES = store_keys.LIST_ITEM + store_keys.hash_key(emergencies_list())
 

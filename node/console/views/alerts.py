@@ -32,10 +32,10 @@ from node.console.page_context import (
     validation_problem,
 )
 from node.console.periods import get_period_choice
-from node.console.views.alert_lists import VERDICTS, AlertFilter, list_emergencies, list_exports
+from node.console.views.alert_lists import AlertFilter, list_emergencies, list_exports
 from node.console.views.grant_history import dataset_title, grant_title
 from node.console.views.grant_request import COMMENT_MAX
-from node.console.views.grants import STATUSES, is_lagging
+from node.console.views.grants import STATUSES, VERDICTS, is_lagging
 from node.errors import LocalizedText, StatsNotReady
 from node.handlers.alerts import find_alerts
 from node.handlers.id_resolution import resolve_id
@@ -316,6 +316,6 @@ def _render_inquiry(ctx: PageContext, inquiry_id: str, problem: Problem | None) 
 
 
 PAGES = (
-    WebPage("/console/alerts", _handle_alerts, roles=READER_ROLES, menu_label=N_("Alerts")),
+    WebPage("/console/alerts", _handle_alerts, roles=READER_ROLES),
     WebPage("/console/inquiries/{inquiry_id}", _handle_inquiry, roles=("steward",)),
 )

@@ -244,7 +244,8 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         "next_year": (datetime.now(UTC) + timedelta(days=364)).date().isoformat(),
         "tomorrow": (datetime.now(UTC) + timedelta(days=1)).date().isoformat(),
     }
-    return ctx.render("dataset.html", status=200 if problem is None else 422, **context)
+    status = 200 if problem is None else 422
+    return ctx.render("dataset.html", status=status, sharing_labels=SHARING_LABELS, **context)
 
 
 def _build_consumers_table(
@@ -283,6 +284,6 @@ def _build_fields_table(ctx: PageContext, description: Description) -> Table:
 
 
 PAGES = (
-    WebPage("/console/catalogue", _show_catalogue, roles=READER_ROLES, menu_label=N_("Catalogue")),
+    WebPage("/console/catalogue", _show_catalogue, roles=READER_ROLES),
     WebPage("/console/catalogue/{publisher}/{name}", _handle_dataset, roles=READER_ROLES),
 )

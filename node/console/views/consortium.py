@@ -248,6 +248,6 @@ async def _vote(ctx: PageContext) -> PageResponse:
 
 
 PAGES = (
-    WebPage("/console/consortium", _show_consortium, menu_label=N_("Consortium")),
+    WebPage("/console/consortium", _show_consortium),
     WebPage("/console/consortium/vote", _vote, roles=("delegate",)),
 )

@@ -7,6 +7,7 @@ from node.console.cells import CellBuilder
 from node.console.grant_cache import READ_MAX
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table, last_day_cell
+from node.console.views.grants import purpose_cell
 from node.console.views.subject_requests import ROLES
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.processing_activities import get_processing_record
@@ -57,6 +58,7 @@ def _show_retention(ctx: PageContext) -> PageResponse:
             (
                 Cell(_.localize(dataset), url=f"/console/catalogue/{grant.request.dataset_name}"),
                 cells.department(grant.consumer),
+                purpose_cell(ctx, grant),
                 dataset.offer.retention_ms / DAY_MS,
                 last_day_cell(ctx, grant.expired_until_ms) if grant.expiry else None,
                 _("; ").join(
@@ -67,10 +69,12 @@ def _show_retention(ctx: PageContext) -> PageResponse:
             )
             for grant, dataset in grants
         ]
+    headings = [_("Data"), _("Recipient"), _("Purpose")]
+    headings += [_("Retention (days)"), _("Expired until"), _("Legal hold")]
     table = Table(
         "retention",
         _("Retention"),
-        (_("Data"), _("Recipient"), _("Retention (days)"), _("Expired until"), _("Legal hold")),
+        headings,
         rows,
         is_incomplete=READ_MAX in (len(open_grants), len(held)),
     )

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from anyio.to_thread import run_sync
 
-from common.i18n import N_
 from contracts.exchanges import EXCHANGE_ID, Acknowledgement, Void, parse_item
 from ledger.attachments import parse_items
 from ledger.blocks import find_block_time
@@ -178,11 +177,4 @@ def _find_outcome(attachment: bytes, exchange_id: bytes) -> Acknowledgement | Vo
     return None
 
 
-PAGES = (
-    WebPage(
-        "/console/exchange",
-        _show_exchanges,
-        roles=("steward", "auditor"),
-        menu_label=N_("Exchanges"),
-    ),
-)
+PAGES = (WebPage("/console/exchange", _show_exchanges, roles=("steward", "auditor")),)

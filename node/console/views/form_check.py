@@ -3,7 +3,6 @@
 import re
 from collections.abc import Iterator
 
-from common.i18n import N_
 from contracts.catalogue import Dataset, Field, parse_description
 from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage
@@ -50,4 +49,4 @@ def _published_fields(department: DepartmentContext) -> Iterator[tuple[Dataset, 
                 yield from ((dataset, field) for field in description.fields)
 
 
-PAGES = (WebPage("/console/form-check", _show_form_check, menu_label=N_("Form check")),)
+PAGES = (WebPage("/console/form-check", _show_form_check),)

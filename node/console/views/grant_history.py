@@ -3,10 +3,18 @@
 from typing import NamedTuple
 
 from contracts.catalogue import get_dataset
-from contracts.emergencies import EmergencyStart
-from contracts.grants import Grant, GrantAmend, GrantApprove, GrantRequest, PartialApproval
+from contracts.emergencies import EmergencyReview, EmergencyStart
+from contracts.grants import (
+    Grant,
+    GrantAmend,
+    GrantApprove,
+    GrantRequest,
+    PartialApproval,
+    get_grant,
+)
 from contracts.registry import CONTRACTS
 from contracts.state import grant_events_list
+from contracts.vocabularies import get_current_terms
 from ledger import store_keys
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, hash_key, read_leaf
@@ -25,7 +33,8 @@ class HistoryEntry(NamedTuple):
 
     Attributes:
         record_id: In hexadecimal.
-        kind: The record kind without its prefix, such as "approve".
+        kind: The record kind without its prefix, such as "approve". For the review of an
+            emergency, its verdict: "justified" or "unjustified".
         comment: The reason, question, answer or findings.
         terms: What was requested or partially approved, if the action states it.
     """
@@ -53,7 +62,7 @@ def recent_history(view: StateView, grant: Grant, count: int) -> list[HistoryEnt
         header = parse_leaf(read_leaf(view.reader.get, location.leaf_index)).header
         body = CONTRACTS[header.kind].body.decode(bytes(header.body))
         comment = getattr(body, "reason", "") or getattr(body, "findings", "")
-        kind = header.kind.partition(".")[2]
+        kind = body.verdict if isinstance(body, EmergencyReview) else header.kind.partition(".")[2]
         entries.append(
             HistoryEntry(
                 item[:32].hex(),
@@ -105,6 +114,16 @@ def _get_terms(body: object) -> GrantRequest | PartialApproval | None:
 def grant_title(view: StateView, grant: Grant, translator: Translator) -> str:
     """Return the title of a grant's dataset, or its name if the dataset is unknown."""
     return dataset_title(view, grant.request.dataset_name, translator)
+
+
+def grant_purpose(view: StateView, translator: Translator, grant_id: str) -> str:
+    """Return the purpose of a grant, given its id in hexadecimal, or "" if it is unknown."""
+    grant = get_grant(view, bytes.fromhex(grant_id))
+    if grant is None:
+        return ""
+    if grant.request.description:
+        return translator.quote(grant.request.description)
+    return translator.format_term(grant.request.purpose, get_current_terms(view))
 
 
 def dataset_title(view: StateView, dataset_id: str, translator: Translator) -> str:

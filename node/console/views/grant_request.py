@@ -45,6 +45,7 @@ from node.console.page_context import (
     parse_end_date,
 )
 from node.console.views.grant_history import build_history_table, grant_title, recent_history
+from node.console.views.grants import STATUSES, VERDICTS, get_grant_status
 from node.console.views.partial_approval import (
     NARROWING_FIELDS,
     limit_fields,
@@ -295,7 +296,9 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "grant": grant,
             "request": grant.latest_request,
             "allowed_terms": allowed_terms,
-            "title": grant_title(view, grant, ctx.translator),
+            "grant_status": get_grant_status(view, grant, now_ms),
+            "statuses": STATUSES,
+            "verdicts": VERDICTS,
             "awaited": awaited,
             "narrowed_terms": _narrowed_terms(grant),
             "limit_fields": limit_fields(
@@ -314,11 +317,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "now_ms": now_ms,
             "rows": rows[:row_count],
             "hidden_row_count": len(rows[row_count:]),
-            "other_grants": [
-                (other, grant_title(view, other, ctx.translator))
-                for other in active_grants
-                if other.grant_id != grant.grant_id
-            ],
+            "other_grants": [other for other in active_grants if other.grant_id != grant.grant_id],
             "prior_usage": _prior_usage(department, view, grant) if is_provider else None,
             "history": recent_history(view, grant, HISTORY_MAX),
             "history_table": build_history_table(ctx, view, grant),

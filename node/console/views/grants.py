@@ -37,6 +37,9 @@ STATUSES = {
 }
 """Labels for `get_grant_status`. As a filter, `ended` includes those that follow it."""
 
+VERDICTS = {"justified": N_("Ruled justified"), "unjustified": N_("Ruled unjustified")}
+"""Labels for the verdict of an emergency's review."""
+
 
 def get_grant_status(view: StateView, grant: Grant, now_ms: int) -> str:
     """Return a key of `STATUSES`. Unlike the status on the ledger, it depends on the time."""
@@ -88,8 +91,8 @@ def _show_grants(ctx: PageContext) -> PageResponse:
         chosen = {filters["consumer"], filters["provider"]} - {""}
         members = sorted({*get_active_departments(view), *chosen})
     _ = ctx.translator
-    headings = [_("Purpose"), _("Consumer"), _("Dataset"), _("Provider"), _("Status")]
-    headings += [_("Requested on"), _("Receipts")]
+    headings = [_("Purpose"), _("Consumer"), _("Dataset"), _("Provider"), _("Fields")]
+    headings += [_("Status"), _("Requested on"), _("Receipts")]
     is_incomplete = is_download(ctx) and bool(cursor)
     return ctx.render(
         "grants.html",
@@ -134,7 +137,7 @@ def _matches(
             return False
     if not filters["q"]:
         return True
-    texts = [str(cell.value) for cell in _build_row(ctx, view, cells, grant, now_ms)[:4]]
+    texts = [str(cell.value) for cell in _build_row(ctx, view, cells, grant, now_ms)[:5]]
     texts += [grant.grant_id.hex(), grant.reason, request.legal_reference, *request.fields]
     text = " ".join(texts).casefold()
     return all(word in text for word in filters["q"].casefold().split())
@@ -144,15 +147,21 @@ def _build_row(
     ctx: PageContext, view: StateView, cells: CellBuilder, grant: Grant, now_ms: int
 ) -> list[Cell]:
     request, status = grant.request, get_grant_status(view, grant, now_ms)
+    label, is_warning = ctx._(STATUSES[status]), status in ("suspended", "revoked")
+    if grant.emergency is not None and grant.emergency.review is not None:
+        verdict = grant.emergency.review.verdict
+        label += ctx._("; ") + ctx._(VERDICTS[verdict])
+        is_warning = is_warning or verdict == "unjustified"
     return [
         purpose_cell(ctx, grant),
         cells.department(grant.consumer),
         cells.dataset(request.dataset_name),
         cells.department(request.provider),
-        Cell(ctx._(STATUSES[status]), is_warning=status in ("suspended", "revoked")),
+        cells.fields(request.dataset_name, request.fields),
+        Cell(label, is_warning=is_warning),
         time_cell(ctx, grant.requested.time_ms),
         Cell(grant.exchanges),
     ]
 
 
-PAGES = (WebPage("/console/grants", _show_grants, roles=READER_ROLES, menu_label=N_("Grants")),)
+PAGES = (WebPage("/console/grants", _show_grants, roles=READER_ROLES),)

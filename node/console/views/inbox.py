@@ -2,13 +2,12 @@
 
 from typing import NamedTuple
 
-from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.grants import Grant, NextAction, find_grant_usability_refusal, get_next_action
 from ledger.quotas import select_fairly
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.access_changes import list_access_changes
-from node.console.views.grant_history import HistoryEntry, grant_title, recent_history
+from node.console.views.grant_history import HistoryEntry, recent_history
 from node.console.views.grants import STATUSES, get_grant_status
 from node.console.views.notices import list_unconfirmed
 from node.console.views.subject_requests import KIND_LABELS
@@ -26,7 +25,6 @@ class InboxItem(NamedTuple):
     """A grant that awaits an action, with the latest entry of its history."""
 
     grant: Grant
-    title: str
     awaited: NextAction
     last_entry: HistoryEntry
 
@@ -70,22 +68,15 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
             kinds=KIND_LABELS,
             notices=list_unconfirmed(ctx),
             incoming=[
-                _build_item(ctx, view, *item)
+                _build_item(view, *item)
                 for item in select_fairly(
                     incoming, SHOWN_MAX, owner_of=lambda item: item[0].consumer
                 )
             ],
-            outgoing=[_build_item(ctx, view, *item) for item in outgoing[:SHOWN_MAX]],
-            expiring=[
-                (grant, grant_title(view, grant, ctx.translator)) for grant in expiring[:SHOWN_MAX]
-            ],
+            outgoing=[_build_item(view, *item) for item in outgoing[:SHOWN_MAX]],
+            expiring=expiring[:SHOWN_MAX],
             changes=[
-                (
-                    grant,
-                    grant_title(view, grant, ctx.translator),
-                    get_grant_status(view, grant, now_ms),
-                    change,
-                )
+                (grant, get_grant_status(view, grant, now_ms), change)
                 for grant, change in select_fairly(
                     changes, SHOWN_MAX, owner_of=lambda item: item[1].department
                 )
@@ -107,10 +98,8 @@ def _by_deadline(item: tuple[Grant, NextAction]) -> tuple[int, bytes]:
     return awaited.due_ms or 0, grant.grant_id
 
 
-def _build_item(ctx: PageContext, view: StateView, grant: Grant, awaited: NextAction) -> InboxItem:
-    return InboxItem(
-        grant, grant_title(view, grant, ctx.translator), awaited, recent_history(view, grant, 1)[0]
-    )
+def _build_item(view: StateView, grant: Grant, awaited: NextAction) -> InboxItem:
+    return InboxItem(grant, awaited, recent_history(view, grant, 1)[0])
 
 
-PAGES = (WebPage("/console/inbox", _show_inbox, roles=("steward",), menu_label=N_("Inbox")),)
+PAGES = (WebPage("/console/inbox", _show_inbox, roles=("steward",)),)

@@ -4,7 +4,6 @@ from collections.abc import Iterable
 
 from anyio.to_thread import run_sync
 
-from common.i18n import N_
 from node.console.cells import CellBuilder
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Table
@@ -57,4 +56,4 @@ def _build_peers_table(ctx: PageContext, peers: Iterable[PeerState]) -> Table:
     return Table("nodes", _("Other nodes"), (_("Department"), _("Address"), _("Status")), rows)
 
 
-PAGES = (WebPage("/console/node", _show_node_health, roles=READER_ROLES, menu_label=N_("Node")),)
+PAGES = (WebPage("/console/node", _show_node_health, roles=READER_ROLES),)

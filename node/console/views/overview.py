@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS
 from node.console import dashboard
 from node.console.cells import CellBuilder
@@ -141,4 +140,4 @@ def _tabulate(
     return Table(name, caption, columns, rows, SHOWN_MAX, is_incomplete=len(groups) >= ROWS_MAX)
 
 
-PAGES = (WebPage("/console/overview", _show_overview, READER_ROLES, menu_label=N_("Overview")),)
+PAGES = (WebPage("/console/overview", _show_overview, READER_ROLES),)

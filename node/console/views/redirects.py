@@ -1,24 +1,17 @@
 """Entry points: `/`, `/console`, and URLs that users know from other products."""
 
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
-from node.errors import LocalizedText
-from node.handlers.problems import Problem
 
 LANDING_PAGES = {
-    "operator": "/console/node",
-    "delegate": "/console/consortium",
-    "auditor": "/console/alerts",
+    "steward": "/console/inbox",
     "dpo": "/console/data-protection",
+    "operator": "/console/node",
 }
-"""Landing page of each role that does not start at its first navigation entry."""
+"""The roles that start at their own work. Managers (delegates) and auditors get the overview."""
 
 
 def _redirect_to_landing_page(ctx: PageContext) -> PageResponse:
-    if ctx.token.role in LANDING_PAGES:
-        return ctx.redirect(LANDING_PAGES[ctx.token.role])
-    if ctx.menu:
-        return ctx.redirect(ctx.menu[0].path)
-    raise Problem("not-found", LocalizedText("no page is available for your role"))
+    return ctx.redirect(LANDING_PAGES.get(ctx.token.role, "/console/overview"))
 
 
 def _redirect_to_console(ctx: PageContext) -> PageResponse:

@@ -234,7 +234,7 @@ ROLES = ("steward", "dpo")
 
 PAGES = (
     WebPage(f"{PATH}/letter", _handle_letter, roles=("dpo",)),
-    WebPage("/console/data-protection", _show_requests, ROLES, N_("Data protection")),
+    WebPage("/console/data-protection", _show_requests, roles=ROLES),
     WebPage(PATH + "/{request_id}", _handle_request, roles=ROLES),
     WebPage(PATH + "/{request_id}/accesses", _handle_access_report, roles=ROLES),
 )

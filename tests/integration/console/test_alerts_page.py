@@ -97,8 +97,8 @@ def test_alerts_list_first_export_and_emergencies(
             for query, count in (("ended=true", 1), ("ended=false", 2), ("dataset=flats", 0)):
                 assert len((await api.get(f"/v1/grants?{query}")).json()["items"]) == count
         async with console_session(harness.provider, "delegate") as visit:
-            page = await read_page(visit, "/console/alerts", until="data was exported once")
-            assert "1 emergency grant is in force. 1 emergency grant was ruled unjustified." in page
+            page = await read_page(visit, "/console/alerts", until="1 export")
+            assert "Alerts 1 emergency in force 1 unjustified emergency 1 export" in page
             assert page.index("an epidemic") < page.index("Registry: “nobody was in danger”")
             assert "Requests served: 0 of 5 allowed" in page
             [row] = await read_csv(visit, "/console/alerts?download=exports")
@@ -106,7 +106,7 @@ def test_alerts_list_first_export_and_emergencies(
             [row] = await read_csv(visit, "/console/alerts?kind=verdicts&download=emergencies")
             assert (row["Situation"], row["Verdict"]) == ("a rumour", "Ruled unjustified")
             page = await read_page(visit, "/console/alerts?period=last-week")
-            assert "an epidemic" not in page and "exported once" not in page
+            assert "an epidemic" not in page and "1 export" not in page
             assert (await visit("/console/alerts?kind=anomalies")).status_code == 422
 
             first = (await visit("/console/grants")).text
@@ -114,10 +114,11 @@ def test_alerts_list_first_export_and_emergencies(
             [older] = re.findall('rel="next" href="([^"]+)"', first)
             second = (await visit(f"/console/grants{html.unescape(older)}")).text
             assert "Residents" in second and "Emergency: " not in second
+            revoked = "Revoked; Ruled unjustified"
             for query, statuses in {
-                "status=ended": ["Revoked"],
-                "q=service+DANGER": ["Revoked"],
-                "dataset=resid&consumer=service-desk": ["Revoked", "In force", "In force"],
+                "status=ended": [revoked],
+                "q=service+DANGER": [revoked],
+                "dataset=resid&consumer=service-desk": [revoked, "In force", "In force"],
                 "provider=service-desk": [],
                 "application=unknown": [],
             }.items():

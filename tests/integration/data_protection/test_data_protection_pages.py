@@ -102,7 +102,7 @@ async def check_notice(pair: Pair, visit: ConsoleClient, request_path: str) -> N
         assert path in inbox and ADA not in inbox + (await recipient(path)).text
         page = (await recipient(path, open="")).text
         assert ADA in page and "indexed, later" in page and "Dear office" not in page
-        assert "<b>confirmed</b>" in (await recipient(path, confirm="1")).text
+        assert ">Confirmed</span></h1>" in (await recipient(path, confirm="1")).text
         assert path not in (await recipient("/console/inbox")).text
         assert (await recipient(request_path, open="")).status_code == 404
     assert 'data-notice-state="confirmed"' in (await visit(request_path)).text

@@ -26,7 +26,7 @@ def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> Non
         grant_id = await harness.write(harness.consumer, "emergency.start", emergency(harness))
         async with console_session(harness.provider, "steward") as visit:
             page = (await visit(f"/console/requests/{grant_id.hex()}")).text
-            assert "<b>Service Desk</b> requests access to <b>born</b>" in page
+            assert ">Awaiting a decision</span>" in page and "<dt>Fields</dt><dd>born</dd>" in page
             assert "“a flood”" in page
             path, form = f"/console/requests/{grant_id.hex()}", {"decision": "confirm", "seen": "1"}
             asked = (await visit(path, stop_at_confirmation=True, **form)).text
@@ -37,7 +37,7 @@ def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> Non
                 f"requests/{harness.sample_grant_id.hex()}",
                 "catalogue/registry/residents",
             )
-            assert "<b>Service Desk</b> has access" in (await visit(f"/console/{grant}")).text
+            assert ">In force</span>" in (await visit(f"/console/{grant}")).text
             assert (
                 "No department currently has access."
                 not in (await visit(f"/console/{dataset}")).text
@@ -52,7 +52,7 @@ def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> Non
             ended = DatasetWithdraw("residents", "as agreed")
             await harness.write(harness.provider, "dataset.withdraw", ended)
             page = (await visit(f"/console/{grant}")).text
-            assert "has no access" in page and "Revoke the grant" in page
+            assert ">Suspended</span>" in page and "Revoke the grant" in page
             assert (
                 "No department currently has access." in (await visit(f"/console/{dataset}")).text
             )

@@ -55,7 +55,7 @@ async def request_and_approve_in_console(harness: Harness) -> str:
     await harness.provider.node.read_barrier(timeout_s=5.0)
     async with console_session(harness.provider, "steward") as visit:
         page = (await visit(path)).text
-        assert "requests access to <b>Find a person, Get a person</b>" in page
+        assert "<dt>Fields</dt><dd>Find a person, Get a person</dd>" in page
         assert 'name="where"' not in page
         assert "1 other operation is withheld." in page
         seen = page.partition('name="seen" value="')[2].partition('"')[0]

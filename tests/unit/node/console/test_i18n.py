@@ -51,6 +51,11 @@ def test_every_message_is_translated() -> None:
         assert wanted - translated == set()
 
 
+def test_chinese_addresses_officials_as_their_own_department() -> None:
+    """The console belongs to the reader's department, and 贵部门 addresses another one."""
+    assert "贵部门" not in (LOCALE_DIR / "zh_Hans.po").read_text(encoding="utf-8")
+
+
 def test_dates_and_terms_are_localized() -> None:
     assert Translator("en").format_date(MAY_2027_MS) in ("10 May", "10 May 2027")
     assert "5月10日" in Translator("zh-Hans").format_date(MAY_2027_MS)

@@ -50,7 +50,7 @@ async def upload_and_publish(visit: ConsoleClient) -> str:
     page = await visit(PAGE, **FORM | {"file": file, "request.check": ""})
     assert page.status_code == 422 and re.search("The file has these names: .*who", page.text)
     page = await visit(PAGE, **FORM, file=file)
-    assert "is published" in page.text
+    assert ">Published</span></h1>" in page.text
     [entry] = re.findall("<pre><code>(.*?)</code>", page.text, re.DOTALL)
     return unescape(entry).replace("https://…", "http://127.0.0.1:1")
 

@@ -44,7 +44,7 @@ def test_api_and_console_report_statistics_not_ready(tmp_path: Path, counts: boo
                         assert response.status_code == 503
                         assert "statistics are not ready yet" in response.text
                     alerts = (await client.get("/console/alerts")).text
-                    assert "It is not known" in alerts and "None in this period" not in alerts
+                    assert "May be incomplete" in alerts and "None in this period" not in alerts
 
     event_loop.run(scenario())
 
