@@ -68,7 +68,7 @@ from node.sources.base import Column, Row, Source, SourceUnavailable
 from node.system.threads import CancellationToken, in_thread
 
 DESCRIPTION = Description(
-    title="Uses of people's data",
+    title="Access log for My data",
     description=(
         "Shows people who used their data in this department. It is served only to the signed-in "
         "person or their representative."

@@ -57,6 +57,7 @@ def _show_retention(ctx: PageContext) -> PageResponse:
         rows = [
             (
                 Cell(_.localize(dataset), url=f"/console/catalogue/{grant.request.dataset_name}"),
+                cells.department(grant.request.provider),
                 cells.department(grant.consumer),
                 purpose_cell(ctx, grant),
                 dataset.offer.retention_ms / DAY_MS,
@@ -69,7 +70,7 @@ def _show_retention(ctx: PageContext) -> PageResponse:
             )
             for grant, dataset in grants
         ]
-    headings = [_("Data"), _("Recipient"), _("Purpose")]
+    headings = [_("Data"), _("Provider"), _("Recipient"), _("Purpose")]
     headings += [_("Retention (days)"), _("Expired until"), _("Legal hold")]
     table = Table(
         "retention",
