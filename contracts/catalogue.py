@@ -275,6 +275,21 @@ class Dataset(Format, frozen=True):
         return self.offer.classification in PERSONAL_CLASSIFICATIONS
 
     @property
+    def is_access_log(self) -> bool:
+        """Whether the dataset serves My data, and can serve nothing else.
+
+        The name alone does not suffice, since a service or an external system could deliver any
+        data under it. For a table of this name, nodes read no source: they release only the log of
+        a person who has signed in at a portal.
+        """
+        return (
+            self.offer.name == ACCESS_LOG_DATASET
+            and self.offer.delivery == "nodes"
+            and self.service is None
+            and sorted(self.fields) == [("part", "text"), ("person", "text")]
+        )
+
+    @property
     def subject_fields(self) -> tuple[str, ...]:
         """All fields that identify a data subject, the primary one first."""
         return tuple(dict.fromkeys(filter(None, (self.subject_field, *dict(self.about).values()))))

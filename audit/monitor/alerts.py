@@ -65,7 +65,7 @@ class AlertEvaluator:
         counted, changed = self._counter.drain(), set()
         for (minute, names), usage in counted.usage.items():
             hour = self._to_hour(minute)
-            counts = (usage.exchanges, min(usage.denied, 2**62), usage.people_max)
+            counts = (usage.exchanges, min(usage.violations, 2**62), usage.people_max)
             self._db.execute(_ADD_USAGE, (names.provider, names.grant_id, hour, *counts))
             changed.add((names, hour // DAY_HOURS))
         for (minute, names, code), count in counted.codes.items():
@@ -96,7 +96,7 @@ class AlertEvaluator:
             (*key, start - BASELINE_WEEKS * WEEK_HOURS - 1, start + DAY_HOURS - 1),
         )
         hours = {
-            hour: Usage(exchanges, denied=int(denied), people_max=people_max, settled=exchanges)
+            hour: Usage(exchanges, violations=int(denied), people_max=people_max, settled=exchanges)
             for hour, exchanges, denied, people_max in rows
         }
         past = [usage for hour, usage in hours.items() if hour < start]

@@ -381,11 +381,11 @@ class _RuleEvaluator:
 
     def find_denial_alert(self) -> Alert | None:
         """Report a high denial rate. Source failures do not count as denials."""
-        denied = sum(usage.denied for _, usage in self._hours)
+        denied = sum(usage.violations for _, usage in self._hours)
         requests = denied + sum(usage.exchanges for _, usage in self._hours)
         if denied < DENIED_MIN or DENIED_ONE_IN * denied < requests:
             return None
-        first_hour = next(hour for hour, usage in self._hours if usage.denied)
+        first_hour = next(hour for hour, usage in self._hours if usage.violations)
         return self._build_alert("denials", first_hour, denied, usual=DENIED_ONE_IN, total=requests)
 
     def find_unconfirmed_alert(self) -> Alert | None:

@@ -28,9 +28,12 @@ Unit = Literal["count", "ratio", "ms", "days"]
 class Totals:
     """What happened to some requests in some period. Each is served, denied or failed.
 
+    Visits to My data are not requests (`contracts.catalogue.Dataset.is_access_log`).
+
     Attributes:
         served: Requests with a receipt that was not voided, except writes that did not complete.
-        denied: Requests that a rule refused, and writes that the service rejected.
+        denied: Requests that were correctly refused or need consent (`audit.reports.denial_codes`),
+            and writes that the service rejected.
         failed: Requests that the provider could not serve or deliver.
         timed: Acknowledged requests that the nodes delivered.
         response_ms: Their total time from the creation of the receipt to the acknowledgement.
@@ -105,7 +108,7 @@ METRICS = {
             "served",
             N_("Requests served"),
             N_("Requests for data and service calls that were answered, and completed writes."),
-            N_("Voided receipts do not count, such as those for a missing consent."),
+            N_("Voided receipts and residents’ visits to My data do not count."),
             "count",
             "exact",
             lambda totals: totals.served,
@@ -113,11 +116,14 @@ METRICS = {
         Metric(
             "success_rate",
             N_("Success rate"),
-            N_("The share of the requests that providers recorded which were served."),
-            N_("A request that never reached its provider is known only to the consumer."),
+            N_("The requests that were served, as a share of those that were served or failed."),
+            N_(
+                "Correct denials and requests for consent do not count. A request that never "
+                "reached its provider is known only to the consumer."
+            ),
             "ratio",
             "exact",
-            lambda totals: _divide(totals.served, totals.requests),
+            lambda totals: _divide(totals.served, totals.served + totals.failed),
         ),
         Metric(
             "response_time",

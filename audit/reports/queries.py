@@ -4,10 +4,10 @@
 
 from dataclasses import dataclass
 
+from audit.reports.denial_codes import DENIED_CODES
 from audit.reports.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
 from audit.reports.request_counter import INTERRUPTIONS
 from audit.reports.usage_stats import NUMBER_MAX
-from contracts.refusals import REFUSALS
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +43,8 @@ ALL_TIME = (0, 2**62)
 _WHY = """v.purpose_title AS purpose, v.description, v.legal_basis_title AS legal_basis,
           v.legal_reference"""
 """The purpose and the law of the grant or grant version `v`, in words."""
+
+_DENIED_CODES = tuple(sorted(DENIED_CODES))
 
 _EVIDENCE = """CASE WHEN opened IS NULL THEN 'no openings' WHEN verified THEN 'receipts'
                     ELSE 'provider''s statement' END AS evidence"""
@@ -302,10 +304,12 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         has_period=True,
     ),
     "totals": NamedQuery(
-        "The totals behind the key figures, for each application. The last row is the sum.",
+        "The totals behind the key figures, for each application, without visits to My data. The "
+        "last row is the sum.",
         f"""WITH settled AS (
               SELECT grant_id, exchange_id, arg_min(o.kind, leaf_index) AS settled_by,
-                     arg_min(code, leaf_index) AS reason, min(o.time_ms) AS settled_ms
+                     arg_min(code, leaf_index) AS reason, min(o.time_ms) AS settled_ms,
+                     arg_min(delivered_bytes, leaf_index) AS delivered_bytes
               FROM {PERIOD_OUTCOMES} o GROUP BY ALL),
             receipted AS NOT MATERIALIZED (FROM receipts WHERE {IN_PERIOD}),
             written AS (
@@ -317,20 +321,23 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
             requests AS (
               SELECT *, settled_by IS NOT DISTINCT FROM 'void' AS voided,
                      NOT voided AND coalesce(outcome, 'completed') = 'completed' AS served,
-                     served AND settled_by IS NOT NULL AS delivered
+                     served AND settled_by IS NOT NULL AS delivered,
+                     voided AND (reason IN {INTERRUPTIONS} OR delivered_bytes > 0) AS interrupted
               FROM receipted JOIN (FROM records WHERE {IN_PERIOD}) USING (record_id, time_ms)
               LEFT JOIN settled USING (grant_id, exchange_id)
               LEFT JOIN written USING (grant_id, exchange_id)
               ANTI JOIN responses USING (grant_id, exchange_id)),
             events AS (
               SELECT grant_id, time_ms, coalesce(application, '') AS named, served::INT AS served,
-                     (NOT voided AND outcome = 'rejected')::INT AS denied,
-                     if(voided, reason IN {INTERRUPTIONS}, outcome = 'unknown')::INT AS failed,
+                     if(voided, interrupted AND reason IN {_DENIED_CODES},
+                        outcome = 'rejected')::INT AS denied,
+                     if(voided, interrupted AND reason NOT IN {_DENIED_CODES},
+                        outcome = 'unknown')::INT AS failed,
                      if(delivered, greatest(0, settled_ms - created_ms), NULL) AS response_ms
               FROM requests
               UNION ALL BY NAME
               SELECT grant_id, o.time_ms,
-                     if(code IN {tuple(REFUSALS)}, least(count, {NUMBER_MAX}), 0) AS denied,
+                     if(code IN {_DENIED_CODES}, least(count, {NUMBER_MAX}), 0) AS denied,
                      least(count, {NUMBER_MAX}) - denied AS failed
               FROM (FROM outcomes WHERE {IN_PERIOD}) o
               JOIN (FROM records WHERE {IN_PERIOD}) r USING (record_id)
@@ -346,9 +353,9 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
             attributed AS (
               SELECT e.*, consumer, reported,
                      coalesce(named, if(',' IN applications, '', applications), '') AS application,
-                     NOT emergency AND dataset NOT LIKE '%/access-log' AS routine
+                     NOT emergency AS routine
               FROM events e JOIN grants USING (grant_id)
-              WHERE time_ms >= $from_ms AND time_ms < $to_ms)
+              WHERE time_ms >= $from_ms AND time_ms < $to_ms AND NOT my_data)
             SELECT consumer, application, coalesce(sum(served), 0) AS served,
                    coalesce(sum(denied), 0) AS denied, coalesce(sum(failed), 0) AS failed,
                    count(response_ms) FILTER (NOT reported) AS timed,

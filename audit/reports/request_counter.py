@@ -8,7 +8,7 @@ write's outcome says otherwise, and that correction applies to the minute of the
 | a receipt                                                 | served                          |
 | a denial                                                  | denied or failed, by its code   |
 | a voided receipt with a denial, as for a missing consent  | only the denial                 |
-| a receipt that is voided because delivery was interrupted | failed                          |
+| a receipt that is voided because delivery was interrupted | denied or failed, by its reason |
 | a write whose error response was delivered                | denied if rejected, else failed |
 | the second receipt of a write                             | nothing                         |
 """
@@ -18,17 +18,17 @@ from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from audit.reports.denial_codes import DENIED_CODES
 from audit.reports.metrics import Totals
 from audit.reports.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
 from contracts.calendars import MINUTE_MS
 from contracts.exchanges import Acknowledgement, Denial, Item, Receipt, ReceiptLine, Void
-from contracts.refusals import REFUSALS
 from contracts.writes import WriteOutcome, WriteRequest, derive_second_exchange_id
 from ledger.blocks import BlockHeader
 from ledger.records import Record
 
 INTERRUPTIONS = ("cancelled", "out-of-service", "provider-restarted", "release-window-expired")
-"""The reasons for a void that has no denial beside it."""
+"""The reasons for a void that has no denial beside it. Nor has any void after the first byte."""
 
 PROVIDER_FAULTS = (
     "disk-unavailable",
@@ -55,20 +55,35 @@ class RequestKey(NamedTuple):
     application: str
 
 
+class HealthEvent(NamedTuple):
+    """Evidence of whether a dataset can be served.
+
+    Attributes:
+        time_ms: The block time of the fault or the receipt.
+        fault: One of `PROVIDER_FAULTS`, or None for receipts.
+        receipts: The number of new receipts, or -1 if one was voided. A request for consent has a
+            receipt too, but does not show that the source works.
+    """
+
+    dataset: str
+    time_ms: int
+    fault: str | None = None
+    receipts: int = 0
+
+
 @dataclass(slots=True)
 class RequestCounts:
     """What a `RequestCounter` has counted.
 
     Attributes:
         totals: Increments, which are negative where they correct an earlier minute.
-        health: In ledger order, a dataset, a block time, and the code of a fault or None for a
-            receipt.
+        health: In ledger order.
         decided: By grant id, the time of the latest decision on its first version, or None if the
             request was retracted.
     """
 
     totals: defaultdict[RequestKey, Totals] = field(default_factory=lambda: defaultdict(Totals))
-    health: list[tuple[str, int, str | None]] = field(default_factory=list)
+    health: list[HealthEvent] = field(default_factory=list)
     decided: dict[bytes, int | None] = field(default_factory=dict)
 
 
@@ -76,6 +91,7 @@ class RequestCounts:
 class _Request:
     key: RequestKey
     created_ms: int
+    receipt_ms: int
     is_served: bool = True
     is_settled: bool = False
 
@@ -125,20 +141,22 @@ class RequestCounter:
         if names is None:
             return
         if isinstance(line, ReceiptLine):
-            self.counts.health.append((names.dataset, time_ms, None))
+            self.counts.health.append(HealthEvent(names.dataset, time_ms, receipts=line.count))
             for request in self._cache_receipts(time_ms, record, line, items):
                 self.counts.totals[request.key].served += 1
         for item in items:
             match kind, item:
                 case "exchange.denials", Denial() if record.header.department == names.provider:
                     key = RequestKey(time_ms // MINUTE_MS, line.grant_id, UNKNOWN_APPLICATION)
-                    self._count_unserved(key, item.code in REFUSALS, min(item.count, NUMBER_MAX))
+                    self._count_unserved(
+                        key, item.code in DENIED_CODES, min(item.count, NUMBER_MAX)
+                    )
                     if item.code in PROVIDER_FAULTS:
-                        self.counts.health.append((names.dataset, time_ms, item.code))
+                        self.counts.health.append(HealthEvent(names.dataset, time_ms, item.code))
                 case "exchange.voids", Void():
-                    self._settle(time_ms, line.grant_id, item)
+                    self._settle(time_ms, line.grant_id, names.dataset, item)
                 case "exchange.acknowledgements", Acknowledgement():
-                    self._settle(time_ms, line.grant_id, item)
+                    self._settle(time_ms, line.grant_id, names.dataset, item)
 
     def _cache_receipts(
         self, time_ms: int, record: Record, line: ReceiptLine, items: Sequence[Item | None]
@@ -150,11 +168,13 @@ class RequestCounter:
             if (line.grant_id, receipt.exchange_id) in self._requests:
                 continue
             key = RequestKey(time_ms // MINUTE_MS, line.grant_id, receipt.application or "")
-            request = _Request(key, record.header.created_ms)
+            request = _Request(key, record.header.created_ms, time_ms)
             self._requests[line.grant_id, receipt.exchange_id] = request
             yield request
 
-    def _settle(self, time_ms: int, grant_id: bytes, item: Acknowledgement | Void) -> None:
+    def _settle(
+        self, time_ms: int, grant_id: bytes, dataset: str, item: Acknowledgement | Void
+    ) -> None:
         """Count a receipt's first acknowledgement or void."""
         # An acknowledgement only adds a sample, which is not worth reading a whole record for.
         if isinstance(item, Void) and (grant_id, item.exchange_id) not in self._requests:
@@ -166,7 +186,9 @@ class RequestCounter:
         totals = self.counts.totals[request.key]
         if isinstance(item, Void):
             self._uncount(request)
-            totals.failed += item.reason in INTERRUPTIONS
+            self.counts.health.append(HealthEvent(dataset, request.receipt_ms, receipts=-1))
+            if item.reason in INTERRUPTIONS or item.delivered_bytes:
+                self._count_unserved(request.key, item.reason in DENIED_CODES, 1)
         elif request.is_served:
             totals.timed += 1
             totals.response_ms += max(0, time_ms - request.created_ms)
@@ -187,7 +209,7 @@ class RequestCounter:
         if request is None:
             return
         if not isinstance(body, WriteOutcome):
-            second = _Request(key, time_ms, is_served=False, is_settled=True)
+            second = _Request(key, time_ms, time_ms, is_served=False, is_settled=True)
             self._requests[write.grant_id, derive_second_exchange_id(write.exchange_id)] = second
         elif body.outcome != "completed":
             self._uncount(request)

@@ -12,7 +12,7 @@ import msgspec
 
 from audit.ledger_reader import ITEM_TYPES, read_item
 from contracts.admin_events import AdminEvent
-from contracts.catalogue import Dataset, parse_dataset
+from contracts.catalogue import Dataset, get_dataset, parse_dataset
 from contracts.consortium import parse_member
 from contracts.emergencies import EmergencyStart
 from contracts.exchanges import (
@@ -109,6 +109,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("disclosed_from_ms", _INT, "start of disclosure, 0 if immediate"),
         ("applications", _TEXT, "the consumer's applications that may use it, comma-separated"),
         ("reported", _BOOL, "whether its exchanges are only reported, so some may be missing"),
+        ("my_data", _BOOL, "whether it serves My data, so its exchanges are not data requests"),
         ("next_action", _TEXT, "decide, answer, confirm or review, if one is awaited"),
         ("next_action_by", _TEXT, "the departments that must act, comma-separated"),
         ("due_ms", _INT, "deadline of that action, if any"),
@@ -425,10 +426,12 @@ class TableWriter:
                 grant = parse_grant(value)
                 request = grant.request
                 reported = (request.provider, request.dataset) in self._external_datasets
+                source = get_dataset(state, request.provider, request.dataset)
                 self._rows["grants"].append(
                     (
                         *_grant_row(grant),
                         reported,
+                        source is not None and source.is_access_log,
                         *_next_action_columns(state, grant, self._tables.time_ms),
                     )
                 )

@@ -11,8 +11,9 @@
 | `people_max`                      | `receipts`      | maximum of `subjects_at_most`            |
 | `fields`                          | `receipt_lines` | `exchanges`, for each field of the grant |
 | `acknowledged`, `voided`          | `outcomes`      | number of rows                           |
-| `denied`, `failed`                | `outcomes`      | sum of `count` of the denials, by `code` |
+| `violations`                      | `outcomes`      | sum of `count` of the denials, by `code` |
 
+`served`, `denied` and `failed` come from `audit.reports.request_counter`, like the key figures.
 `settled` counts the same exchanges as `acknowledged` and `voided`, but at their receipt's time.
 
 A person who appears in two receipts is counted twice, because the ledger does not identify people.
@@ -26,6 +27,7 @@ from typing import Any, NamedTuple
 from cachetools import LRUCache
 
 from audit.ledger_reader import read_item
+from audit.reports.denial_codes import CONSENT_REQUIRED, DENIED_CODES
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.exchanges import (
     Acknowledgement,
@@ -40,7 +42,6 @@ from contracts.exchanges import (
     Void,
     Voids,
 )
-from contracts.refusals import REFUSALS
 from contracts.registry import CONTRACTS
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
@@ -66,8 +67,7 @@ class Usage:
     Attributes:
         exchanges: Number of receipts.
         rows: Rows released. Like `size_bytes` and `people`, rounded up in each receipt.
-        denied: Requests that a ledger rule refused.
-        failed: Requests that the provider could not serve.
+        violations: Correct denials other than requests for consent. Many of them raise an alert.
         receipt_ms: Total latency from the creation of each receipt to its block. The ledger does
             not record when the consumer sent the request.
         timed: Number of acknowledgements whose receipt was found.
@@ -75,6 +75,7 @@ class Usage:
         people_max: The most data subjects in a single exchange.
         fields: The number of granted fields, summed over all exchanges.
         settled: Receipts from this period that have since been acknowledged or voided.
+        served, denied, failed: Requests by outcome, as in `audit.reports.metrics.Totals`.
     """
 
     exchanges: int = 0
@@ -83,14 +84,16 @@ class Usage:
     people: int = 0
     acknowledged: int = 0
     voided: int = 0
-    denied: int = 0
-    failed: int = 0
+    violations: int = 0
     receipt_ms: int = 0
     timed: int = 0
     acknowledge_ms: int = 0
     people_max: int = 0
     fields: int = 0
     settled: int = 0
+    served: int = 0
+    denied: int = 0
+    failed: int = 0
 
     def values(self) -> tuple[int, ...]:
         """Return the counters in field order."""
@@ -104,8 +107,8 @@ class Usage:
 
     @property
     def is_failing(self) -> bool:
-        """True if there were requests but none was served."""
-        return self.exchanges == 0 and self.denied + self.failed > 0
+        """True if requests failed and none was served. Correct denials are not failures."""
+        return self.served == 0 and self.failed > 0
 
     @property
     def mean_receipt_ms(self) -> int | None:
@@ -346,10 +349,8 @@ class UsageCounter:
         for code, number in denials:
             number = min(number, NUMBER_MAX)
             usage = self._get_bucket(block.time_ms, names)
-            if code in REFUSALS:
-                usage.denied += number
-            else:
-                usage.failed += number
+            if code in DENIED_CODES and code != CONSENT_REQUIRED:
+                usage.violations += number
             key = (block.time_ms // MINUTE_MS, names, code)
             self._pending.codes[key] = self._pending.codes.get(key, 0) + number
 

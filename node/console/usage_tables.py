@@ -34,7 +34,8 @@ def build_usage_table(
         (_("Application"), selection.application is None),
         (_("Requests served"), True),
         (_("Previous period"), has_previous),
-        (_("Denied or failed"), True),
+        (_("Denied"), True),
+        (_("Failed"), True),
     ]
     rows = []
     with open_snapshot(ctx.department) as view:
@@ -62,21 +63,22 @@ def _build_usage_row(
         cells.application(group.key[1]),
         group.totals.served,
         group.figures["served"].previous,
-        group.totals.denied + group.totals.failed,
+        group.totals.denied,
+        group.totals.failed,
     ]
 
 
 def get_used_versions(
     ctx: PageContext, selection: Selection, period: Period
 ) -> dict[str, Sequence[Purpose]]:
-    """Return the versions of the selected grants that have receipts in a period, by grant id."""
+    """Return the versions of the selected grants that served requests in a period, by grant id."""
     usages = get_usage_stats(ctx).summary(
         period.since_ms, period.until_ms, provider=selection.provider, consumer=selection.consumer
     )
     return {
         usage.grant.grant_id: usage.purposes
         for usage in usages
-        if usage.counts.exchanges and selection.dataset in (None, usage.grant.dataset)
+        if usage.counts.served and selection.dataset in (None, usage.grant.dataset)
     }
 
 

@@ -85,7 +85,9 @@ _COVER = "json_each(:cover) AS ranges CROSS JOIN"
 _IN_RANGES = """span = json_extract(ranges.value, '$[0]')
     AND at >= json_extract(ranges.value, '$[1]') AND at < json_extract(ranges.value, '$[2]')"""
 
-_BETWEEN_PARTIES = f":provider IN ('{ANY}', provider) AND :consumer IN ('{ANY}', consumer)"
+_BETWEEN_PARTIES = f"""
+    :provider IN ('{ANY}', provider) AND :consumer IN ('{ANY}', consumer)
+    AND grant_id NOT IN (SELECT grant_id FROM grants WHERE is_my_data)"""  # noqa: S608 - constants
 _SELECT_SUMMARY = f"""
     SELECT line, grant_id, consumer, provider, dataset, {_SUMS}
     FROM {_COVER} counts CROSS JOIN lines USING (line) WHERE {_IN_RANGES} AND {_BETWEEN_PARTIES}
@@ -166,8 +168,9 @@ _SELECT_FAILING = f"""
     WITH offline AS (SELECT value FROM json_each(:offline))
     SELECT dataset, since_ms, iif(provider IN offline, 'provider-unavailable', code),
         json_group_array(json_array(consumer, applications))
-    FROM grants LEFT JOIN (SELECT * FROM faults WHERE last_ms >= :since_ms) USING (dataset)
-    WHERE (code IS NOT NULL
+    FROM grants
+    LEFT JOIN (SELECT * FROM faults WHERE last_ms >= :since_ms AND receipts <= 0) USING (dataset)
+    WHERE NOT is_my_data AND (code IS NOT NULL
             OR (provider IN offline AND in_key_figures AND NOT has_external_delivery))
         AND {_APPROVED}
     GROUP BY dataset ORDER BY dataset LIMIT :limit"""  # noqa: S608 - only constants
@@ -183,7 +186,7 @@ _SELECT_ALERT_CANDIDATES = " ".join(
         "SELECT line, provider FROM counts JOIN lines USING (line)",
         f"WHERE span = {HOURS} AND at BETWEEN :first AND :last GROUP BY line",
         f"HAVING provider = :own_department OR max(exchanges) >= {RATE_MIN}",
-        f"OR max(people_max) >= {PEOPLE_MIN} OR total(denied) >= {DENIED_MIN}",
+        f"OR max(people_max) >= {PEOPLE_MIN} OR total(violations) >= {DENIED_MIN}",
         f"OR total(exchanges) - total(settled) >= {MISSING_MIN}",
         "OR total(exchanges * (at IN (SELECT value FROM json_each(:off_hours)))) > 0",
         "ORDER BY max(exchanges) DESC",
@@ -242,7 +245,7 @@ class FailingService(NamedTuple):
 
     Attributes:
         dataset: "publisher/name".
-        since_ms: Block time of the first failure since the last receipt, or None without one.
+        since_ms: Block time of the first failure since a request was served, or None.
         code: The latest error code. `provider-unavailable` if no node of the provider is reachable.
         applications: The applications that have a grant for it, as "department/name", sorted.
     """
@@ -409,7 +412,7 @@ class UsageStatsReader:
         since_ms: int,
         now_ms: int,
     ) -> tuple[FailingService, ...]:
-        """Return the granted datasets that failed after `since_ms` and have had no receipt since.
+        """Return the granted datasets that failed after `since_ms` and have served nothing since.
 
         Args:
             offline: Unreachable providers, whose granted datasets are all included.
@@ -497,7 +500,7 @@ class UsageStatsReader:
 
 
 def _most_used_first(usage: GrantUsage) -> tuple[int, int, GrantNames]:
-    return -usage.counts.exchanges, -usage.counts.denied - usage.counts.failed, usage.grant
+    return -usage.counts.served, -usage.counts.denied - usage.counts.failed, usage.grant
 
 
 def _period_parameters(db: sqlite3.Connection, since_ms: int, until_ms: int) -> dict[str, int]:

@@ -30,12 +30,13 @@ from audit.reports.usage_stats import (
     OTHER_CODE,
     GrantNames,
     PendingCounts,
+    Usage,
     UsageCounter,
     day_of,
 )
 from audit.verify.segment_reader import with_attachment
 from contracts.calendars import DAY_MS, MINUTE_MS
-from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
+from contracts.catalogue import get_dataset
 from contracts.grants import Grant, get_grant
 from contracts.state import grant_events_list
 from ledger.blocks import BlockHeader, find_block_time, parse_block_header, reread_leaf
@@ -100,17 +101,22 @@ _ADD_REQUESTS = f"""
 _ADD_DAILY_REQUESTS = f"""
     INSERT INTO daily_requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
     {_UPDATE_REQUESTS}"""  # noqa: S608 - only constants
-_SELECT_GRANT = (
-    "SELECT consumer, provider, dataset, has_external_delivery FROM grants WHERE grant_id = ?"
-)
-_ADD_FAULT = (
-    "INSERT INTO faults VALUES (?1, ?2, ?2, ?3) ON CONFLICT DO UPDATE SET last_ms = ?2, code = ?3"
-)
+_SELECT_GRANT = """
+    SELECT consumer, provider, dataset, has_external_delivery FROM grants
+    WHERE grant_id = ? AND NOT is_my_data"""
+_SELECT_MY_DATA_GRANTS = "SELECT grant_id FROM grants WHERE is_my_data"
+_ADD_FAULT = """
+    INSERT INTO faults VALUES (:dataset, :time_ms, :time_ms, :fault, 0) ON CONFLICT DO UPDATE SET
+        since_ms = iif(receipts > 0, :time_ms, since_ms), last_ms = :time_ms, code = :fault,
+        receipts = 0"""
+_ADD_RECEIPTS = """
+    UPDATE faults SET receipts = max(0, receipts + :receipts)
+    WHERE dataset = :dataset AND last_ms <= :time_ms"""
 _SELECT_DAILY_EXPORTS = """
     SELECT max(time_ms), grant_id, sum(exports), CAST(total(rows) AS INTEGER) FROM exports
     WHERE time_ms >= ? AND time_ms < ? GROUP BY grant_id, (time_ms + ?) / ?"""
 _ADD_EXPORTS = "INSERT INTO exports VALUES (?, ?, ?, ?)"
-_PUT_GRANT = "INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_PUT_GRANT = "INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _ADD_PURPOSE = (
     "INSERT INTO purposes VALUES (?, ?, ?, ?, ?, ?, ?) "
     "ON CONFLICT DO UPDATE SET last_ms = excluded.last_ms"
@@ -171,6 +177,7 @@ class UsageStatsWriter:
             requests = RequestCounter(names_of, partial(_read_record, snapshot), self._receipts)
             last_header = _count_blocks(snapshot, (counter, requests), first, last)
             counted = counter.drain()
+            _add_outcomes(counted, requests.counts, names_of)
             changed = [
                 _grant_row(StateView(snapshot), grant_id) for grant_id in sorted(counted.grants)
             ]
@@ -209,11 +216,8 @@ class UsageStatsWriter:
             subsets = {(ANY, ANY), (consumer, ANY), (provider, ANY), (ANY, dataset)}
             for subset in subsets:
                 self._db.execute(_ADD_DAILY_REQUESTS, (*subset, day, *values))
-        for dataset, time_ms, code in counts.health:
-            if code is None:
-                self._db.execute("DELETE FROM faults WHERE dataset = ?", (dataset,))
-            else:
-                self._db.execute(_ADD_FAULT, (dataset, time_ms, code))
+        for event in counts.health:
+            self._db.execute(_ADD_FAULT if event.fault else _ADD_RECEIPTS, event._asdict())
         self._db.executemany(
             "INSERT OR REPLACE INTO decisions VALUES (?, ?)",
             [(grant_id.hex(), time_ms) for grant_id, time_ms in counts.decided.items()],
@@ -221,11 +225,14 @@ class UsageStatsWriter:
 
     def _store_counts(self, counted: PendingCounts, newest_minute: int) -> None:
         """Add counts to the tables, and delete those that are past their retention."""
+        my_data_grants = {grant_id for (grant_id,) in self._db.execute(_SELECT_MY_DATA_GRANTS)}
         for (minute, grant), usage in counted.usage.items():
             line, day = self._get_line_id(grant), day_of(minute, self._offset_ms)
             values = [min(count, COUNT_MAX) for count in usage.values()]
             for bucket in self._buckets(minute, newest_minute):
                 self._db.execute(_ADD_COUNTS, (*bucket, line, *values))
+            if grant.grant_id in my_data_grants:
+                continue
             for subset in product((grant.provider, ANY), (grant.consumer, ANY)):
                 self._db.execute(_ADD_DAILY_COUNTS, (*subset, day, *values))
         for (minute, grant, reported), number in counted.codes.items():
@@ -293,6 +300,21 @@ class UsageStatsWriter:
         return line_id
 
 
+def _add_outcomes(
+    counted: PendingCounts,
+    requests: RequestCounts,
+    get_names: Callable[[bytes], GrantNames | None],
+) -> None:
+    """Copy the outcomes of requests, so that the usage API agrees with the key figures."""
+    for key, totals in requests.totals.items():
+        names = get_names(key.grant_id)
+        assert names is not None, "only requests under existing grants are counted"
+        usage = counted.usage.setdefault((key.minute, names), Usage())
+        usage.served += totals.served
+        usage.denied += totals.denied
+        usage.failed += totals.failed
+
+
 def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None:
     """Return a grant's row for the `grants` table, or None if there is no such grant."""
     grant = get_grant(view, grant_id)
@@ -301,7 +323,8 @@ def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None
     request = grant.request
     dataset = get_dataset(view, request.provider, request.dataset)
     is_confirmed = grant.emergency is not None and grant.emergency.confirmed is not None
-    in_key_figures = grant.emergency is None and request.dataset != ACCESS_LOG_DATASET
+    is_my_data = dataset is not None and dataset.is_access_log
+    in_key_figures = grant.emergency is None and not is_my_data
     has_external_delivery = dataset is not None and dataset.offer.delivery == "external"
     return (
         grant_id.hex(),
@@ -317,6 +340,7 @@ def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None
         is_confirmed,
         in_key_figures,
         has_external_delivery,
+        is_my_data,
     )
 
 

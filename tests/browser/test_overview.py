@@ -35,7 +35,11 @@ def page(browser: "Browser", node: DevConsortium) -> Iterator["Page"]:
 
     def counts_all_requests() -> bool:
         page.goto("/console/overview?period=day")
-        return page.locator("#key-figures", has_text="75%").count() > 0
+        rows = page.request.get("/console/overview?download=over-time").text().splitlines()[1:]
+        if sum(int(count) for row in rows for count in row.split(",")[1:4]) < 4:
+            return False
+        page.reload()
+        return True
 
     wait_for(counts_all_requests, "the usage statistics")
     yield page
@@ -45,7 +49,7 @@ def page(browser: "Browser", node: DevConsortium) -> Iterator["Page"]:
 def test_overview_shows_status_figures_and_flows(page: "Page") -> None:
     expect(page.locator("#status")).to_contain_text("No service is failing")
     expect(page.locator("#key-figures .value b").first).to_have_text("3")
-    expect(page.locator("#key-figures")).to_contain_text("75%")
+    expect(page.locator("#key-figures")).to_contain_text("100%")
     expect(page.get_by_role("list", name="Providers")).to_contain_text("Registry")
     page.get_by_role("list", name="Consumers").get_by_role("link", name="Service Desk").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Service Desk")

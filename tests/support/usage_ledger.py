@@ -121,9 +121,9 @@ class UsageLedger:
         else:
             self.void(grant_id, "release-window-expired")
 
-    def void(self, grant_id: bytes, reason: str) -> None:
+    def void(self, grant_id: bytes, reason: str, *, delivered_bytes: int = 0) -> None:
         """Void the latest exchange that is not settled."""
-        item = encode(exchanges.Void(*self.received[grant_id].pop(), 0, reason))
+        item = encode(exchanges.Void(*self.received[grant_id].pop(), delivered_bytes, reason))
         void = exchanges.Voids((exchanges.SummaryLine(grant_id, 1, items_root([item])),))
         self.put("health", "exchange.voids", void, (item,))
 

@@ -20,9 +20,7 @@ def _show_access_log(ctx: PageContext) -> PageResponse:
     failing = [
         usage
         for usage in usages
-        if usage.counts.is_failing
-        and usage.grant.consumer
-        and ctx.token.covers(usage.grant.dataset)
+        if usage.counts.is_failing and ctx.token.covers(usage.grant.dataset)
     ]
     return ctx.render(
         "access_log.html",

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from contracts.calendars import DAY_MS
-from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
+from contracts.catalogue import get_dataset
 from contracts.consortium import get_member
 from contracts.grants import Grant, find_grant_usability_refusal
 from contracts.services import get_operation_name
@@ -164,7 +164,7 @@ def _select_usable(view: View, grants: Iterable[Grant], now_ms: int) -> list[Gra
     return [
         grant
         for grant in grants
-        if grant.request.dataset != ACCESS_LOG_DATASET
+        if not get_grant_dataset(view, grant).is_access_log
         and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None
     ]
 

@@ -5,6 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from pydantic import BaseModel
 
+from audit.reports.metrics import METRICS, Totals
 from audit.reports.queries import ALL_TIME
 from audit.reports.usage_stats import GrantUsage, Usage, UsageBucket
 from node.errors import StatsNotReady
@@ -28,21 +29,28 @@ ToQuery = Annotated[
 
 
 class UsageCounts(BaseModel):
-    """Usage counts for a period.
+    """Usage counts for a period, without residents' visits to My data.
 
     Attributes:
-        exchanges: Number of receipts.
+        served: Requests that were answered, as on the overview and in the council's report.
+        denied: Requests that were correctly refused, or that need the person's consent.
+        failed: Requests that should have been served, but were not.
+        success_rate: `served / (served + failed)`; null if both are 0.
+        exchanges: Number of receipts. Unlike `served`, it includes the voided ones, such as those
+            for a missing consent, and both receipts of a write.
         rows_at_most, size_bytes_at_most, subjects_at_most: Sums of the rounded amounts in the
             receipts. A person who appears in two receipts counts twice.
         subjects_max: The most data subjects in one exchange, rounded up.
-        denied: Requests that a rule denied.
-        failed: Requests that the provider could not serve.
         fields: The number of granted fields, summed over all exchanges.
         mean_receipt_ms: Mean time from the creation of a receipt to its block.
         mean_acknowledge_ms: Mean time from that block to the acknowledgement; null if there is
             none.
     """
 
+    served: int
+    denied: int
+    failed: int
+    success_rate: float | None
     exchanges: int
     rows_at_most: int
     size_bytes_at_most: int
@@ -50,8 +58,6 @@ class UsageCounts(BaseModel):
     subjects_max: int
     acknowledged: int
     voided: int
-    denied: int
-    failed: int
     fields: int
     mean_receipt_ms: int | None
     mean_acknowledge_ms: int | None
@@ -69,10 +75,10 @@ class GrantUsageView(BaseModel):
     """The usage of one grant in a period.
 
     Requests under nonexistent grants are combined into one item per provider, with the other names
-    empty.
+    empty. They appear only in its `codes`.
 
     Attributes:
-        codes: Denied and failed requests by error code.
+        codes: The provider's recorded denials and failures, by error code.
     """
 
     grant_id: str
@@ -173,6 +179,10 @@ def _interval_view(interval: UsageBucket) -> UsageInterval:
 
 def _counts_view(usage: Usage) -> UsageCounts:
     return UsageCounts(
+        served=usage.served,
+        denied=usage.denied,
+        failed=usage.failed,
+        success_rate=METRICS["success_rate"].compute(Totals(usage.served, failed=usage.failed)),
         exchanges=usage.exchanges,
         rows_at_most=usage.rows,
         size_bytes_at_most=usage.size_bytes,
@@ -180,8 +190,6 @@ def _counts_view(usage: Usage) -> UsageCounts:
         subjects_max=usage.people_max,
         acknowledged=usage.acknowledged,
         voided=usage.voided,
-        denied=usage.denied,
-        failed=usage.failed,
         fields=usage.fields,
         mean_receipt_ms=usage.mean_receipt_ms,
         mean_acknowledge_ms=usage.mean_acknowledge_ms,

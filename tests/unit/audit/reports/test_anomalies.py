@@ -146,16 +146,16 @@ def test_case_with_unusually_many_subjects_triggers_alert() -> None:
 
 
 def test_many_denials_trigger_alert_but_source_failures_do_not() -> None:
-    (alert,) = found(grant({NOW - 1: used(40, denied=DENIED_MIN)}))
+    (alert,) = found(grant({NOW - 1: used(40, violations=DENIED_MIN)}))
     assert alert == Alert("denials", LINE, (NOW - 1) * HOUR_MS, DENIED_MIN, usual=5, total=50)
-    assert topics({NOW: used(41, denied=DENIED_MIN)}) == []
-    assert topics({NOW: used(0, denied=DENIED_MIN - 1)}) == []
+    assert topics({NOW: used(41, violations=DENIED_MIN)}) == []
+    assert topics({NOW: used(0, violations=DENIED_MIN - 1)}) == []
     assert topics({NOW: used(0, failed=500)}) == []
 
 
 def test_provider_must_explain_requests_without_grant() -> None:
     nobody = GrantNames("", "", "registry", "")
-    (alert,) = found(GrantActivity(nobody, {NOW: Usage(denied=DENIED_MIN)}))
+    (alert,) = found(GrantActivity(nobody, {NOW: Usage(violations=DENIED_MIN)}))
     assert alert.responsible == "registry"
 
 

@@ -87,6 +87,14 @@ def test_write_that_a_restart_interrupted_fails_once() -> None:
     assert records.totals == Totals(failed=1)
 
 
+@pytest.mark.parametrize(
+    ("totals", "rate"),
+    [(Totals(3, 96, 1), 0.75), (Totals(failed=1), 0), (Totals(denied=5), None), (Totals(), None)],
+)
+def test_success_rate_ignores_denials(totals: Totals, rate: float | None) -> None:
+    assert compute_figures(totals)["success_rate"].value == rate
+
+
 def test_figures_leave_out_voided_receipts() -> None:
     records = Records()
     for number in range(30):

@@ -71,8 +71,8 @@ class History(UsageStatsReader):
         with closing(UsageStatsWriter(path, b"", offset_ms)) as writer, writer._db as db:
             db.execute("BEGIN")
             db.execute("UPDATE progress SET time_ms = ?", (NOW_MS,))
-            insert = "INSERT INTO grants VALUES (?, ?, ?, ?, 'approved', 0, 0, 0, '', '', 0, 1, 0)"
-            db.executemany(insert, GRANTS)
+            terms = "'approved', 0, 0, 0, '', '', 0, 1, 0, 0"
+            db.executemany(f"INSERT INTO grants VALUES (?, ?, ?, ?, {terms})", GRANTS)
             for event in events:
                 requests, counts = RequestCounts(), PendingCounts()
                 minute, grant_id = event.time_ms // MINUTE_MS, bytes.fromhex(event.grant.grant_id)

@@ -21,9 +21,11 @@ from audit.reports.queries import NAMED_QUERIES
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts import exchanges
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, WorkingDays
+from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Delivery, Field
 from contracts.grants import GrantApprove, GrantReply
 from ledger.attachments import items_root
 from ledger.codec import encode
+from node.privacy.access_log import DESCRIPTION
 from node.replica.ports import Accepted
 from node.system import throttled_cache
 from node.system.throttled_cache import ThrottledCache
@@ -41,9 +43,7 @@ REFERENCE_QUERY = """
         (SELECT count(*) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'acknowledgement'),
         (SELECT count(*) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'void'),
         (SELECT sum(count) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'denial'
-            AND code <> 'source-unavailable'),
-        (SELECT sum(count) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'denial'
-            AND code = 'source-unavailable')
+            AND code <> 'source-unavailable')
     FROM grants g ORDER BY grant_id
 """
 
@@ -66,7 +66,7 @@ def test_statistics_match_audit_sql(ledger: UsageLedger, monkeypatch: pytest.Mon
             "SELECT count(DISTINCT time_ms // 60000) FROM receipt_lines WHERE time_ms >= $since",
             {"since": tables.time_ms - DAY_MS},
         ).rows[0][0]
-    counted = {use.grant.grant_id: use.counts.values()[:8] for use in reader.summary(*ALL_TIME)}
+    counted = {use.grant.grant_id: use.counts.values()[:7] for use in reader.summary(*ALL_TIME)}
     assert [(each, *counted[each]) for each in sorted(counted)] == [
         tuple(value or 0 for value in row) for row in expected
     ]
@@ -112,6 +112,61 @@ def test_refusal_with_receipt_counts_once_and_is_not_served(ledger: UsageLedger)
     assert (totals.served, totals.denied, totals.failed) == (1, 1, 1)
 
 
+def _count_everywhere(ledger: UsageLedger) -> tuple[int, int, int]:
+    """Return the served, denied and failed requests, on which all statistics must agree."""
+    reader = ledger.count()
+    with Database(build_tables(ledger.recorder.store, ledger.consortium.genesis_file)) as db:
+        period = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
+        *_, (_, _, served, denied, failed, *_) = db.query(NAMED_QUERIES["totals"].sql, period).rows
+    for counts in (
+        reader.totals(ALL, (), *ALL_TIME).values(),
+        [each.counts for each in reader.summary(*ALL_TIME)],
+        [each.counts for each in reader.timeseries(*ALL_TIME)],
+    ):
+        sums = [
+            sum(getattr(each, name) for each in counts) for name in ("served", "denied", "failed")
+        ]
+        assert sums == [served, denied, failed]
+    return served, denied, failed
+
+
+def test_only_faults_of_the_system_count_as_failed(ledger: UsageLedger) -> None:
+    grant_id = next(iter(ledger.grants))
+    denials = ("invalid-call", "body-too-large", "not-enforceable", "outside-hours")
+    failures = ("busy", "quota-exceeded", "internal-error", "source-timeout", "invented")
+    for code in denials + failures:
+        ledger.deny(grant_id, code, number=1)
+    assert _count_everywhere(ledger) == (0, 4, 5)
+    ledger.exchange(grant_id, number=3)
+    ledger.void(grant_id, "grant-revoked", delivered_bytes=10_000)
+    ledger.void(grant_id, "disk-unavailable", delivered_bytes=10_000)
+    assert _count_everywhere(ledger) == (1, 5, 6)
+
+
+@pytest.mark.parametrize(
+    ("delivery", "further_fields", "served"),
+    [("nodes", (), 0), ("external", (), 2), ("nodes", (Field("income", "integer", "income"),), 2)],
+)
+def test_dataset_cannot_pass_for_my_data_by_its_name(
+    ledger: UsageLedger, delivery: Delivery, further_fields: tuple[Field, ...], served: int
+) -> None:
+    offer = DatasetOffer(ACCESS_LOG_DATASET, "internal", "conditional", True, delivery=delivery)
+    fields = DESCRIPTION.fields + further_fields
+    document = encode(structs.replace(DESCRIPTION, fields=fields, subject_field=None))
+    now_ms = ledger.recorder.clock.time_ms
+    ledger.recorder.put(
+        ledger.consortium.record(
+            "health", "dataset.publish", offer, document=document, created_ms=now_ms
+        )
+    )
+    request = structs.replace(ledger.grant_request("part"), dataset=ACCESS_LOG_DATASET)
+    grant_id = ledger.put("housing", "grant.request", request)
+    ledger.put("health", "grant.approve", GrantApprove(grant_id, 1))
+    ledger.received[grant_id] = []
+    ledger.exchange(grant_id, number=2)
+    assert _count_everywhere(ledger) == (served, 0, 0)
+
+
 def test_series_and_adjacent_periods_add_up_to_the_total(ledger: UsageLedger) -> None:
     ledger.simulate(days=3)
     reader = ledger.count()
@@ -130,7 +185,7 @@ def test_series_and_adjacent_periods_add_up_to_the_total(ledger: UsageLedger) ->
     assert reader.has_history(middle_ms) and not reader.has_history(since_ms)
 
 
-def test_service_is_failing_from_a_fault_until_the_next_receipt(ledger: UsageLedger) -> None:
+def test_service_is_failing_from_a_fault_until_a_request_is_served(ledger: UsageLedger) -> None:
     def list_failing(*offline: str, scope: tuple[str, ...] = ()) -> list[tuple[str, str]]:
         now_ms = ledger.recorder.clock.time_ms
         failing = ledger.count().failing(ALL, scope, offline, 0, now_ms)
@@ -145,7 +200,13 @@ def test_service_is_failing_from_a_fault_until_the_next_receipt(ledger: UsageLed
     ledger.deny(first, "source-unavailable")
     assert list_failing() == [("health/patients", "source-unavailable")]
     assert list_failing(scope=("health/beds",)) == []
+    ledger.exchange(second, number=1)
+    ledger.void(second, "consent-required")
+    assert list_failing() == [("health/patients", "source-unavailable")]
     ledger.exchange(second)
+    assert list_failing() == []
+    ledger.void(first, "consent-required")
+    ledger.deny(first, "consent-required")
     assert list_failing() == []
 
 
@@ -280,18 +341,23 @@ def test_minute_counts_expire_after_two_days_and_daily_counts_remain(ledger: Usa
     assert len(reader.timeseries(*ALL_TIME)) >= 5
 
 
-def test_grant_with_only_denials_is_failing(ledger: UsageLedger) -> None:
-    first, second, _ = ledger.grants
+def test_grant_is_failing_only_if_requests_failed_and_none_was_served(ledger: UsageLedger) -> None:
+    first, second, third = ledger.grants
     ledger.exchange(first)
     ledger.deny(first)
+    ledger.deny(third, "grant-suspended")
     ledger.deny(second, "grant-suspended", number=3)
     ledger.deny(second, "source-unavailable", number=4)
     ledger.deny(bytes(32), "unknown-grant", number=5)
     since_ms, until_ms = ledger.recorder.clock.time_ms - 1_000, ledger.recorder.clock.time_ms + 1
     uses = ledger.count().summary(since_ms, until_ms)
-    stopped, unknown = (use for use in uses if use.counts.is_failing)
-    assert (unknown.grant, unknown.counts) == (GrantNames("", "", "health", ""), Usage(denied=5))
-    assert (stopped.grant.consumer, stopped.counts) == ("tourism", Usage(denied=3, failed=4))
+    assert (uses[-1].grant, uses[-1].counts) == (
+        GrantNames("", "", "health", ""),
+        Usage(violations=5),
+    )
+    [stopped] = (use for use in uses if use.counts.is_failing)
+    assert stopped.grant.consumer == "tourism"
+    assert stopped.counts == Usage(violations=3, denied=3, failed=4)
     assert stopped.codes == {"source-unavailable": 4, "grant-suspended": 3}
 
 
