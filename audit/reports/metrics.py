@@ -11,13 +11,13 @@ from typing import Literal
 from common.i18n import N_
 from contracts.calendars import DAY_MS
 
-Quality = Literal["exact", "estimate", "too-early"]
-"""How far a value can be trusted. `too-early`: there is no value, as too little was measured."""
+Quality = Literal["exact", "estimate", "no-data"]
+"""How far a value can be trusted. `no-data`: there is no value, as nothing was measured."""
 
 QUALITY_LABELS = {
     "exact": N_("exact"),
     "estimate": N_("estimate"),
-    "too-early": N_("too early to tell"),
+    "no-data": N_("no data"),
 }
 
 Unit = Literal["count", "ratio", "ms", "days"]
@@ -87,7 +87,7 @@ class Figure:
     """A metric's value in a period.
 
     Attributes:
-        value: None if and only if `quality` is `too-early`.
+        value: None if and only if `quality` is `no-data`.
         previous: The value in the period before, or None if there is nothing to compare with.
     """
 
@@ -157,6 +157,6 @@ def compute_figures(totals: Totals, previous: Totals | None = None) -> dict[str,
     for name, metric in METRICS.items():
         value = metric.compute(totals)
         before = None if previous is None else metric.compute(previous)
-        quality = "too-early" if value is None else metric.quality
+        quality = "no-data" if value is None else metric.quality
         figures[name] = Figure(metric, value, before, quality)
     return figures

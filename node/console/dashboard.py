@@ -12,7 +12,7 @@ from typing import Literal
 
 from audit.reports.anomalies import HOUR_MS
 from audit.reports.metrics import METRICS, Figure, Totals, compute_figures
-from contracts.calendars import DAY_MS, MINUTE_MS
+from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
 from contracts.consortium import (
     get_active_departments,
     get_active_nodes,
@@ -34,6 +34,12 @@ FAILING_MS = HOUR_MS
 
 POINTS_MAX = 120
 """Maximum number of intervals in a series."""
+
+STEPS_MS = (MINUTE_MS, 5 * MINUTE_MS, HOUR_MS)
+"""The lengths of a series' intervals below one day."""
+
+IDLE_MS_MAX = 30 * DAY_MS
+"""After so long without a request, such as after a trial, sharing is taken to begin anew."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +109,11 @@ class Series:
     step_ms: int
     points: tuple[Point, ...]
 
+    @property
+    def has_requests(self) -> bool:
+        """True if there is anything to draw."""
+        return any(point.totals.requests for point in self.points)
+
     def values(self, metric: str) -> list[float | None]:
         """Return a metric's value in each interval, or None where nothing was measured."""
         return [METRICS[metric].compute(point.totals) for point in self.points]
@@ -157,23 +168,41 @@ def get_status(ctx: PageContext, selection: Selection) -> Status:
     return Status(failing, in_force, unreachable, as_of_ms, age_ms, unknown)
 
 
+def find_sharing_start(ctx: PageContext, since_ms: int) -> int | None:
+    """Return `since_ms` if data was being shared by then, otherwise when sharing began, or None."""
+    first_ms = get_usage_stats(ctx).find_first_request(since_ms - IDLE_MS_MAX)
+    return None if first_ms is None else max(since_ms, first_ms)
+
+
+def _has_previous(ctx: PageContext, period: Period) -> bool:
+    since_ms = period.previous.since_ms
+    return find_sharing_start(ctx, since_ms) == since_ms
+
+
 def get_figures(ctx: PageContext, selection: Selection, period: Period) -> dict[str, Figure]:
     """Return the key figures by metric name, in the order of `METRICS`."""
     rows = get_breakdown(ctx, selection, period, by=())
-    has_history = get_usage_stats(ctx).has_history(period.previous.since_ms)
-    return rows[0].figures if rows else compute_figures(Totals(), Totals() if has_history else None)
+    if rows:
+        return rows[0].figures
+    return compute_figures(Totals(), Totals() if _has_previous(ctx, period) else None)
 
 
 def get_series(ctx: PageContext, selection: Selection, period: Period) -> Series:
-    """Return the totals over time: per minute, hour, day or several days, up to the present."""
-    until_ms = min(period.until_ms, ctx.department.node.ledger_clock.now_ms() + 1)
-    length_ms = until_ms - period.since_ms
+    """Return the totals over time, without the time before sharing began or after the present."""
+    node = ctx.department.node
+    until_ms = min(period.until_ms, node.ledger_clock.now_ms() + 1)
+    start_ms = find_sharing_start(ctx, period.since_ms)
+    if start_ms is None or start_ms >= until_ms:
+        return Series(DAY_MS, ())
+    length_ms = until_ms - start_ms
     step_ms = next(
-        (step for step in (MINUTE_MS, HOUR_MS) if length_ms <= POINTS_MAX * step),
+        (step for step in STEPS_MS if length_ms <= POINTS_MAX * step),
         -(-length_ms // (POINTS_MAX * DAY_MS)) * DAY_MS,
     )
+    local_ms = start_ms + get_working_days(node.view()).offset_ms
+    since_ms = max(period.since_ms, start_ms - local_ms % min(step_ms, DAY_MS))
     step_ms, totals = get_usage_stats(ctx).series(
-        selection, ctx.token.datasets, period.since_ms, until_ms, step_ms=step_ms
+        selection, ctx.token.datasets, since_ms, until_ms, step_ms=step_ms
     )
     return Series(step_ms, tuple(Point(*item) for item in totals.items()))
 
@@ -188,7 +217,7 @@ def get_breakdown(
     """Return the figures per group, most served first, for at most `ROWS_MAX` groups.
 
     Groups without requests or decisions in the period and the one before are omitted. There is no
-    comparison with a period that began before the first grant was requested.
+    comparison with a period that began before sharing did.
     """
     dimensions = (by,) if isinstance(by, str) else by
     return get_breakdowns(ctx, selection, period, groupings=[dimensions])[0]
@@ -206,7 +235,7 @@ def get_breakdowns(
     query = partial(stats.breakdowns, selection, ctx.token.datasets, groupings=groupings)
     current = query(period.since_ms, period.until_ms)
     previous = None
-    if stats.has_history(before.since_ms):
+    if _has_previous(ctx, period):
         previous = query(before.since_ms, before.until_ms)
     return [
         _compare_groups(
@@ -227,8 +256,9 @@ def _compare_groups(
         totals = current.get(key, Totals())
         earlier = None if previous is None else previous.get(key, Totals())
         figures = compute_figures(totals, earlier)
-        if totals.requests and (selection.application or "application" in dimensions):
-            # Denials do not name their application.
+        is_by_application = selection.application or "application" in dimensions
+        if is_by_application and figures["success_rate"].value is not None:
+            # Recorded failures do not name their application.
             figures["success_rate"] = replace(figures["success_rate"], quality="estimate")
         rows.append(BreakdownRow(key, totals, figures))
     return sorted(rows, key=lambda row: (-row.totals.served, row.key))

@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
-from node.console.dashboard import Period
+from node.console.dashboard import Period, find_sharing_start
 from node.console.page_context import PageContext
 from node.errors import LocalizedText
 from node.handlers.ledger_reads import open_snapshot
@@ -55,6 +55,16 @@ def get_period_choice(ctx: PageContext, *, default: str = "week") -> PeriodChoic
         offset_ms = get_working_days(view).offset_ms
     now_ms = ctx.department.node.ledger_clock.now_ms()
     return parse_period({"period": default} | ctx.query, now_ms=now_ms, offset_ms=offset_ms)
+
+
+def choose_default_period(ctx: PageContext) -> str:
+    """Return a week, or a shorter period if that covers the whole time since sharing began."""
+    now_ms = ctx.department.node.ledger_clock.now_ms()
+    start_ms = find_sharing_start(ctx, now_ms - DAY_MS)
+    if start_ms is None:
+        return "week"
+    age_minutes = now_ms // MINUTE_MS - start_ms // MINUTE_MS
+    return next((name for name, minutes in _MINUTES.items() if age_minutes < minutes), "week")
 
 
 def parse_period(query: Mapping[str, str], *, now_ms: int, offset_ms: int) -> PeriodChoice:

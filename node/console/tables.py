@@ -3,10 +3,12 @@
 A view passes each `Table` to `ctx.render`, directly or in a list, and its template calls the macro
 `data_table` or `download_link`. The page's URL with `download=NAME` runs the same view and responds
 with that table, so a download always has the authorization, scope and filters of its page.
+
+A dashboard shows only links to its tables. Its URL with `table=NAME` shows one (`select_table`).
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from common.i18n import N_
 from common.workbook import Sheet, render_csv
@@ -62,6 +64,15 @@ class Table:
         for row in self.rows:
             yield [cell if isinstance(cell, Cell) else Cell(cell) for cell in row]
 
+    def without_empty_column(self, heading: str) -> "Table":
+        """Return the table without a column, if that has no values."""
+        index = self.columns.index(heading)
+        if any(row[index].value is not None for row in self.iter_cells()):
+            return self
+        columns = [*self.columns[:index], *self.columns[index + 1 :]]
+        rows = [[*row[:index], *row[index + 1 :]] for row in self.rows]
+        return replace(self, columns=columns, rows=rows)
+
     def find_numeric_columns(self) -> set[int]:
         """Return the indexes of the columns that contain numbers."""
         return {
@@ -82,6 +93,20 @@ def time_cell(ctx: PageContext, time_ms: int | None) -> Cell:
 def last_day_cell(ctx: PageContext, end_ms: int) -> Cell:
     """Return a cell with the last day of a period, given its exclusive end in Unix time."""
     return Cell(time_cell(ctx, end_ms - 1).value, ctx.translator.format_last_day(end_ms))
+
+
+def select_table(ctx: PageContext, tables: Sequence[Table]) -> Table | None:
+    """Return the table that a request asks for in place of its dashboard, or None.
+
+    Raises:
+        Problem: The page has no table of that name.
+    """
+    if "table" not in ctx.query:
+        return None
+    for table in tables:
+        if table.name == ctx.query["table"]:
+            return table
+    raise Problem("not-found", LocalizedText("this page has no such table"))
 
 
 def is_download(ctx: PageContext) -> bool:

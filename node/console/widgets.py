@@ -17,10 +17,12 @@ from node.console.i18n import Translator
 from node.console.page_context import PageContext
 from node.console.tables import Cell, Table, time_cell
 
-SHOWN_MAX = 10
-"""Number of rows that a dashboard shows of a long table. The download has all of them."""
-
-STEP_LABELS = {MINUTE_MS: N_("per minute"), HOUR_MS: N_("per hour"), DAY_MS: N_("per day")}
+STEP_LABELS = {
+    MINUTE_MS: N_("per minute"),
+    5 * MINUTE_MS: N_("per 5 minutes"),
+    HOUR_MS: N_("per hour"),
+    DAY_MS: N_("per day"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +96,8 @@ class Widgets:
             for metric in [figure.metric]
         ]
         columns = _("Figure"), _("Value"), _("Previous period"), _("Accuracy"), _("Definition")
-        return Table("figures", _("What the figures mean"), columns, rows)
+        table = Table("figures", _("What the figures mean"), columns, rows)
+        return table.without_empty_column(_("Previous period"))
 
     def tabulate_series(self, ctx: PageContext, series: Series) -> Table:
         """Return the data of the charts, newest first."""
@@ -112,7 +115,7 @@ class Widgets:
             )
         ]
         columns = _("From"), _("Requests served"), _("Denied"), _("Failed"), _("Response time")
-        return Table("over-time", _("Requests over time"), columns, rows[::-1], SHOWN_MAX)
+        return Table("over-time", _("Requests over time"), columns, rows[::-1])
 
     def draw_sparkline(self, series: Series, metric: str) -> Markup:
         """Draw a metric's trend. The last interval is left out, since it may be incomplete."""

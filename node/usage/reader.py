@@ -161,6 +161,8 @@ _SELECT_SERIES = f"""
         WHERE {_SELECTED_REQUESTS} GROUP BY at)
     GROUP BY point"""  # noqa: S608 - only constants
 
+_SELECT_FIRST_REQUEST = "SELECT min(at) FROM requests WHERE span = ? AND at >= ?"
+
 _APPROVED = f"""
     status = 'approved' AND until_ms > :now_ms AND from_ms <= :now_ms AND {_SELECTED}
     AND (:application IS NULL OR instr(',' || applications || ',', ',' || :application || ','))"""
@@ -398,11 +400,26 @@ class UsageStatsReader:
             intervals[start_ms] = totals.get(point, Totals())
         return buckets["step"] * span_ms, intervals
 
-    def has_history(self, since_ms: int) -> bool:
-        """Return whether a grant had been requested by that time."""
+    def find_first_request(self, since_ms: int) -> int | None:
+        """Return the time of the first request on or after the day of `since_ms`, or None.
+
+        It is rounded down to the finest resolution that is still retained.
+        """
         with self._read_transaction() as db:
-            query = "SELECT 1 FROM grants WHERE requested_ms <= ? LIMIT 1"
-            return db.execute(query, (since_ms,)).fetchone() is not None
+            time_ms, offset_ms = db.execute(
+                "SELECT time_ms, utc_offset_ms FROM progress"
+            ).fetchone()
+            first_ms = since_ms
+            for span in (DAYS, HOURS, MINUTES):
+                if span != DAYS and first_ms < time_ms - _RETENTION_MS[span]:
+                    break
+                shift_ms = 0 if span == MINUTES else offset_ms
+                first = (first_ms + shift_ms) // SPAN_MS[span]
+                (at,) = db.execute(_SELECT_FIRST_REQUEST, (span, first)).fetchone()
+                if at is None:
+                    return None
+                first_ms = at * SPAN_MS[span] - shift_ms
+        return first_ms
 
     def failing(
         self,

@@ -326,6 +326,11 @@ OTHER_STATES = (
     PageState("department", "/console/overview/departments/civil-affairs"),
     PageState("application", "/console/overview/applications/housing/demo-app", "auditor"),
     PageState("dataset use", "/console/overview/datasets/civil-affairs/residents"),
+    PageState("overview, table", "/console/overview?table=data-flows"),
+    PageState("department, table", "/console/overview/departments/civil-affairs?table=node-outage"),
+    PageState(
+        "dataset use, table", "/console/overview/datasets/civil-affairs/residents?table=used"
+    ),
     PageState("invalid period", "/console/overview?from=2027-02-30"),
     PageState("form check", "/console/form-check"),
     PageState("proposal, steward", "/console/consortium"),

@@ -36,7 +36,14 @@ def page(shared_page: "Page") -> "Page":
 
 
 def test_dashboard_is_complete_without_scrolling(page: "Page") -> None:
-    for part in ("#status", "#key-figures", "#chart-served", "#chart-response_time", "#flows"):
+    for part in (
+        "#status",
+        "#key-figures",
+        "#chart-served",
+        "#chart-response_time",
+        "#flows",
+        "#tables",
+    ):
         box = page.locator(part).bounding_box()
         assert box is not None and box["y"] + box["height"] <= 900, part
     expect(page.get_by_role("list", name="Providers").get_by_role("link")).to_have_count(11)
@@ -58,4 +65,5 @@ def test_failing_service_is_named_in_the_status_and_the_diagram(page: "Page") ->
 
 def test_provider_links_to_what_depends_on_it(page: "Page") -> None:
     page.get_by_role("list", name="Providers").get_by_role("link", name="Civil Affairs").click()
+    page.get_by_role("link", name="If its data sources fail").click()
     expect(page.locator("#source-outage tbody tr")).to_have_count(41)

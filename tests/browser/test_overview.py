@@ -1,5 +1,6 @@
 """The overview page in a browser."""
 
+import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -54,6 +55,21 @@ def test_overview_shows_status_figures_and_flows(page: "Page") -> None:
     page.get_by_role("list", name="Consumers").get_by_role("link", name="Service Desk").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Service Desk")
     expect(page.locator("#status")).to_contain_text("No failure or emergency here")
+
+
+def test_dashboards_fit_one_screen_and_link_to_their_tables(page: "Page") -> None:
+    page.set_viewport_size({"width": 1440, "height": 900})
+    for path in ("", "/departments/registry", "/datasets/registry/residents"):
+        page.goto(f"/console/overview{path}")
+        assert page.evaluate("document.documentElement.scrollHeight") == 900, path
+        expect(page.locator("main")).not_to_contain_text(re.compile("comparison|previous"))
+        links = page.get_by_role("navigation", name="Tables").get_by_role("link")
+        for caption in links.all_inner_texts():
+            links.filter(has_text=caption).click()
+            expect(page.get_by_role("heading", name=caption)).to_be_visible()
+            expect(page.locator("main")).not_to_contain_text("Previous period")
+        with page.expect_download():
+            page.get_by_role("link", name="Download CSV").click()
 
 
 def test_open_page_updates_its_status_or_says_that_it_cannot(page: "Page") -> None:

@@ -1,6 +1,6 @@
 """The overview's pages for one department, one application, and one dataset or service."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from contracts.calendars import DAY_MS
@@ -14,8 +14,10 @@ from node.console.dashboard import Period, get_breakdown, get_figures, get_serie
 from node.console.grant_cache import READ_MAX
 from node.console.outages import assess_node_outage
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.periods import PeriodChoice, get_period_choice
+from node.console.periods import PeriodChoice, choose_default_period, get_period_choice
+from node.console.tables import Table, select_table
 from node.console.usage_tables import build_dependents_table, build_usage_table, get_used_versions
+from node.console.widgets import Widgets
 from node.errors import LocalizedText
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
@@ -26,7 +28,7 @@ from node.usage.reader import Selection
 
 def _show_department(ctx: PageContext) -> PageResponse:
     """Show what a department used and provided, and what may stop if it or its node fails."""
-    name, choice, _ = ctx.path_name("name"), get_period_choice(ctx), ctx.translator
+    name, choice, _ = ctx.path_name("name"), _get_period(ctx), ctx.translator
     node = ctx.department.node
     now_ms = node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
@@ -46,38 +48,33 @@ def _show_department(ctx: PageContext) -> PageResponse:
         ]
     is_incomplete = len(involved) == READ_MAX
     consumer, provider = Selection(consumer=name), Selection(provider=name)
+    tables = [
+        build_usage_table(ctx, "used", _("Data that it used"), consumer, choice),
+        build_usage_table(ctx, "provided", _("Who used its data"), provider, choice),
+    ]
+    for table_name, caption, affected in (
+        ("source-outage", _("If its data sources fail"), on_sources),
+        ("node-outage", _("If its node fails"), on_nodes),
+    ):
+        tables.append(
+            build_dependents_table(
+                ctx, table_name, caption, affected, choice, is_incomplete=is_incomplete
+            )
+        )
     return ctx.render(
         "overview_department.html",
         name=name,
         owner=None,
         member=member,
         outage=outage,
-        used=build_usage_table(ctx, "used", _("Data that it used"), consumer, choice),
-        provided=build_usage_table(ctx, "provided", _("Who used its data"), provider, choice),
-        source_outage=build_dependents_table(
-            ctx,
-            "source-outage",
-            _("If its data sources fail"),
-            on_sources,
-            choice,
-            is_incomplete=is_incomplete,
-        ),
-        node_outage=build_dependents_table(
-            ctx,
-            "node-outage",
-            _("If its node fails"),
-            on_nodes,
-            choice,
-            is_incomplete=is_incomplete,
-        ),
-        **_get_dashboard(ctx, Selection(party=name), choice),
+        **_get_dashboard(ctx, Selection(party=name), choice, tables),
     )
 
 
 def _show_application(ctx: PageContext) -> PageResponse:
     """Show an application. The ledger knows it only from the grants that name it."""
     consumer, name = ctx.path_name("department"), ctx.path_name("name")
-    choice, _ = get_period_choice(ctx), ctx.translator
+    choice, _ = _get_period(ctx), ctx.translator
     selection = Selection(consumer=consumer, application=name)
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
@@ -95,27 +92,26 @@ def _show_application(ctx: PageContext) -> PageResponse:
             "no current or recently used grant names the application %(name)s", name=name
         )
         raise Problem("not-found", text)
+    dependencies = build_dependents_table(
+        ctx,
+        "grants",
+        _("What it depends on"),
+        grants,
+        choice,
+        is_incomplete=len(involved) == READ_MAX,
+    )
     return ctx.render(
         "overview_application.html",
         owner=consumer,
         name=name,
-        used=used,
-        grants=build_dependents_table(
-            ctx,
-            "grants",
-            _("What it depends on"),
-            grants,
-            choice,
-            is_incomplete=len(involved) == READ_MAX,
-        ),
-        **_get_dashboard(ctx, selection, choice),
+        **_get_dashboard(ctx, selection, choice, [used, dependencies]),
     )
 
 
 def _show_dataset(ctx: PageContext) -> PageResponse:
     """Show who used a dataset or service, who depends on it, and which fields nobody used."""
     publisher, name = ctx.path_name("publisher"), ctx.path_name("name")
-    choice, _ = get_period_choice(ctx), ctx.translator
+    choice, _ = _get_period(ctx), ctx.translator
     dataset_id = f"{publisher}/{name}"
     selection = Selection(provider=publisher, dataset=dataset_id)
     now_ms = ctx.department.node.ledger_clock.now_ms()
@@ -140,22 +136,22 @@ def _show_dataset(ctx: PageContext) -> PageResponse:
             and field == get_operation_name(field)
         ]
         unused_fields = CellBuilder(ctx, view).fields(dataset_id, unused if used_fields else ())
+    used = build_usage_table(ctx, "used", _("Who used it"), selection, choice)
+    dependents = build_dependents_table(
+        ctx,
+        "dependents",
+        _("Who depends on it"),
+        grants,
+        choice,
+        is_incomplete=len(approved) == READ_MAX,
+    )
     return ctx.render(
         "overview_dataset.html",
         dataset=dataset,
         owner=publisher,
         unused_fields=unused_fields.text,
         consumer_count=len({grant.consumer for grant in grants}),
-        used=build_usage_table(ctx, "used", _("Who used it"), selection, choice),
-        dependents=build_dependents_table(
-            ctx,
-            "dependents",
-            _("Who depends on it"),
-            grants,
-            choice,
-            is_incomplete=len(approved) == READ_MAX,
-        ),
-        **_get_dashboard(ctx, selection, choice),
+        **_get_dashboard(ctx, selection, choice, [used, dependents]),
     )
 
 
@@ -169,13 +165,24 @@ def _select_usable(view: View, grants: Iterable[Grant], now_ms: int) -> list[Gra
     ]
 
 
-def _get_dashboard(ctx: PageContext, selection: Selection, choice: PeriodChoice) -> dict[str, Any]:
-    """Return the template variables for the overview's macros."""
+def _get_period(ctx: PageContext) -> PeriodChoice:
+    return get_period_choice(ctx, default=choose_default_period(ctx))
+
+
+def _get_dashboard(
+    ctx: PageContext, selection: Selection, choice: PeriodChoice, tables: Sequence[Table]
+) -> dict[str, Any]:
+    """Return the variables of `dashboard.html`, given the page's own tables."""
+    widgets = Widgets(ctx.translator)
+    figures, series = get_figures(ctx, selection, choice), get_series(ctx, selection, choice)
+    tables = [*tables, widgets.tabulate_series(ctx, series), widgets.tabulate_figures(figures)]
     return {
         "choice": choice,
         "current": get_status(ctx, selection),
-        "figures": get_figures(ctx, selection, choice),
-        "series": get_series(ctx, selection, choice),
+        "figures": figures,
+        "series": series,
+        "tables": tables,
+        "table": select_table(ctx, tables),
     }
 
 

@@ -1,19 +1,18 @@
-"""The overview for managers: status, key figures, charts, data flows and rankings."""
+"""The overview for managers: status, key figures, charts, data flows and links to tables."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from common.i18n import N_
-from contracts.calendars import DAY_MS, MINUTE_MS
 from node.console import dashboard
 from node.console.cells import CellBuilder
 from node.console.dashboard import BreakdownRow, Period, Status
 from node.console.flow_diagram import Flow, lay_out
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.periods import get_period_choice
-from node.console.tables import Cell, Table
-from node.console.widgets import SHOWN_MAX, Widgets
+from node.console.periods import choose_default_period, get_period_choice
+from node.console.tables import Cell, Table, select_table
+from node.console.widgets import Widgets
 from node.handlers.ledger_reads import open_snapshot
 from node.roles import READER_ROLES
 from node.usage.reader import ROWS_MAX, Selection
@@ -23,7 +22,7 @@ RELOAD_S = 15
 
 
 def _show_overview(ctx: PageContext) -> PageResponse:
-    everything, period = Selection(), get_period_choice(ctx, default=_choose_default_period(ctx))
+    everything, period = Selection(), get_period_choice(ctx, default=choose_default_period(ctx))
     status = dashboard.get_status(ctx, everything)
     figures = dashboard.get_figures(ctx, everything, period)
     series = dashboard.get_series(ctx, everything, period)
@@ -38,6 +37,7 @@ def _show_overview(ctx: PageContext) -> PageResponse:
             _tabulate_flows(ctx, cells, pairs),
         ]
     widgets = Widgets(ctx.translator)
+    tables += [widgets.tabulate_series(ctx, series), widgets.tabulate_figures(figures)]
     is_reloading = ctx.query.get("reload") == "on"
     page = ctx.render(
         "overview.html",
@@ -48,16 +48,10 @@ def _show_overview(ctx: PageContext) -> PageResponse:
         series=series,
         diagram=lay_out(_list_flows(pairs, status, period)),
         top_dataset=datasets[0].key[0] if datasets and datasets[0].totals.served else None,
-        tables=[*tables, widgets.tabulate_series(ctx, series), widgets.tabulate_figures(figures)],
+        tables=tables,
+        table=select_table(ctx, tables),
     )
     return replace(page, headers=(("Refresh", str(RELOAD_S)),)) if is_reloading else page
-
-
-def _choose_default_period(ctx: PageContext) -> str:
-    """Return a week, or a shorter period while that would show a new ledger as a single bar."""
-    node = ctx.department.node
-    age_ms = node.ledger_clock.now_ms() - node.genesis.genesis.created_ms
-    return "hour" if age_ms < 60 * MINUTE_MS else "day" if age_ms < DAY_MS else "week"
 
 
 def _list_flows(pairs: Sequence[BreakdownRow], status: Status, period: Period) -> list[Flow]:
@@ -138,7 +132,8 @@ def _tabulate(
             ]
             rows.append(describe(*group.key) + figures)
     columns = [*headings, _("Requests served"), _("Previous period"), _("Success rate")]
-    return Table(name, caption, columns, rows, SHOWN_MAX, is_incomplete=len(groups) >= ROWS_MAX)
+    table = Table(name, caption, columns, rows, is_incomplete=len(groups) >= ROWS_MAX)
+    return table.without_empty_column(_("Previous period"))
 
 
 PAGES = (WebPage("/console/overview", _show_overview, READER_ROLES, menu_label=N_("Overview")),)

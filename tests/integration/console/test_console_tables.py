@@ -85,15 +85,18 @@ async def check_departments(visit: ConsoleClient) -> None:
         "Purpose": "Research and development: “rent allowance”",
         "Application": "rent",
         "Requests served": "2",
-        "Denied or failed": "0",
+        "Denied": "0",
+        "Failed": "0",
     }
     assert [(row["Application"], row["Requests served"]) for row in used[1:]] == [
         ("not named", "1")
     ]
-    assert "download=used" not in (await visit(f"{DEPARTMENTS}/service-desk?period=last-week")).text
-    page = (await visit(f"{DEPARTMENTS}/service-desk?period=hour")).text
+    url = f"{DEPARTMENTS}/service-desk"
+    assert "download=used" not in (await visit(f"{url}?period=last-week&table=used")).text
+    page = (await visit(f"{url}?period=hour&table=used")).text
     assert f'href="{APPLICATIONS}/service-desk/rent?period=hour"' in page
-    assert "No grant for its data is in force" in page
+    assert "No grant for its data is in force" in (await visit(f"{url}?table=source-outage")).text
+    page = (await visit(f"{url}?table=node-outage")).text
     assert "Left without a node: <b>Service Desk</b>" in page
     assert "loses its quorum" in page and "Voters left: 1. Voters needed: 2." in page
     provided = await download_table(visit, f"{DEPARTMENTS}/registry", "provided")
@@ -111,8 +114,10 @@ async def check_application_and_dataset(visit: ConsoleClient) -> None:
     assert row["Provider"] == "Registry"
     dependents = await download_table(visit, f"{DATASETS}/registry/residents", "dependents")
     assert (dependents[0]["Consumer"], dependents[0]["Applications"]) == ("Service Desk", "rent")
-    assert "<p>born, registered</p>" in (await visit(f"{DATASETS}/registry/residents")).text
-    assert "No department currently" in (await visit(f"{DATASETS}/registry/tenancies")).text
+    page = await visit(f"{DATASETS}/registry/residents?table=used")
+    assert "<p>born, registered</p>" in page.text
+    page = await visit(f"{DATASETS}/registry/tenancies?table=dependents")
+    assert "No department currently" in page.text
 
 
 async def check_invalid_urls(visit: ConsoleClient) -> None:
@@ -120,6 +125,7 @@ async def check_invalid_urls(visit: ConsoleClient) -> None:
         *(f"{DEPARTMENTS}/nobody", f"{DEPARTMENTS}/住建局", f"{DATASETS}/registry/住建局"),
         *(f"{APPLICATIONS}/registry/rent", f"{APPLICATIONS}/住建局/rent"),
         *(f"{DEPARTMENTS}/registry?download=unknown", "/console/catalogue/registry/住建局"),
+        *(f"{DEPARTMENTS}/registry?table=unknown", "/console/overview?table="),
     ):
         assert (await visit(url)).status_code == 404, url
     for url in (f"{DEPARTMENTS}/registry?period=soon", "/console/access-log?from=2027-02-30"):

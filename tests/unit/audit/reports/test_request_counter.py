@@ -107,5 +107,5 @@ def test_figures_leave_out_voided_receipts() -> None:
         "served": (30, "exact"),
         "success_rate": (1, "exact"),
         "response_time": (300, "estimate"),
-        "decision_days": (None, "too-early"),
+        "decision_days": (None, "no-data"),
     }

@@ -1,4 +1,4 @@
-"""`node.console.dashboard`: the status never claims that all is well without current data."""
+"""`node.console.dashboard`: the status relies on current data, and young ledgers fill a chart."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,9 +7,12 @@ from unittest.mock import Mock
 import pytest
 from support.factories import Consortium
 from support.leveldb_ledger import LedgerBuilder, dataset
+from support.usage_ledger import UsageLedger
 
+from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.consortium import get_active_nodes, get_node
-from node.console.dashboard import LAG_MS_MAX, UnreachableNode, get_status
+from node.console.dashboard import LAG_MS_MAX, UnreachableNode, get_figures, get_series, get_status
+from node.console.periods import choose_default_period, parse_period
 from node.storage.leveldb import StateView
 from node.usage.reader import Selection, UsageStatsReader
 from node.usage.updater import DATABASE_FILE
@@ -71,3 +74,37 @@ def test_status_is_unknown_without_a_quorum(console: Console) -> None:
     status = get_status(console.ctx, Selection())
     assert status.unknown == "no-quorum" and not status.is_ok
     assert status.unreachable == (UnreachableNode(operator.department, (operator.department,)),)
+
+
+@pytest.mark.parametrize(
+    ("idle_days", "minutes", "period", "has_comparison"),
+    [
+        (0, 5, "hour", False),
+        (0, 3 * 60, "day", False),
+        (0, 4 * 1_440, "week", False),
+        (20, 3 * 60, "day", False),
+        (0, 15 * 1_440, "week", True),
+    ],
+)
+def test_default_chart_starts_when_sharing_began(
+    tmp_path: Path, idle_days: int, minutes: int, period: str, has_comparison: bool
+) -> None:
+    ledger = UsageLedger(tmp_path / "data")
+    grant_id = next(iter(ledger.grants))
+    ledger.advance_clock(idle_days * DAY_MS)
+    for _ in range(15):
+        ledger.exchange(grant_id, number=1)
+        ledger.advance_clock(minutes * MINUTE_MS // 15)
+    ctx, now_ms = Mock(token=Mock(datasets=())), ledger.recorder.clock.time_ms
+    ctx.department.usage_stats = ledger.count()
+    ctx.department.node.view = lambda: StateView(ledger.recorder.store)
+    ctx.department.node.ledger_clock.now_ms = lambda: now_ms
+    choice = parse_period({"period": choose_default_period(ctx)}, now_ms=now_ms, offset_ms=0)
+    points = get_series(ctx, Selection(), choice).points
+    served = get_figures(ctx, Selection(), choice)["served"]
+    ledger.recorder.close()
+    assert choice.name == period
+    assert len(points) >= 5 and points[0].totals.served > 0
+    assert sum(point.totals.served for point in points) == served.value
+    assert served.value == 15 or has_comparison
+    assert (served.previous is not None) == has_comparison

@@ -182,7 +182,8 @@ def test_series_and_adjacent_periods_add_up_to_the_total(ledger: UsageLedger) ->
     assert step_ms == 3_600_000, "minutes are not retained for that long"
     assert len(points) == 97 and sum(each.requests for each in points.values()) == total
     assert reader.totals(ALL, ["health/beds"], *ALL_TIME) == {}
-    assert reader.has_history(middle_ms) and not reader.has_history(since_ms)
+    assert reader.find_first_request(0) == min(at for at, each in points.items() if each.requests)
+    assert reader.find_first_request(until_ms + DAY_MS) is None
 
 
 def test_service_is_failing_from_a_fault_until_a_request_is_served(ledger: UsageLedger) -> None:
