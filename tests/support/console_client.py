@@ -75,6 +75,8 @@ async def console_session(
 async def download_table(visit: ConsoleClient, url: str, name: str) -> list[dict[str, str]]:
     """Follow a page's link to one of its tables as CSV, and return the rows by heading."""
     page = await visit(url)
+    if link := re.search(rf'href="(\?[^"]*table={name})"', page.text):  # on a dashboard
+        page = await visit(page.url.path + html.unescape(link[1]))
     link = re.search(rf'href="(\?[^"]*download={name})"', page.text)
     assert link is not None, f"{url} does not offer the table {name}"
     file = await visit(page.url.path + html.unescape(link[1]))
