@@ -3,7 +3,7 @@
 import json
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import date
+from datetime import UTC, date, tzinfo
 from numbers import Number
 from typing import Any
 
@@ -22,7 +22,7 @@ def is_timestamp(name: str, value: Any) -> bool:
 
 
 def format_times(
-    columns: Sequence[str], rows: Iterable[Sequence[Any]], *, timespec: str
+    columns: Sequence[str], rows: Iterable[Sequence[Any]], *, timespec: str, zone: tzinfo = UTC
 ) -> tuple[list[str], list[list[Any]]]:
     """Convert each column `NAME_ms` to `NAME` in ISO 8601, unless it holds durations.
 
@@ -40,7 +40,9 @@ def format_times(
         for row in cells:
             time_ms = row[index]
             if isinstance(time_ms, int):  # 0 stands for none
-                row[index] = format_rfc3339(time_ms, timespec=timespec) if time_ms else ""
+                row[index] = (
+                    format_rfc3339(time_ms, timespec=timespec, zone=zone) if time_ms else ""
+                )
     return names, cells
 
 

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, redirect_stdout
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from enum import IntEnum
 from functools import wraps
 from pathlib import Path
@@ -136,6 +136,7 @@ class Output:
         *,
         notes: Iterable[str] = (),
         extra: Mapping[str, Any] | None = None,
+        zone: tzinfo = UTC,
     ) -> None:
         """Print rows as a table, as CSV, or as a JSON object with `title`, `notes` and `rows`.
 
@@ -145,18 +146,19 @@ class Output:
         Args:
             notes: Lines below the table. With CSV, they go to standard error.
             extra: Further members of the JSON object.
+            zone: The time zone of timestamps in a table and in CSV.
         """
         if self.is_json:
             items = [dict(zip(columns, row, strict=True)) for row in rows]
             self.json({"title": title, "notes": list(notes), **(extra or {}), "rows": items})
             return
         if self.is_table:
-            columns, rows = format_times(columns, rows, timespec="seconds")
+            columns, rows = format_times(columns, rows, timespec="seconds", zone=zone)
             with self._redirect():
                 print_table(title, columns, [list(map(_abbreviate, row)) for row in rows])
                 print_rounding_note(columns)
         else:
-            self._write_csv(columns, rows)
+            self._write_csv(columns, rows, zone)
         for note in notes:
             self.note(note)
 
@@ -190,8 +192,10 @@ class Output:
         """Return a context in which `console` prints to standard error if the result is data."""
         return nullcontext() if self.is_table else redirect_stdout(sys.stderr)
 
-    def _write_csv(self, columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
-        self.csv(*format_times(columns, rows, timespec="milliseconds"))
+    def _write_csv(
+        self, columns: Sequence[str], rows: Iterable[Sequence[Any]], zone: tzinfo = UTC
+    ) -> None:
+        self.csv(*format_times(columns, rows, timespec="milliseconds", zone=zone))
 
     def csv(self, columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
         """Print RFC 4180 CSV, whatever the format. No column is taken for timestamps."""

@@ -13,7 +13,7 @@ from common.csv_text import escape_csv_text
 XLSX = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 
 Value = str | int | float | datetime | None
-"""A cell. Times are in UTC."""
+"""A cell. A workbook has no time zones, so it shows each time as it is in its own zone."""
 
 _COLUMN_CHARS_MAX = 60
 

@@ -1,6 +1,6 @@
-"""Converts and formats timestamps, which are Unix milliseconds, in UTC."""
+"""Converts and formats timestamps, which are Unix milliseconds, by default in UTC."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 
 LATEST_MS = 253_370_764_800_000
 """A time in the year 9999, the last that Python and Excel support. Later times are clamped."""
@@ -18,14 +18,14 @@ def format_date(time_ms: int) -> str:
     return to_datetime(time_ms).date().isoformat()
 
 
-def format_rfc3339(time_ms: int, *, timespec: str = "seconds") -> str:
+def format_rfc3339(time_ms: int, *, timespec: str = "seconds", zone: tzinfo = UTC) -> str:
     """Format a timestamp like 2030-12-31T23:59:59Z. One beyond the year 9999 remains a number.
 
     Args:
         timespec: The precision, as for `datetime.isoformat`.
     """
     try:
-        timestamp = _EPOCH + timedelta(milliseconds=time_ms)
+        timestamp = (_EPOCH + timedelta(milliseconds=time_ms)).astimezone(zone)
     except OverflowError:
         return f"{time_ms} ms"
     return timestamp.isoformat(timespec=timespec).replace("+00:00", "Z")

@@ -1,23 +1,27 @@
 """The content of the report for a council, which `council_files` renders.
 
 Every table is the result of a named query, so each figure has one definition. The report reads no
-clock: it depends only on the mirror and the period. Times are in UTC.
+clock: it depends only on the mirror, the period and the time zone.
 """
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from datetime import tzinfo
+from math import inf
 from typing import Any
 
 from audit.mirror import Mirror
 from audit.monitor import list_findings
-from audit.reports.metrics import Figure, Totals, compute_figures
+from audit.reports.metrics import Totals
 from audit.reports.queries import NAMED_QUERIES
+from audit.reports.request_counter import PROVIDER_FAULTS
+from audit.reports.time_zones import to_local
 from common.i18n import N_, Language
 from common.workbook import Value
+from contracts.limits import ROWS_MIN
 from contracts.refusals import REFUSALS, escape_control_characters
 from contracts.vocabularies import term_title
-from ledger.timestamps import to_datetime
 from ledger.translations import Translations
 
 Record = dict[str, Any]
@@ -27,15 +31,23 @@ SERIOUS_KINDS = ("fork", "invalid-ledger")
 """Findings that qualify the verdict, and are listed first."""
 
 
+IRREGULAR_OUTCOMES = ("unjustified", "review-missing")
+"""The outcomes of an emergency that need the council's attention."""
+
+BULK_LOOKUP_ROWS = 100
+"""A lookup with more rows or people than this can amount to a copy, so it is on the first page."""
+
+
 @dataclass(frozen=True, slots=True)
 class Section:
     """The definition of a section. Its texts are untranslated.
 
     Attributes:
         empty: What was checked, for a section without rows.
-        printed: The space-separated columns of the printed table.
+        printed: The space-separated columns of the printed table. With `a+b`, the page shows b
+            below a, and the workbook beside it.
         further: The columns that only the workbook has.
-        summary: Its line on the first page, which counts its rows or adds up their `attempts`.
+        summary: Its line on the first page, which counts its rows.
         marks: Keys of `MARKS`.
         select: SQL that condenses or reorders the named query, which is its table `result`.
     """
@@ -49,91 +61,107 @@ class Section:
     marks: str = ""
     select: str = ""
 
+    @property
+    def workbook_columns(self) -> list[str]:
+        """The printed and the further columns. The workbook has numbers in place of phrases."""
+        columns = f"{self.printed.replace('+', ' ')} {self.further}".split()
+        return [name for column in columns for name in _PHRASES.get(column, (column,))]
+
+
+_PHRASES = {
+    "amount": ("rows_at_most", "people_at_most"),
+    "voids": ("voided",),
+    "circumstance": ("emergency", "largest_at_most"),
+}
+"""Printed columns that put other columns into words."""
 
 MARKS = {
     "*": N_("As of the last verified block, not the end of the period."),
-    "†": N_(
-        "Not reproducible from the ledger alone: rests on details that providers disclosed to "
-        "the auditor (openings), or on the auditor's own observations and acknowledgements."
-    ),
+    "†": N_("Also rests on the auditor's own records, so the ledger alone cannot reproduce it."),
 }
 
 _NO_EXCHANGES = N_("The ledger has no receipt for an exchange in this period.")
 
+_WHY = "purpose+description legal_basis+legal_reference"
+
+HIGHLIGHT_COLUMNS = "mode+circumstance consumer dataset purpose+legal_basis exchanges+voids amount"
+"""The printed columns of the exports, searches and emergencies on the first page."""
+
 SECTIONS = {
     "volumes": Section(
         N_("Exchanges over time"),
-        N_(
-            "An exchange is one request for data, or one call of a service, for which the provider "
-            "recorded a receipt. It can concern one person, many, or none."
-        ),
+        N_("Each lookup, search or export counts as one exchange, however much data it returns."),
         _NO_EXCHANGES,
-        "start_ms exchanges",
+        "",
+        "start_ms exchanges lookups searches exports",
     ),
     "flows": Section(
         N_("Who shared with whom"),
         N_("Exchanges from each provider to each consumer. Darker cells have more exchanges."),
         _NO_EXCHANGES,
-        "provider consumer datasets exchanges",
+        "provider consumer lookups searches exports",
+        "exchanges datasets",
     ),
     "readers": Section(
         N_("Who read what, under which law"),
         N_(
-            "A grant is a provider's permission to use a dataset for one purpose. The law is as "
-            "the consumer cited it. Voided exchanges were not delivered, or only in part."
+            "Purposes and laws are as the consumer stated them. Voided exchanges were not "
+            "delivered, or only in part. Rows and people are rounded up, to at least 10 for each "
+            "exchange."
         ),
         _NO_EXCHANGES,
-        "consumer dataset description legal_reference exchanges voided",
-        "purpose legal_basis granted_fields reported first_ms last_ms grant_id version",
+        f"mode+circumstance consumer dataset {_WHY} exchanges+voids amount",
+        "granted_fields reported first_ms last_ms grant_id version",
+        marks="*",
+        select="""FROM result ORDER BY mode <> 'export', NOT emergency, mode <> 'search',
+                  largest_at_most DESC, exchanges DESC, grant_id, version""",
+    ),
+    "emergencies": Section(
+        N_("Emergencies and their reviews"),
+        N_(
+            "An emergency grant skips the usual approval and must be reviewed afterwards. These "
+            "were declared, used or reviewed in this period."
+        ),
+        N_("No emergency was declared, used or reviewed in this period."),
+        f"requested_ms consumer dataset {_WHY} situation exchanges+used_modes outcome+findings",
+        "amount voids started_by confirmed_by review_due_ms reviewed_by reviewed_ms grant_id",
+        marks="*",
     ),
     "unused": Section(
         N_("Unused grants"),
         N_("Grants that were approved but never used, and may no longer be needed."),
         N_("Every approved grant was checked, except those for My data. None is unused."),
-        "consumer dataset description decided_ms valid_until_ms",
-        "purpose legal_basis legal_reference expired reported grant_id",
+        f"consumer dataset {_WHY} valid_until_ms",
+        "decided_ms expired reported grant_id",
         N_("Grants that were never used"),
         "*",
     ),
     "over-broad": Section(
         N_("Over-broad grants"),
-        N_(
-            "Grants that allow fields or access modes that were never requested. Fields can be "
-            "checked only for exchanges whose details the provider disclosed to the auditor."
-        ),
+        N_("Grants that allow fields or access modes that were never requested, in any period."),
         N_("Grants in use were compared with receipts and available details. None was too broad."),
-        "consumer dataset unrequested_fields unused_modes exchanges without_opening evidence",
-        "description legal_reference grant_id",
+        f"consumer dataset {_WHY} unrequested_fields+evidence unused_modes",
+        "exchanges without_opening grant_id",
         N_("Grants that allow more than was requested"),
         "*†",
     ),
     "refused": Section(
         N_("Denials"),
-        N_("Requests for data that were denied or failed, and refused requests for grants."),
-        N_("The ledger records no denied exchange and no refused grant in this period."),
-        "consumer dataset request_type reason attempts",
-        summary=N_("Requests that were denied or could not be served"),
-        select="""SELECT consumer, dataset, request_type, reason, sum(attempts) AS attempts
-                  FROM result GROUP BY ALL ORDER BY attempts DESC, 1, 2, 3, 4""",
-    ),
-    "emergencies": Section(
-        N_("Emergencies and their reviews"),
         N_(
-            "Grants that began as an emergency in this period. Each skips the usual approval and "
-            "must be reviewed afterwards."
+            "Denials, such as for a missing consent, show that the rules work. Only failures "
+            "lower the success rate."
         ),
-        N_("The ledger records no emergency that began in this period."),
-        "requested_ms consumer dataset situation exchanges outcome findings",
-        "legal_reference started_by confirmed_by review_due_ms reviewed_by reviewed_ms grant_id",
-        N_("Emergency grants"),
-        "*",
+        N_("The ledger records no denied exchange and no refused grant in this period."),
+        f"consumer dataset {_WHY} outcome+reason attempts",
+        select="""SELECT * EXCLUDE (time_ms, grant_id, attempts), sum(attempts) AS attempts
+                  FROM result GROUP BY ALL ORDER BY attempts DESC, COLUMNS(*)""",
     ),
     "overdue": Section(
         N_("Overdue decisions"),
         N_("Decisions on grants and people’s requests, and reviews of emergencies, that are late."),
         N_("Every pending decision and review was checked, and none is past its deadline."),
-        "next_action_by next_action consumer dataset due_ms days_overdue",
-        "description grant_id",
+        f"next_action_by+next_action consumer dataset {_WHY} due_ms days_overdue",
+        "grant_id",
         N_("Overdue decisions and reviews"),
         "*",
     ),
@@ -150,6 +178,7 @@ SECTIONS = {
 """The sections in order, by the name of their query. `findings` is a command of its own."""
 
 HEADINGS = {
+    "amount": N_("Amount of data"),
     "attempts": N_("Requests"),
     "confirmed_by": N_("Confirmed by"),
     "consumer": N_("Consumer"),
@@ -160,30 +189,37 @@ HEADINGS = {
     "departments": N_("Departments"),
     "description": N_("Stated purpose"),
     "due_ms": N_("Deadline"),
+    "emergency": N_("Emergency"),
     "evidence": N_("Evidence for fields"),
     "exchanges": N_("Exchanges"),
     "expired": N_("Expired"),
+    "exports": N_("Exports"),
     "findings": N_("Reviewer's comment"),
     "first_ms": N_("First exchange"),
     "grant_id": N_("Grant"),
     "granted_fields": N_("Granted fields"),
     "id": N_("Identifier"),
     "kind": N_("Kind"),
+    "largest_at_most": N_("Largest result, at most"),
     "last_ms": N_("Last exchange"),
     "legal_basis": N_("Legal basis"),
     "legal_reference": N_("Cited law"),
+    "lookups": N_("Lookups"),
+    "mode": N_("Access mode"),
     "next_action": N_("Awaited step"),
     "next_action_by": N_("Responsible"),
     "outcome": N_("Outcome"),
+    "people_at_most": N_("Identified people, at most"),
     "provider": N_("Provider"),
     "purpose": N_("Purpose"),
     "reason": N_("Reason"),
     "reported": N_("Only reported"),
-    "request_type": N_("Request for"),
     "requested_ms": N_("Declared on"),
     "review_due_ms": N_("Review deadline"),
     "reviewed_by": N_("Reviewed by"),
     "reviewed_ms": N_("Reviewed on"),
+    "rows_at_most": N_("Rows, at most"),
+    "searches": N_("Searches"),
     "situation": N_("Situation"),
     "start_ms": N_("Interval from"),
     "started_by": N_("Declared by"),
@@ -191,6 +227,7 @@ HEADINGS = {
     "time_ms": N_("Time"),
     "unrequested_fields": N_("Fields never requested"),
     "unused_modes": N_("Modes never used"),
+    "used_modes": N_("Modes used"),
     "valid_until_ms": N_("Valid until"),
     "version": N_("Version"),
     "voided": N_("Of which voided*"),
@@ -199,11 +236,13 @@ HEADINGS = {
 """Column headings, by column name."""
 
 _LABELS = {
-    "exchange": N_("Data"),
-    "grant": N_("Grant"),
-    "lookup": N_("look up by identifier"),
-    "search": N_("search by conditions"),
-    "export": N_("download in full"),
+    "lookup": N_("Lookup"),
+    "search": N_("Search by conditions"),
+    "export": N_("Export"),
+    "emergency": N_("Emergency"),
+    "denied": N_("Denied"),
+    "failed": N_("Failed"),
+    "refused": N_("Grant refused"),
     "no openings": N_("None disclosed"),
     "receipts": N_("Proven by receipts"),
     "provider's statement": N_("Provider's statement"),
@@ -218,80 +257,71 @@ _LABELS = {
     "confirm": N_("Confirm the emergency"),
     "review": N_("Review the emergency"),
 }
-_LABELLED_COLUMNS = ("request_type", "unused_modes", "evidence", "outcome", "next_action")
+_LABELLED_COLUMNS = ("mode", "used_modes", "unused_modes", "evidence", "outcome", "next_action")
 _DEPARTMENT_COLUMNS = ("consumer", "provider", "next_action_by", "departments")
 
 
-@dataclass(frozen=True, slots=True)
-class Table:
-    """A section's result.
-
-    Attributes:
-        records: The rows as the query returned them.
-        rows: The same for people, with titles and translations: first the printed columns, then
-            the further ones.
-    """
-
-    section: Section
-    records: Sequence[Record]
-    rows: Sequence[Sequence[Value]]
+def fetch_sections(
+    mirror: Mirror, period: Mapping[str, int], zone: tzinfo
+) -> dict[str, list[Record]]:
+    """Run the queries of `SECTIONS`. The period has the keys `from_ms` and `to_ms`."""
+    return {
+        name: _list_findings(mirror)
+        if name == "findings"
+        else _run_query(mirror, name, period, zone)
+        for name in SECTIONS
+    }
 
 
-def build_tables(mirror: Mirror, *, from_ms: int, to_ms: int, language: str) -> dict[str, Table]:
-    """Run the queries of `SECTIONS` for the period [from_ms, to_ms).
-
-    Args:
-        language: A key of `common.i18n.LOCALES`.
-    """
-    formatter = _Formatter(mirror, Language(language))
-    tables = {}
-    for name, section in SECTIONS.items():
-        records = _fetch_records(mirror, name, {"from_ms": from_ms, "to_ms": to_ms})
-        columns = f"{section.printed} {section.further}".split()
-        rows = [[formatter.format(each, record[each]) for each in columns] for record in records]
-        tables[name] = Table(section, records, rows)
-    return tables
-
-
-def build_figures(mirror: Mirror, *, from_ms: int, to_ms: int) -> dict[str, Figure]:
-    """Compute the key figures of the period [from_ms, to_ms), by metric name."""
-    period = {"from_ms": from_ms, "to_ms": to_ms}
+def fetch_totals(mirror: Mirror, period: Mapping[str, int]) -> Totals:
+    """Return the totals behind the key figures of a period."""
     *_, (_, _, *totals) = mirror.database.query(NAMED_QUERIES["totals"].sql, period).rows
-    return compute_figures(Totals(*totals))
+    return Totals(*totals)
 
 
-def _fetch_records(mirror: Mirror, name: str, period: Mapping[str, int]) -> list[Record]:
-    if name == "findings":
-        columns = ("id", "kind", "time_ms", "summary")
-        return [
-            {column: getattr(finding, column) for column in columns}
-            | {"departments": ",".join(finding.departments)}
-            for finding in sorted(list_findings(mirror), key=lambda f: f.kind not in SERIOUS_KINDS)
-        ]
-    if name != "readers":
-        return _run_query(mirror, name, period if NAMED_QUERIES[name].has_period else {})
-    used = mirror.database.query("SELECT DISTINCT dataset FROM grants WHERE exchanges > 0")
-    records = [
-        record | {"dataset": dataset}
-        for (dataset,) in sorted(used.rows)
-        for record in _run_query(mirror, name, {**period, "dataset": dataset})
-    ]
-    return sorted(records, key=lambda record: -record["exchanges"])
-
-
-def _run_query(mirror: Mirror, name: str, parameters: Mapping[str, str | int]) -> list[Record]:
-    sql, select = NAMED_QUERIES[name].sql, SECTIONS[name].select
-    result = mirror.database.query(
-        f"WITH result AS ({sql}) {select}" if select else sql, parameters
+def list_highlights(sections: Mapping[str, Sequence[Record]]) -> list[list[Record]]:
+    """Return the exports, emergencies, searches and bulk lookups, each with the gravest first."""
+    # An unknown amount may be the largest.
+    readers = sorted(sections["readers"], key=lambda record: -(record["rows_at_most"] or inf))
+    emergencies = sorted(
+        sections["emergencies"],
+        key=lambda record: (record["outcome"] not in IRREGULAR_OUTCOMES, -record["exchanges"]),
     )
+    return [
+        [record for record in readers if record["mode"] == "export"],
+        [record | {"mode": "emergency"} for record in emergencies],
+        [record for record in readers if record["mode"] == "search"],
+        [record for record in readers if _is_bulk_lookup(record)],
+    ]
+
+
+def _is_bulk_lookup(record: Record) -> bool:
+    return record["mode"] == "lookup" and (record["largest_at_most"] or 0) > BULK_LOOKUP_ROWS
+
+
+def _list_findings(mirror: Mirror) -> list[Record]:
+    columns = ("id", "kind", "time_ms", "summary")
+    return [
+        {column: getattr(finding, column) for column in columns}
+        | {"departments": ",".join(finding.departments)}
+        for finding in sorted(list_findings(mirror), key=lambda f: f.kind not in SERIOUS_KINDS)
+    ]
+
+
+def _run_query(mirror: Mirror, name: str, period: Mapping[str, int], zone: tzinfo) -> list[Record]:
+    query = NAMED_QUERIES[name]
+    if select := SECTIONS[name].select:
+        query = replace(query, sql=f"WITH result AS ({query.sql}) {select}")
+    result = mirror.database.run_named_query(query, period if query.has_period else {}, zone)
     return [dict(zip(result.columns, row, strict=True)) for row in result.rows]
 
 
-class _Formatter:
-    """Replaces names with titles, and codes with translated words."""
+class RecordFormatter:
+    """Replaces names with titles, codes with translated words, and timestamps with local times."""
 
-    def __init__(self, mirror: Mirror, language: Language) -> None:
+    def __init__(self, mirror: Mirror, language: Language, zone: tzinfo) -> None:
         self._translate = language
+        self._zone = zone
         query = mirror.database.query
         translations: defaultdict[str, Translations] = defaultdict(tuple)
         for name, tag, title in query("SELECT name, language, title FROM translations").rows:
@@ -308,14 +338,48 @@ class _Formatter:
             for (name,) in query("SELECT name FROM translations WHERE kind = 'term'").rows
         }
 
-    def format(self, column: str, value: Any) -> Value:
+    def format(self, record: Record, column: str) -> Value:
+        """Return a column of a record, or one of `_PHRASES`, as people read it."""
+        _ = self._translate
+        if column == "amount":
+            return self._describe_amount(record)
+        if column == "circumstance":
+            return self._describe_circumstance(record)
+        if column == "voids":
+            return (
+                _("%(count)s voided", count=f"{record['voided']:,}") if record["voided"] else None
+            )
+        return self._format_value(column, record[column])
+
+    def _describe_amount(self, record: Record) -> str | None:
+        _ = self._translate
+        if not record["exchanges"]:
+            return None
+        if record["rows_at_most"] is not None:
+            return _("up to %(count)s rows", count=f"{record['rows_at_most']:,}")
+        # A receipt that identifies nobody states the smallest bucket too.
+        if (record["people_at_most"] or 0) > ROWS_MIN * record["exchanges"]:
+            return _("up to %(count)s identified people", count=f"{record['people_at_most']:,}")
+        return _("Not counted")
+
+    def _describe_circumstance(self, record: Record) -> Value:
+        _ = self._translate
+        if record["mode"] == "emergency":
+            return self.format(record, "outcome")
+        if record["emergency"]:
+            return _("Emergency")
+        if _is_bulk_lookup(record):
+            return _("Some with over %(count)s results", count=BULK_LOOKUP_ROWS)
+        return None
+
+    def _format_value(self, column: str, value: Any) -> Value:
         _ = self._translate
         if value is None or value == "":
             return None
         if isinstance(value, bool):
             return _("Yes") if value else _("No")
         if isinstance(value, int):
-            return to_datetime(value) if column.endswith("_ms") else value
+            return to_local(value, self._zone) if column.endswith("_ms") else value
         if column in _DEPARTMENT_COLUMNS:
             value = _(", ").join(self._departments.get(name, name) for name in value.split(","))
         elif column in _LABELLED_COLUMNS:
@@ -326,6 +390,8 @@ class _Formatter:
             value = self._terms.get(value) or _(value)
         elif column == "reason" and value in REFUSALS:
             value = _(REFUSALS[value].meaning)
+        elif column == "reason" and value in PROVIDER_FAULTS:
+            value = _("A fault in the provider's systems (%(code)s).", code=value)
         elif column.endswith("_fields"):
             value = value.replace(",", ", ")
         return escape_control_characters(" ".join(value.split()))

@@ -1,7 +1,8 @@
 """Renders the report for a council as one self-contained HTML page and as an XLSX workbook."""
 
 from collections import Counter
-from datetime import datetime
+from collections.abc import Sequence
+from datetime import datetime, tzinfo
 from pathlib import Path
 
 from babel.dates import format_skeleton
@@ -9,30 +10,46 @@ from babel.units import format_unit
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from audit.mirror import Mirror
-from audit.reports.council import HEADINGS, MARKS, SERIOUS_KINDS, build_figures, build_tables
-from audit.reports.metrics import QUALITY_LABELS, Unit
+from audit.reports.council import (
+    HEADINGS,
+    HIGHLIGHT_COLUMNS,
+    IRREGULAR_OUTCOMES,
+    MARKS,
+    SECTIONS,
+    SERIOUS_KINDS,
+    Record,
+    RecordFormatter,
+    fetch_sections,
+    fetch_totals,
+    list_highlights,
+)
+from audit.reports.metrics import QUALITY_LABELS, Unit, compute_figures
 from audit.reports.queries import NAMED_QUERIES
+from audit.reports.time_zones import is_day_start, to_local
 from common.charts import Cell, render_heatmap, render_time_series
-from common.i18n import LOCALES, Language, load_translations
+from common.i18n import LOCALES, N_, Language, load_translations
 from common.workbook import Sheet, Value, render_workbook
-from contracts.calendars import DAY_MS
 from contracts.refusals import escape_control_characters
 from ledger.timestamps import format_rfc3339, to_datetime
 
 PRINTED_ROWS_MAX = 40
 """Rows of a table on the page. The workbook has all rows."""
 
+HIGHLIGHTS_MAX = 7
+"""Exports, searches and emergencies on the first page. Later sections have the others."""
+
 HEATMAP_SIDE_MAX = 20
 """Providers, and consumers, in the heatmap. More would be illegible on A4."""
 
 _OPENINGS_SQL = """
-SELECT (SELECT coalesce(sum(opened), 0) FROM requested_field_counts), coalesce(sum(exchanges), 0)
-FROM grants"""
+WITH opened AS (SELECT grant_id, sum(opened) AS opened FROM requested_field_counts GROUP BY ALL)
+SELECT coalesce(sum(opened), 0), coalesce(sum(exchanges), 0)
+FROM grants LEFT JOIN opened USING (grant_id) WHERE NOT my_data"""
 
 _UNCHECKED_SQL = """
 SELECT count(*) FILTER (grant_id NOT IN (SELECT grant_id FROM requested_field_counts)), count(*)
 FROM grants WHERE exchanges > 0 AND status IN ('approved', 'suspended')
-  AND valid_until_ms > getvariable('now_ms') AND dataset NOT LIKE '%/access-log'"""
+  AND valid_until_ms > getvariable('now_ms') AND NOT my_data"""
 """Of the grants that the query `over-broad` considers: those without any opening, and all."""
 
 _NO_BREAK = "\N{NO-BREAK SPACE}"
@@ -40,26 +57,36 @@ _NO_BREAK = "\N{NO-BREAK SPACE}"
 _SKELETONS = {"minute": "Hm", "hour": "MMMd", "day": "MMMd", "month": "yMMM"}
 """CLDR date skeletons for the labels of the bar chart, by the unit of the query `volumes`."""
 
+_CAPTIONS = {
+    "minute": N_("Exchanges per minute. The highest bar is %(count)s (%(label)s)."),
+    "hour": N_("Exchanges per hour. The highest bar is %(count)s (%(label)s)."),
+    "day": N_("Exchanges per day. The highest bar is %(count)s (%(label)s)."),
+    "month": N_("Exchanges per month. The highest bar is %(count)s (%(label)s)."),
+}
+
 
 class CouncilReport:
     """The report on the period [from_ms, to_ms), in a language of `common.i18n.LOCALES`.
 
     Attributes:
-        tables: The result of each section, by the name of its query.
         warnings: Translated sentences on what the figures may lack.
     """
 
-    def __init__(self, mirror: Mirror, *, from_ms: int, to_ms: int, language: str) -> None:
+    def __init__(
+        self, mirror: Mirror, *, from_ms: int, to_ms: int, zone: tzinfo, language: str
+    ) -> None:
         self._language = language
         self._translations = load_translations(language)
         self._status = mirror.status
         self._genesis = mirror.genesis
-        self._from_ms, self._to_ms = from_ms, to_ms
-        self._options = f"--from {_format_option(from_ms)} --to {_format_option(to_ms)}"
-        self.tables = build_tables(mirror, from_ms=from_ms, to_ms=to_ms, language=language)
-        self._key_figures = build_figures(mirror, from_ms=from_ms, to_ms=to_ms)
-        self.warnings = self._list_warnings(mirror)
+        self._from_ms, self._to_ms, self._zone = from_ms, to_ms, zone
+        period = {"from_ms": from_ms, "to_ms": to_ms}
+        self._records = fetch_sections(mirror, period, zone)
+        self._totals = fetch_totals(mirror, period)
+        self._formatter = RecordFormatter(mirror, Language(language), zone)
+        [(self._opened, self._all_exchanges)] = mirror.database.query(_OPENINGS_SQL).rows
         [(self._unchecked, self._in_use)] = mirror.database.query(_UNCHECKED_SQL).rows
+        self.warnings = self._list_warnings()
 
     def render_html(self) -> str:
         """Render the page, which has no scripts and loads nothing."""
@@ -72,28 +99,33 @@ class CouncilReport:
         environment.install_gettext_translations(self._translations, newstyle=True)  # type: ignore[attr-defined]
         environment.policies["ext.i18n.trimmed"] = True
         environment.filters["cell"] = self._format_cell
+        environment.filters["column"] = self._formatter.format
+        highlights = list_highlights(self._records)
         return environment.get_template("council.html").render(
             language=self._language,
             consortium=escape_control_characters(
                 Language(self._language).localize(self._genesis.genesis)
             ),
             period=self._format_period(),
-            status=self._status,
-            verified_time=to_datetime(self._status.time_ms),
+            verified_time=to_local(self._status.time_ms, self._zone),
             warnings=self.warnings,
             figures=self._list_figures(),
+            highlights=_select_evenly(highlights, HIGHLIGHTS_MAX),
+            highlight_count=sum(map(len, highlights)),
+            highlight_columns=HIGHLIGHT_COLUMNS,
             key_figures=self._list_key_figures(),
             attention=self._list_attention(),
             identity=self._list_identity(),
-            tables=self.tables,
+            sections=SECTIONS,
+            records=self._records,
             gaps=self._describe_gaps(),
-            commands={name: self._format_command(name) for name in (*self.tables, "totals")},
-            options=self._options,
+            difference=self._explain_requests_served(),
+            commands={name: self._format_command(name) for name in (*SECTIONS, "totals")},
+            options=self._format_options(has_period=True),
             charts={"volumes": self._draw_volumes(), "flows": self._draw_flows()},
             headings=HEADINGS,
             marks=MARKS,
             rows_max=PRINTED_ROWS_MAX,
-            side_max=HEATMAP_SIDE_MAX,
         )
 
     def render_workbook(self) -> bytes:
@@ -101,30 +133,33 @@ class CouncilReport:
         _ = self._translations.gettext
         attention = [(label, count) for _name, label, count in self._list_attention()]
         legend = {mark: f"{mark} {_(text)}" for mark, text in MARKS.items()}
-        notes = (self._format_period(), *self.warnings, *legend.values())
+        period = self._format_period()
+        notes = [period, *self.warnings, self._explain_requests_served(), *legend.values()]
         key_figures = [(title, value) for title, value, _text in self._list_key_figures()]
         rows: list[tuple[str, Value]] = [*self._list_figures(), *key_figures, *attention]
         rows += self._list_identity()
         sheets = [Sheet(_("Summary"), notes, (_("Item"), _("Value")), rows)]
         gaps = self._describe_gaps()
-        for name, table in self.tables.items():
-            section = table.section
-            notes = (
-                _(section.introduction if table.rows or name in gaps else section.empty),
+        for name, section in SECTIONS.items():
+            records, columns = self._records[name], section.workbook_columns
+            notes = [
+                period,
+                _(section.introduction if records or name in gaps else section.empty),
                 *([gaps[name]] if name in gaps else []),
                 *(legend[mark] for mark in section.marks),
                 self._format_command(name),
-            )
-            columns = f"{section.printed} {section.further}".split()
+            ]
             headings = [_(HEADINGS[column]) for column in columns]
-            sheets.append(Sheet(_(section.title), notes, headings, table.rows))
+            cells = [
+                [self._formatter.format(each, column) for column in columns] for each in records
+            ]
+            sheets.append(Sheet(_(section.title), notes, headings, cells))
         return render_workbook(sheets, created=to_datetime(self._status.time_ms))
 
-    def _list_warnings(self, mirror: Mirror) -> list[str]:
+    def _list_warnings(self) -> list[str]:
         _, status = self._translations.gettext, self._status
         created_ms = self._genesis.genesis.created_ms
-        [(opened, total)] = mirror.database.query(_OPENINGS_SQL).rows
-        kinds = {finding["kind"] for finding in self.tables["findings"].records}
+        kinds = {finding["kind"] for finding in self._records["findings"]}
         conditions = {
             _(
                 "Serious: a node showed a conflicting or invalid ledger. See the open findings. "
@@ -137,52 +172,94 @@ class CouncilReport:
                 self._from_ms < created_ms
             ),
             _(
-                "This copy of the ledger lacks the details of some records, so denials, voided "
-                "exchanges and findings may be missing."
+                "This copy of the ledger lacks the details of some records, so requests served, "
+                "denials, voided exchanges and findings may be missing."
             ): status.missing_attachments > 0,
             _(
                 "Some exchanges took place outside this system and were only reported to it. "
                 "The ledger cannot show whether all of them were reported."
-            ): any(record["reported"] for record in self.tables["readers"].records),
-            _(
-                "The auditor has obtained the requested fields for %(opened)s of the ledger's "
-                "%(total)s exchanges. More grants may be over-broad than this report shows. †"
-            ): opened < total,
+            ): any(record["reported"] for record in self._records["readers"]),
         }
         values = {
-            "first": self._format_cell(to_datetime(created_ms)),
-            "last": self._format_cell(to_datetime(status.time_ms)),
-            "opened": self._format_cell(opened),
-            "total": self._format_cell(total),
+            "first": self._format_cell(to_local(created_ms, self._zone)),
+            "last": self._format_cell(to_local(status.time_ms, self._zone)),
         }
         return [text % values for text, applies in conditions.items() if applies]
 
     def _describe_gaps(self) -> dict[str, str]:
-        """Say what was not checked, by section. Such a section must not claim that all is well."""
-        _ = self._translations.gettext
-        text = _(
-            "Not checked: the fields of %(unchecked)s of the %(total)s grants in use, because the "
-            "auditor has not obtained the providers' details. Access modes were checked for all."
-        )
-        counts = {"unchecked": f"{self._unchecked:,}", "total": f"{self._in_use:,}"}
-        return {"over-broad": text % counts} if self._unchecked else {}
+        """Say what a section lacks, by its name. Such a section must not claim that all is well."""
+        _ = Language(self._language)
+        gaps = {}
+        if self._unchecked:
+            gaps["over-broad"] = _(
+                "Not checked: the fields of %(unchecked)s of the %(total)s grants in use, because "
+                "the auditor has not obtained the providers' details. Access modes were checked "
+                "for all.",
+                unchecked=f"{self._unchecked:,}",
+                total=f"{self._in_use:,}",
+            )
+        elif self._in_use and self._opened < self._all_exchanges:
+            gaps["over-broad"] = _(
+                "The auditor has obtained the requested fields for only %(opened)s of the "
+                "%(total)s exchanges of all periods. A field that is listed here may have been "
+                "requested in the others.",
+                opened=f"{self._opened:,}",
+                total=f"{self._all_exchanges:,}",
+            )
+        listed = self._count_refused()
+        if (listed["denied"], listed["failed"]) != (self._totals.denied, self._totals.failed):
+            gaps["refused"] = _(
+                "The counts on the first page differ from this list. They include interrupted "
+                "deliveries and writes that did not complete, and only those denials that a "
+                "grant's provider recorded."
+            )
+        return gaps
+
+    def _count_refused(self) -> Counter[str]:
+        """Count the requests in the section `refused` by outcome."""
+        counts: Counter[str] = Counter()
+        for record in self._records["refused"]:
+            counts[record["outcome"]] += record["attempts"]
+        return counts
+
+    def _sum(self, section: str, column: str) -> int:
+        return sum(record[column] for record in self._records[section])
+
+    def _explain_requests_served(self) -> str:
+        """Say how the requests served relate to the exchanges."""
+        _ = Language(self._language)
+        exchanges, served = self._sum("flows", "exchanges"), self._totals.served
+        voided = self._sum("readers", "voided")
+        if exchanges == served:
+            return _("Every exchange in this report counts as a request served.")
+        if exchanges == served + voided:
+            text = N_(
+                "Of the %(exchanges)s exchanges, %(served)s count as requests served. The others "
+                "were voided, for example because a consent was missing."
+            )
+        else:
+            text = N_(
+                "Of the %(exchanges)s exchanges, %(served)s count as requests served. The others "
+                "are voided exchanges, incomplete writes, second receipts of writes, or exchanges "
+                "whose details this copy lacks."
+            )
+        return _(text, exchanges=f"{exchanges:,}", served=f"{served:,}")
 
     def _list_figures(self) -> list[tuple[str, int]]:
         _ = self._translations.gettext
-        flows, readers = self.tables["flows"].records, self.tables["readers"].records
-        departments = {flow[side] for flow in flows for side in ("provider", "consumer")}
         return [
-            (_("Data exchanges"), sum(flow["exchanges"] for flow in flows)),
-            (_("Departments involved"), len(departments)),
-            (_("Datasets used"), len({reader["dataset"] for reader in readers})),
-            (_("Grants used"), len({reader["grant_id"] for reader in readers})),
+            (_("Data exchanges"), self._sum("flows", "exchanges")),
+            (_("of which lookups"), self._sum("flows", "lookups")),
+            (_("of which searches"), self._sum("flows", "searches")),
+            (_("of which exports"), self._sum("flows", "exports")),
+            (_("Emergency grants"), len(self._records["emergencies"])),
         ]
 
     def _list_key_figures(self) -> list[tuple[str, str, str]]:
         """Return the title, value and definition of each metric."""
         _ = self._translations.gettext
         rows = []
-        for figure in self._key_figures.values():
+        for figure in compute_figures(self._totals).values():
             metric, text = figure.metric, _(QUALITY_LABELS[figure.quality])
             if figure.value is not None:
                 text = f"{self._format_value(figure.value, metric.unit)} ({text})"
@@ -199,23 +276,31 @@ class CouncilReport:
     def _list_attention(self) -> list[tuple[str, str, Value]]:
         """Return the section, label and count of each matter for attention."""
         _ = self._translations.gettext
-        lines: list[tuple[str, str, Value]] = []
+        irregular = sum(
+            each["outcome"] in IRREGULAR_OUTCOMES for each in self._records["emergencies"]
+        )
+        label = _("Emergency grants found unjustified, or not reviewed in time")
+        lines: list[tuple[str, str, Value]] = [("emergencies", f"{label} *", irregular)]
         is_unchecked = 0 < self._in_use == self._unchecked
-        for name, table in self.tables.items():
-            section = table.section
+        for name, section in SECTIONS.items():
             if section.summary:
-                count = sum(record.get("attempts", 1) for record in table.records)
+                count = len(self._records[name])
                 is_unknown = name == "over-broad" and not count and is_unchecked
                 value = _("Not checked") if is_unknown else count
                 lines.append((name, f"{_(section.summary)} {section.marks}", value))
             if name == "over-broad" and self._unchecked:
                 label = _("Grants in use whose fields were not checked")
                 lines.append((name, f"{label} {section.marks}", self._unchecked))
-            if name == "emergencies":
-                outcomes = Counter(record["outcome"] for record in table.records)
-                label = _("Emergency grants found unjustified, or not reviewed in time")
-                count = outcomes["unjustified"] + outcomes["review-missing"]
-                lines.append((name, f"{label} {section.marks}", count))
+            if name == "refused":
+                lines += [
+                    (name, f"{_('Requests denied, or lacking consent')} *", self._totals.denied),
+                    (name, f"{_('Requests that failed')} *", self._totals.failed),
+                    (
+                        name,
+                        _("Requests for grants that were refused"),
+                        self._count_refused()["refused"],
+                    ),
+                ]
         return lines
 
     def _list_identity(self) -> list[tuple[str, Value]]:
@@ -223,63 +308,91 @@ class CouncilReport:
         return [
             (_("Ledger fingerprint"), self._genesis.fingerprint),
             (_("Last verified block"), self._status.height),
-            (_("Time of that block (UTC)"), to_datetime(self._status.time_ms)),
+            (_("Time of that block"), to_local(self._status.time_ms, self._zone)),
             (_("Merkle root of that block"), self._status.root.hex()),
         ]
 
-    def _draw_volumes(self) -> str:
-        records = self.tables["volumes"].records
+    def _draw_volumes(self) -> tuple[str, str]:
+        """Return the bar chart and its caption."""
+        _ = Language(self._language)
+        records = self._records["volumes"]
         if not records:
-            return ""
-        locale, labels = LOCALES[self._language], []
+            return "", ""
+        unit, labels = records[0]["unit"], []
         for record in records:
-            skeleton, start = _SKELETONS[record["unit"]], to_datetime(record["start_ms"])
-            label = format_skeleton(skeleton, start, locale=locale)
-            hour = f" {start:%H:%M}" if record["unit"] == "hour" else ""
-            labels.append(label + hour)
+            start = to_local(record["start_ms"], self._zone)
+            label = format_skeleton(_SKELETONS[unit], start, locale=LOCALES[self._language])
+            labels.append(f"{label} {start:%H:%M}" if unit == "hour" else label)
         counts = [record["exchanges"] for record in records]
-        title = self._translations.gettext("Exchanges")
-        return render_time_series(labels, [counts], title=title, size_px=(720, 230))
+        highest = max(counts)
+        if not highest:
+            return "", ""
+        caption = _(_CAPTIONS[unit], count=f"{highest:,}", label=labels[counts.index(highest)])
+        return render_time_series(labels, [counts], title=caption, size_px=(720, 230)), caption
 
-    def _draw_flows(self) -> str:
-        _ = self._translations.gettext
+    def _draw_flows(self) -> tuple[str, str]:
+        """Return the heatmap, and a caption if it may omit departments."""
+        _ = Language(self._language)
         counts: Counter[tuple[str, str]] = Counter()
-        table = self.tables["flows"]
-        for record, (provider, consumer, *_others) in zip(table.records, table.rows, strict=True):
+        for record in self._records["flows"]:
+            provider = self._formatter.format(record, "provider")
+            consumer = self._formatter.format(record, "consumer")
             counts[str(provider), str(consumer)] += record["exchanges"]
-        return render_heatmap(
+        if not counts:
+            return "", ""
+        heatmap = render_heatmap(
             {pair: Cell(count) for pair, count in counts.items()},
             corner=f"{_('Provider')} ↓ {_('Consumer')} →",
             total=_("Total"),
             side_max=HEATMAP_SIDE_MAX,
         )
+        caption = _(
+            "The picture shows at most the %(count)s busiest providers and consumers.",
+            count=HEATMAP_SIDE_MAX,
+        )
+        return heatmap, caption if len(counts) > HEATMAP_SIDE_MAX else ""
 
     def _format_command(self, name: str) -> str:
         if name not in NAMED_QUERIES:
             return f"concordat audit {name}"
-        query = NAMED_QUERIES[name]
-        options = [f"--{parameter} {parameter.upper()}" for parameter in query.parameters]
-        period = [self._options] if query.has_period else []
-        return " ".join(("concordat audit query", name, *options, *period))
+        options = self._format_options(has_period=NAMED_QUERIES[name].has_period)
+        return f"concordat audit query {name} {options}"
+
+    def _format_options(self, *, has_period: bool) -> str:
+        start, end = self._format_bound(self._from_ms), self._format_bound(self._to_ms)
+        period = f"--from {start} --to {end} " if has_period else ""
+        return f"{period}--time-zone {self._zone}"
+
+    def _format_bound(self, time_ms: int) -> str:
+        if is_day_start(time_ms, self._zone):
+            return to_local(time_ms, self._zone).date().isoformat()
+        return format_rfc3339(time_ms, timespec="auto", zone=self._zone)
 
     def _format_period(self) -> str:
-        _ = self._translations.gettext
-        start, end = to_datetime(self._from_ms), to_datetime(self._to_ms)
-        if self._from_ms % DAY_MS or self._to_ms % DAY_MS:
-            first, last = self._format_cell(start), self._format_cell(end)
+        _, zone = Language(self._language), self._zone
+        if is_day_start(self._from_ms, zone) and is_day_start(self._to_ms, zone):
+            first, last = (
+                format_skeleton("yMMMd", to_local(time_ms, zone), locale=LOCALES[self._language])
+                for time_ms in (self._from_ms, self._to_ms - 1)
+            )
         else:
             first, last = (
-                format_skeleton("yMMMd", day, locale=LOCALES[self._language])
-                for day in (start, to_datetime(self._to_ms - 1))
+                self._format_cell(to_local(time_ms, zone))
+                for time_ms in (self._from_ms, self._to_ms)
             )
-        return _("%(first)s to %(last)s. All times are in UTC.") % {"first": first, "last": last}
+        return _("%(first)s to %(last)s (time zone: %(zone)s)", first=first, last=last, zone=zone)
 
     def _format_cell(self, value: Value) -> str:
         if isinstance(value, datetime):
             day = format_skeleton("yMMMd", value, locale=LOCALES[self._language])
-            return f"{day.replace(' ', _NO_BREAK)} {value:%H:%M}".removesuffix(" 00:00")
+            return f"{day.replace(' ', _NO_BREAK)} {value:%H:%M}"
         return f"{value:,}" if isinstance(value, int | float) else value or "–"
 
 
-def _format_option(time_ms: int) -> str:
-    return format_rfc3339(time_ms, timespec="auto").removesuffix("Z").removesuffix("T00:00:00")
+def _select_evenly(groups: Sequence[Sequence[Record]], count: int) -> list[Record]:
+    """Select up to `count` records from the heads of the groups in turn, and keep their order."""
+    positions = sorted(
+        (rank, number) for number, group in enumerate(groups) for rank in range(len(group))
+    )
+    selected = sorted((number, rank) for rank, number in positions[:count])
+    return [groups[number][rank] for number, rank in selected]

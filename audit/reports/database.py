@@ -6,14 +6,16 @@ The database loads no extensions and downloads nothing.
 import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import tzinfo
 from pathlib import Path
 from typing import Any
 
 import duckdb
 
 from audit.reports.derived_tables import CREATE_STATEMENTS, UPDATE_STATEMENTS
-from audit.reports.queries import ACTOR_HINT, ALL_TIME
+from audit.reports.queries import ACTOR_HINT, ALL_TIME, NamedQuery
 from audit.reports.tables import SCHEMA, Row, Tables
+from audit.reports.time_zones import list_intervals, parse_time_zone
 
 NO_LIMITS: Mapping[str, str] = {}
 
@@ -34,6 +36,8 @@ FROM (SELECT grant_id, time_ms, exchanges, 0 AS opened FROM receipt_lines
       UNION ALL SELECT grant_id, time_ms, 0, 1 FROM requested_fields)
 WHERE time_ms >= $from_ms AND time_ms < $to_ms
   AND grant_id IN (SELECT grant_id FROM grants WHERE $dataset IN (dataset, ''))"""
+
+_LEDGER_SPAN = "SELECT time_ms, getvariable('now_ms') FROM records LIMIT 1"
 
 _EXISTENCE_CHECKS: dict[str, str] = {
     "dataset": "SELECT 1 FROM datasets WHERE dataset = $dataset",
@@ -140,7 +144,7 @@ class Database:
                 file.writelines(map(_to_csv_line, rows))
             self.query(f"COPY {table} FROM {_quote_sql(str(path))} ({_CSV_OPTIONS})")
 
-    def query(self, sql: str, parameters: Mapping[str, str | int] | None = None) -> QueryResult:
+    def query(self, sql: str, parameters: Mapping[str, object] | None = None) -> QueryResult:
         """Run a query. Raises QueryError with DuckDB's message."""
         try:
             self._check_statement(sql)
@@ -149,6 +153,24 @@ class Database:
             return QueryResult(columns, cursor.fetchall())
         except duckdb.Error as error:
             raise QueryError(str(error)) from None
+
+    def run_named_query(
+        self, query: NamedQuery, parameters: Mapping[str, Any], zone: tzinfo
+    ) -> QueryResult:
+        """Run a named query, whose intervals are those of `zone`. Raises QueryError."""
+        arguments = dict.fromkeys(query.optional_parameters) | dict(parameters)
+        if query.has_intervals:
+            # Only where the ledger has blocks: elsewhere, a count of zero would be a guess.
+            [(first_ms, last_ms)] = self.query(_LEDGER_SPAN).rows or [(1, 0)]
+            first_ms = max(first_ms, parameters["from_ms"])
+            last_ms = min(last_ms, parameters["to_ms"] - 1)
+            arguments["unit"], arguments["starts_ms"] = list_intervals(first_ms, last_ms, zone)
+        return self.query(query.sql, arguments)
+
+    def get_calendar_zone(self) -> tzinfo:
+        """Return the time zone of the consortium's calendar, in which the console counts days."""
+        [(utc_offset,)] = self.query("SELECT utc_offset FROM calendar").rows
+        return parse_time_zone(utc_offset)
 
     def resolve_parameters(self, parameters: dict[str, str | int]) -> None:
         """Check that each parameter's value exists in the ledger, or raise QueryError.

@@ -4,6 +4,7 @@
 
 from dataclasses import dataclass
 
+from audit.reports.denial_codes import DENIED_CODES
 from audit.reports.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
 from audit.reports.request_counter import INTERRUPTIONS
 from audit.reports.usage_stats import NUMBER_MAX
@@ -16,8 +17,10 @@ class NamedQuery:
 
     Attributes:
         parameters: Names of the parameters that the user must supply.
+        optional_parameters: Names of those that are null unless the user supplies them.
         has_period: True if the query covers events in [$from_ms, $to_ms), False if it covers the
             current state.
+        has_intervals: Whether the query takes the period's local intervals as $unit and $starts_ms.
         needs_openings: Whether the query reads the table `requested_fields`.
         caveat: Related facts that are not on the ledger, and where to find them.
     """
@@ -25,7 +28,9 @@ class NamedQuery:
     description: str
     sql: str
     parameters: tuple[str, ...] = ()
+    optional_parameters: tuple[str, ...] = ()
     has_period: bool = False
+    has_intervals: bool = False
     needs_openings: bool = False
     caveat: str = ""
 
@@ -53,39 +58,75 @@ _OPENINGS_CAVEAT = (
     "exchanges in without_opening. A service call requests all granted fields of its response."
 )
 
+_BY_MODE = """coalesce(sum(l.exchanges), 0)::BIGINT AS exchanges,
+              coalesce(sum(l.exchanges) FILTER (mode = 'lookup'), 0)::BIGINT AS lookups,
+              coalesce(sum(l.exchanges) FILTER (mode = 'search'), 0)::BIGINT AS searches,
+              coalesce(sum(l.exchanges) FILTER (mode = 'export'), 0)::BIGINT AS exports"""
+"""The exchanges in the receipt lines `l`, in total and by access mode."""
+
+_DATA_LINES = f"""(
+    SELECT l.*, provider, consumer, dataset FROM receipt_lines l JOIN grants USING (grant_id)
+    WHERE {IN_PERIOD} AND NOT my_data)"""
+"""The receipt lines of the period, without residents' visits to My data."""
+
+_MY_DATA_CAVEAT = "Residents' visits to My data are not counted."
+
+_MEASURED_LINES = f"""(
+    WITH voids AS (
+      SELECT DISTINCT grant_id, exchange_id, true AS is_voided FROM {PERIOD_OUTCOMES}
+      WHERE kind = 'void'),
+    items AS (
+      SELECT record_id, grant_id, count(is_voided) AS voided, min(rows_at_most) AS smallest,
+             max(greatest(rows_at_most, subjects_at_most)) AS largest,
+             sum(subjects_at_most) AS people
+      FROM receipts LEFT JOIN voids USING (grant_id, exchange_id) WHERE {IN_PERIOD} GROUP BY ALL)
+    SELECT l.*, coalesce(voided, 0) AS voided, largest, people,
+           NOT is_service AND (NOT reported OR coalesce(smallest, 0) > 0) AS has_rows
+    FROM receipt_lines l JOIN grants USING (grant_id) JOIN datasets USING (dataset)
+    LEFT JOIN items USING (record_id, grant_id) WHERE {IN_PERIOD})"""
+"""The receipt lines of the period, with what their receipts say about the amount of data.
+
+A line's rows bound nothing for a service, where each call counts as one row whatever it returns,
+nor if a gateway reported an exchange without its number of rows.
+"""
+
+_AMOUNTS = """coalesce(sum(l.exchanges), 0)::BIGINT AS exchanges,
+              if(bool_and(has_rows), sum(l.rows_at_most), NULL)::BIGINT AS rows_at_most,
+              coalesce(sum(l.voided), 0)::BIGINT AS voided,
+              -- Forged counts could overflow a 64-bit integer.
+              if(count(people) = count(*), nullif(least(sum(people), 9223372036854775807), 0), NULL
+              )::BIGINT AS people_at_most"""
+"""How much was released in the lines `l` of `_MEASURED_LINES`. An unknown bound is null."""
+
 NAMED_QUERIES: dict[str, NamedQuery] = {
     "readers": NamedQuery(
-        "Who used a dataset, when, for which purpose and under which law.",
-        f"""WITH voids AS (
-              SELECT r.record_id, grant_id, count(DISTINCT exchange_id) AS voided
-              FROM {PERIOD_OUTCOMES} o
-              JOIN (FROM receipts WHERE {IN_PERIOD}) r USING (grant_id, exchange_id)
-              WHERE o.kind = 'void' GROUP BY ALL)
-            SELECT g.consumer, l.grant_id, l.version, {_WHY},
-                   v.fields AS granted_fields, sum(l.exchanges)::BIGINT AS exchanges,
-                   coalesce(sum(voids.voided), 0)::BIGINT AS voided,
-                   sum(CASE WHEN NOT g.reported THEN l.rows_at_most END)::BIGINT AS rows_at_most,
+        "Who looked up, searched or exported data, for which purpose and under which law.",
+        f"""SELECT g.consumer, l.grant_id, l.version, g.dataset, l.mode, g.emergency, {_AMOUNTS},
+                   {_WHY}, v.fields AS granted_fields, nullif(max(largest), 0) AS largest_at_most,
                    g.reported, min(l.time_ms) AS first_ms, max(l.time_ms) AS last_ms
-            FROM receipt_lines l JOIN grant_versions v USING (grant_id, version)
+            FROM {_MEASURED_LINES} l JOIN grant_versions v USING (grant_id, version)
             JOIN grants g USING (grant_id)
-            LEFT JOIN voids ON (voids.record_id, voids.grant_id) = (l.record_id, l.grant_id)
-            WHERE g.dataset = $dataset AND l.time_ms >= $from_ms AND l.time_ms < $to_ms
-            GROUP BY ALL ORDER BY first_ms, l.grant_id, l.version""",
-        ("dataset",),
+            WHERE coalesce(g.dataset = $dataset, NOT g.my_data)
+            GROUP BY ALL ORDER BY first_ms, l.grant_id, l.version, l.mode""",
+        optional_parameters=("dataset",),
         has_period=True,
-        caveat="An exchange may have requested fewer fields than were granted: see field-readers. "
-        "A voided exchange was not delivered, or only in part.",
+        caveat="An export copies all rows that its grant covers, or those changed since a date. "
+        "rows_at_most is empty for a service, and if a gateway did not report it. people_at_most "
+        "counts identified people, once per exchange. largest_at_most is the most rows or people "
+        "in one exchange. A voided exchange was not delivered, or only in part. For the fields "
+        "that were requested, see field-readers.",
     ),
     "field-readers": NamedQuery(
         "Who used a grant that allows a field, and how often each requested that field.",
         f"""WITH used AS (
-              SELECT grant_id, version, sum(exchanges)::BIGINT AS exchanges FROM receipt_lines
+              SELECT grant_id, version, {_BY_MODE} FROM receipt_lines l
               WHERE time_ms >= $from_ms AND time_ms < $to_ms GROUP BY ALL),
             openings AS (
               SELECT grant_id, version, count(*) AS opened, bool_and(verified) AS verified,
                      count(*) FILTER (list_contains(string_split(fields, ','), $field)) AS requested
               FROM requested_fields WHERE time_ms >= $from_ms AND time_ms < $to_ms GROUP BY ALL)
             SELECT g.consumer, v.grant_id, v.version, {_WHY}, used.exchanges AS granted, requested,
+                   searches, exports,
                    used.exchanges - coalesce(opened, 0) AS without_opening, {_EVIDENCE}
             FROM grant_versions v JOIN used USING (grant_id, version)
             LEFT JOIN openings USING (grant_id, version) JOIN grants g USING (grant_id)
@@ -95,14 +136,14 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         has_period=True,
         needs_openings=True,
         caveat="granted counts the exchanges whose grant allowed the field, and requested those "
-        f"that asked for it or filtered on it. {_OPENINGS_CAVEAT}",
+        "that asked for it or filtered on it. searches and exports are part of granted. "
+        f"{_OPENINGS_CAVEAT}",
     ),
     "unused": NamedQuery(
         "Approved grants that were never used, apart from those behind My data.",
         f"""SELECT grant_id, consumer, dataset, {_WHY}, decided_ms, valid_until_ms,
                    valid_until_ms <= getvariable('now_ms') AS expired, reported
-            FROM grants v WHERE status = 'approved' AND exchanges = 0
-              AND dataset NOT LIKE '%/access-log'
+            FROM grants v WHERE status = 'approved' AND exchanges = 0 AND NOT my_data
             ORDER BY decided_ms, grant_id""",
     ),
     "over-broad": NamedQuery(
@@ -122,8 +163,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                    exchanges, exchanges - coalesce(opened, 0) AS without_opening, {_EVIDENCE}
             FROM grants v JOIN used USING (grant_id) LEFT JOIN openings USING (grant_id)
             WHERE status IN ('approved', 'suspended') AND valid_until_ms > getvariable('now_ms')
-              AND (unrequested_fields <> '' OR unused_modes <> '')
-              AND dataset NOT LIKE '%/access-log'
+              AND (unrequested_fields <> '' OR unused_modes <> '') AND NOT my_data
             ORDER BY dataset, consumer, grant_id""",
         needs_openings=True,
         caveat=f"The ledger proves the access modes. {_OPENINGS_CAVEAT}",
@@ -232,7 +272,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         f"""SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
                          ELSE 'complete' END AS outcome
-           FROM (SELECT exchange_id, r.application, r.rows_at_most, r.size_bytes_at_most,
+           FROM (SELECT exchange_id, l.mode, r.application, r.rows_at_most, r.size_bytes_at_most,
                    g.reported, r.time_ms AS receipt_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'acknowledgement') AS acknowledged_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'void') AS void_ms,
@@ -240,6 +280,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                    min(o.code) FILTER (WHERE kind = 'void') AS void_reason
                  FROM receipts r LEFT JOIN {PERIOD_OUTCOMES} o USING (grant_id, exchange_id)
                    JOIN grants g USING (grant_id)
+                   JOIN (FROM receipt_lines WHERE {IN_PERIOD}) l
+                     ON (l.record_id, l.grant_id) = (r.record_id, r.grant_id)
                  WHERE r.grant_id = $grant AND r.time_ms >= $from_ms AND r.time_ms < $to_ms
                  GROUP BY ALL) ORDER BY receipt_ms, exchange_id""",
         ("grant",),
@@ -264,35 +306,47 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "deferred": NamedQuery(
         "Grants with deferred disclosure to data subjects, now or in the past.",
         """SELECT grant_id, consumer, dataset, status, disclosed_from_ms,
-                  disclosed_from_ms > getvariable('now_ms') AS is_deferred, exchanges
-           FROM grants WHERE disclosure = 'deferred' ORDER BY disclosed_from_ms, grant_id""",
+                  disclosed_from_ms > getvariable('now_ms') AS is_deferred, exchanges,
+                  (SELECT string_agg(DISTINCT mode, ',' ORDER BY mode) FROM used_versions u
+                   WHERE u.grant_id = g.grant_id) AS used_modes
+           FROM grants g WHERE disclosure = 'deferred' ORDER BY disclosed_from_ms, grant_id""",
     ),
     "refused": NamedQuery(
-        "Denied exchanges and refused grant requests.",
-        """SELECT time_ms, 'exchange' AS request_type, o.consumer, dataset, code AS reason,
-                  -- Forged counts could overflow a 64-bit integer.
-                  least(sum(count), 9223372036854775807)::BIGINT AS attempts, grant_id
-           FROM outcomes o LEFT JOIN grants USING (grant_id)
-           WHERE kind = 'denial' AND time_ms >= $from_ms AND time_ms < $to_ms GROUP BY ALL
-           UNION ALL
-           SELECT time_ms, 'grant', consumer, dataset, reason, 1, grant_id
-           FROM decisions JOIN grants USING (grant_id)
-           WHERE decision = 'refused' AND time_ms >= $from_ms AND time_ms < $to_ms
-           ORDER BY time_ms, grant_id, reason""",
+        "Denied and failed requests for data, and refused grant requests.",
+        f"""SELECT time_ms, 'exchange' AS request_type, o.consumer, dataset, code AS reason,
+                   -- Forged counts could overflow a 64-bit integer.
+                   least(sum(count), 9223372036854775807)::BIGINT AS attempts,
+                   if(code IN {tuple(sorted(DENIED_CODES))}, 'denied', 'failed') AS outcome,
+                   grant_id, {_WHY}
+            FROM outcomes o LEFT JOIN grants v USING (grant_id)
+            WHERE kind = 'denial' AND {IN_PERIOD} AND my_data IS NOT true GROUP BY ALL
+            UNION ALL
+            SELECT time_ms, 'grant', consumer, dataset, reason, 1, 'refused', grant_id, {_WHY}
+            FROM decisions JOIN grant_versions v USING (grant_id, version)
+            JOIN grants USING (grant_id) WHERE decision = 'refused' AND {IN_PERIOD}
+            ORDER BY time_ms, grant_id, reason""",
         has_period=True,
+        caveat=_MY_DATA_CAVEAT,
     ),
     "emergencies": NamedQuery(
-        "Grants that began as an emergency, their use and their reviews.",
-        """SELECT grant_id, consumer, dataset, requested_ms, situation, legal_reference, started_by,
-                  confirmed_by, status, exchanges, rows_at_most,
-                  CASE WHEN verdict NOT NULL THEN verdict WHEN confirmed_by IS NULL THEN 'declared'
-                       WHEN review_due_ms <= getvariable('now_ms') THEN 'review-missing'
-                       ELSE 'awaiting-review' END AS outcome,
-                  review_due_ms, reviewed_by, reviewed_ms, findings
-           FROM emergencies JOIN grants USING (grant_id)
-           WHERE requested_ms >= $from_ms AND requested_ms < $to_ms
-           ORDER BY requested_ms, grant_id""",
+        "Emergency grants that were declared, used or reviewed in the period.",
+        f"""WITH used AS (
+              SELECT grant_id, string_agg(DISTINCT mode, ',' ORDER BY mode) AS used_modes,
+                     {_AMOUNTS}
+              FROM {_MEASURED_LINES} l SEMI JOIN emergencies USING (grant_id) GROUP BY grant_id)
+            SELECT grant_id, consumer, dataset, requested_ms, situation, {_WHY}, started_by,
+                   confirmed_by, status, coalesce(u.exchanges, 0) AS exchanges, used_modes,
+                   u.rows_at_most, people_at_most, coalesce(u.voided, 0) AS voided,
+                   CASE WHEN verdict NOT NULL THEN verdict WHEN confirmed_by IS NULL THEN 'declared'
+                        WHEN review_due_ms <= getvariable('now_ms') THEN 'review-missing'
+                        ELSE 'awaiting-review' END AS outcome,
+                   review_due_ms, reviewed_by, reviewed_ms, findings
+            FROM emergencies JOIN grants v USING (grant_id) LEFT JOIN used u USING (grant_id)
+            WHERE requested_ms >= $from_ms AND requested_ms < $to_ms OR u.exchanges > 0
+               OR reviewed_ms >= $from_ms AND reviewed_ms < $to_ms
+            ORDER BY requested_ms, grant_id""",
         has_period=True,
+        caveat="Only the exchanges in the period are counted.",
     ),
     "admin-events": NamedQuery(
         "The admin audit log: events at nodes, such as access to personal identifiers.",
@@ -361,46 +415,35 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     ),
     "volumes": NamedQuery(
         "Exchanges per minute, hour, day or month, depending on the length of the period.",
-        f"""WITH span AS ( -- Only where the ledger has blocks: elsewhere, zero would be a guess.
-             SELECT greatest($from_ms, min(time_ms)) AS first_ms,
-                    least($to_ms - 1, getvariable('now_ms')) AS last_ms,
-                    CASE WHEN last_ms - first_ms < 3600000 THEN 'minute'
-                         WHEN last_ms - first_ms < 3 * 86400000 THEN 'hour'
-                         WHEN last_ms - first_ms < 93::BIGINT * 86400000 THEN 'day'
-                         ELSE 'month' END AS unit
-             FROM (FROM records LIMIT 1) HAVING count(*) > 0 AND first_ms <= last_ms),
-           intervals AS (
-             SELECT unit, unnest(generate_series(date_trunc(unit, epoch_ms(first_ms)),
-                      epoch_ms(last_ms), ('1 ' || unit)::INTERVAL)) AS start FROM span),
-           used AS (
-             SELECT date_trunc(unit, epoch_ms(time_ms)) AS start, sum(exchanges) AS exchanges
-             FROM receipt_lines, span WHERE {IN_PERIOD} GROUP BY ALL)
-           SELECT epoch_ms(start) AS start_ms, unit, coalesce(exchanges, 0)::BIGINT AS exchanges
-           FROM intervals LEFT JOIN used USING (start) ORDER BY start""",
+        f"""WITH intervals AS (SELECT unnest($starts_ms::BIGINT[]) AS start_ms),
+            used AS (FROM {_DATA_LINES} ASOF JOIN intervals ON time_ms >= start_ms)
+            SELECT start_ms, $unit AS unit, {_BY_MODE}
+            FROM intervals LEFT JOIN used l USING (start_ms) GROUP BY start_ms ORDER BY start_ms""",
         has_period=True,
+        has_intervals=True,
+        caveat=_MY_DATA_CAVEAT,
     ),
     "flows": NamedQuery(
-        "The number of exchanges from each provider to each consumer.",
-        """SELECT provider, consumer, count(DISTINCT dataset) AS datasets,
-                  sum(l.exchanges)::BIGINT AS exchanges
-           FROM receipt_lines l JOIN grants USING (grant_id)
-           WHERE time_ms >= $from_ms AND time_ms < $to_ms
-           GROUP BY ALL ORDER BY exchanges DESC, provider, consumer""",
+        "The lookups, searches and exports from each provider to each consumer.",
+        f"""SELECT provider, consumer, count(DISTINCT dataset) AS datasets, {_BY_MODE}
+            FROM {_DATA_LINES} l GROUP BY ALL ORDER BY exchanges DESC, provider, consumer""",
         has_period=True,
+        caveat=_MY_DATA_CAVEAT,
     ),
     "departments": NamedQuery(
-        "The number of exchanges that each department provided and received.",
-        """WITH used AS (
-             SELECT provider, consumer, l.exchanges
-             FROM receipt_lines l JOIN grants USING (grant_id)
-             WHERE time_ms >= $from_ms AND time_ms < $to_ms)
-           SELECT department,
-                  coalesce((SELECT sum(exchanges) FROM used WHERE provider = department), 0)::BIGINT
-                  AS provided,
-                  coalesce((SELECT sum(exchanges) FROM used WHERE consumer = department), 0)::BIGINT
-                  AS received
-           FROM departments WHERE status <> 'retired' ORDER BY department""",
+        "The exchanges that each department provided and received, and the exports among them.",
+        f"""WITH provided AS (
+              SELECT provider AS department, {_BY_MODE} FROM {_DATA_LINES} l GROUP BY ALL),
+            received AS (
+              SELECT consumer AS department, {_BY_MODE} FROM {_DATA_LINES} l GROUP BY ALL)
+            SELECT department, coalesce(p.exchanges, 0) AS provided,
+                   coalesce(r.exchanges, 0) AS received, coalesce(p.exports, 0) AS exports_provided,
+                   coalesce(r.exports, 0) AS exports_received
+            FROM departments LEFT JOIN provided p USING (department)
+            LEFT JOIN received r USING (department)
+            WHERE status <> 'retired' ORDER BY department""",
         has_period=True,
+        caveat=_MY_DATA_CAVEAT,
     ),
 }
 """The queries that `concordat audit query` accepts, by name."""

@@ -12,6 +12,7 @@ import msgspec
 
 from audit.ledger_reader import ITEM_TYPES, read_item
 from contracts.admin_events import AdminEvent
+from contracts.calendars import get_calendar
 from contracts.catalogue import Dataset, parse_dataset
 from contracts.consortium import parse_member
 from contracts.emergencies import EmergencyStart
@@ -212,6 +213,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("derived_from", _TEXT, "grants under which its source data was received, comma-separated"),
         ("delivery", _TEXT, "nodes, or external: through the publisher's own system"),
         ("published_ms", _INT, "time of first publication"),
+        ("is_service", _BOOL, "whether it is a service, each call of which counts as one row"),
     ),
     "admin_events": (
         ("record_id", _ID, "record id"),
@@ -228,6 +230,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("title", _TEXT, "full name"),
         ("status", _TEXT, "active, suspended or retired"),
     ),
+    "calendar": (("utc_offset", _TEXT, "offset of the consortium's local time, such as +08:00"),),
     "translations": (
         ("kind", _TEXT, "department, dataset or term"),
         ("name", _TEXT, "a short name, publisher/name, or a term of the current vocabulary"),
@@ -454,6 +457,7 @@ class TableWriter:
             elif key.startswith(b"periods/"):
                 provider = key.removeprefix(b"periods/").decode("ascii")
                 self._rows["periods"] += _period_rows(state, provider, self._tables.time_ms)
+        self._rows["calendar"].append((get_calendar(state).utc_offset,))
         for name, translations in get_current_terms(state).translations:
             self._add_translations("term", name, translations)
         for grant_id, versions in self._versions.items():
@@ -615,6 +619,7 @@ def _dataset_row(dataset: Dataset, published_ms: int) -> Row:
         ",".join(grant_id.hex() for grant_id in dataset.offer.derived_from),
         dataset.offer.delivery,
         published_ms,
+        dataset.service is not None,
     )
 
 

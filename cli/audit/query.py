@@ -3,7 +3,7 @@
 import signal
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +14,11 @@ from audit.mirror import Mirror
 from audit.reports.database import Database, QueryError, QueryResult
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES, NamedQuery
 from audit.reports.tables import SCHEMA
+from audit.reports.time_zones import get_day_start_ms
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
-from cli.output import CommandError, Output, TimestampType, output_options
-from ledger.timestamps import format_time
+from cli.audit.period_options import BoundType, resolve_bound, time_zone_option
+from cli.output import CommandError, Output, output_options
+from ledger.timestamps import format_rfc3339
 
 PARAMETER_DEFAULTS = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
 """Default parameter values of named queries."""
@@ -72,7 +74,10 @@ def _format_epilog(title: str, entries: Mapping[str, str]) -> str:
     )
 )
 @click.argument("name", type=click.Choice(tuple(NAMED_QUERIES)), metavar="NAME")
-@click.option("--dataset", help="Dataset as publisher/name, for readers and field-readers.")
+@click.option(
+    "--dataset",
+    help="Dataset as publisher/name, for field-readers. Optional for readers.",
+)
 @click.option("--field", help="Field or operation, for field-readers.")
 @click.option("--grant", help="Grant id, for approvals, timeline and exchanges.")
 @click.option("--department", help="Department short name, for activity.")
@@ -80,14 +85,22 @@ def _format_epilog(title: str, entries: Mapping[str, str]) -> str:
 @click.option(
     "--from",
     "from_ms",
-    type=TimestampType(),
-    help="Start of the period in UTC: 2026-11-01, 2026-11-01T09:00, or Unix milliseconds.",
+    type=BoundType(),
+    help="Start of the period: 2026-11-01, 2026-11-01T09:00, or Unix milliseconds.",
 )
-@click.option("--to", "to_ms", type=TimestampType(), help="End of the period in UTC, exclusive.")
-@click.option("--last-month", is_flag=True, help="Use the previous calendar month in UTC.")
+@click.option("--to", "to_ms", type=BoundType(), help="End of the period, exclusive.")
+@click.option("--last-month", is_flag=True, help="Use the previous calendar month.")
+@time_zone_option
 @mirror_option
 @output_options
-def query(name: str, last_month: bool, mirror_path: Path, output: Output, **options: Any) -> None:
+def query(
+    name: str,
+    last_month: bool,
+    zone: tzinfo | None,
+    mirror_path: Path,
+    output: Output,
+    **options: Any,
+) -> None:
     """Run the named query NAME on the mirror, offline.
 
     A name that does not exist in the ledger is an error, not an empty result. The ledger shows
@@ -99,63 +112,61 @@ def query(name: str, last_month: bool, mirror_path: Path, output: Output, **opti
     concordat audit query refused --from 2026-11-01 --to 2026-12-01 --format csv
     """
     named_query = NAMED_QUERIES[name]
-    if last_month:
-        if not named_query.has_period or (options["from_ms"], options["to_ms"]) != (None, None):
-            raise click.UsageError(
-                "--last-month needs a query with a period, and no --from or --to"
-            )
-        options["from_ms"], options["to_ms"] = previous_month(datetime.now(UTC))
-    parameters = _resolve_parameters(name, named_query, options)
+    provided = {key: value for key, value in options.items() if value is not None}
+    if last_month and (not named_query.has_period or provided.keys() & PARAMETER_DEFAULTS):
+        raise click.UsageError("--last-month needs a query with a period, and no --from or --to")
+    _check_options(name, named_query, provided)
     with open_mirror(mirror_path) as mirror:
-        parameters = resolve_names(mirror, parameters)
-        result = _run(mirror, named_query.sql, parameters)
+        zone = zone or mirror.database.get_calendar_zone()
+        if last_month:
+            provided["from_ms"], provided["to_ms"] = previous_month(datetime.now(zone))
+        period = {
+            key: resolve_bound(provided[key], zone) for key in PARAMETER_DEFAULTS if key in provided
+        }
+        defaults = PARAMETER_DEFAULTS if named_query.has_period else {}
+        parameters = resolve_names(mirror, defaults | provided | period)
+        if named_query.has_period and parameters["from_ms"] >= parameters["to_ms"]:
+            raise click.UsageError("this period is empty: --from has to be before --to")
+        with _running_query(mirror):
+            result = mirror.database.run_named_query(named_query, parameters, zone)
         notes = [
-            _describe_period(options["from_ms"], options["to_ms"], mirror.status.time_ms),
+            _describe_period(period, zone, mirror.status.time_ms),
             mirror.database.describe_openings(parameters) if named_query.needs_openings else "",
             named_query.caveat,
         ]
-    print_result(output, mirror, named_query.description, result, notes)
+    print_result(output, mirror, named_query.description, result, notes, zone=zone)
 
 
 def previous_month(now: datetime) -> tuple[int, int]:
     """Return the start and the exclusive end of the month before `now`, in Unix milliseconds."""
-    end = now.replace(day=1, hour=0, minute=0, second=0, microsecond=0)
+    zone, end = now.tzinfo or UTC, now.date().replace(day=1)
     start = (end - timedelta(days=1)).replace(day=1)
-    return int(start.timestamp()) * 1000, int(end.timestamp()) * 1000
+    return get_day_start_ms(start, zone), get_day_start_ms(end, zone)
 
 
-def _resolve_parameters(
-    name: str, named_query: NamedQuery, options: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Validate a named query's parameters and apply the defaults. Omitted options are None."""
-    accepted = (*named_query.parameters, *(("from_ms", "to_ms") if named_query.has_period else ()))
-    provided = {key: value for key, value in options.items() if value is not None}
+def _check_options(name: str, named_query: NamedQuery, provided: Mapping[str, Any]) -> None:
+    period = PARAMETER_DEFAULTS if named_query.has_period else ()
+    accepted = (*named_query.parameters, *named_query.optional_parameters, *period)
     if unexpected := [key for key in provided if key not in accepted]:
         raise click.UsageError(
             f"{name} takes {_format_options(accepted)}, not {_format_options(unexpected)}"
         )
-    parameters = {
-        key: value for key, value in (PARAMETER_DEFAULTS | provided).items() if key in accepted
-    }
-    if missing := [key for key in accepted if key not in parameters]:
+    if missing := [key for key in named_query.parameters if key not in provided]:
         raise click.UsageError(f"{name} needs {_format_options(missing)}")
-    if named_query.has_period and parameters["from_ms"] >= parameters["to_ms"]:
-        raise click.UsageError("this period is empty: --from has to be before --to")
-    return parameters
 
 
 def _format_options(names: Iterable[str]) -> str:
     return ", ".join(f"--{name.removesuffix('_ms')}" for name in names) or "nothing"
 
 
-def _describe_period(from_ms: int | None, to_ms: int | None, verified_ms: int) -> str:
-    if from_ms is None and to_ms is None:
+def _describe_period(period: Mapping[str, int], zone: tzinfo, verified_ms: int) -> str:
+    if not period:
         return ""
-    start = "the first block" if from_ms is None else format_time(from_ms)
-    end = "the last block" if to_ms is None else format_time(to_ms)
-    is_partial = max(from_ms or 0, to_ms or 0) > verified_ms
+    bounds = {key: format_rfc3339(time_ms, zone=zone) for key, time_ms in period.items()}
+    start, end = bounds.get("from_ms", "the first block"), bounds.get("to_ms", "the last block")
+    is_partial = max(period.values()) > verified_ms
     warning = " The mirror ends earlier; `concordat audit sync` updates it." if is_partial else ""
-    return f"Period: {start} to {end}.{warning}"
+    return f"Period: {start} to {end} ({zone}).{warning}"
 
 
 @click.command(
@@ -180,7 +191,8 @@ def sql(statement: str, mirror_path: Path, output: Output) -> None:
     """
     with open_mirror(mirror_path) as mirror:
         mirror.database.restrict_file_access()
-        result = _run(mirror, statement, {})
+        with _running_query(mirror):
+            result = mirror.database.query(statement)
         needs_openings = "requested_fields" in statement.lower()
         notes = [mirror.database.describe_openings({})] if needs_openings else []
     print_result(output, mirror, statement, result, notes)
@@ -199,16 +211,23 @@ def resolve_names(mirror: Mirror, parameters: Mapping[str, Any]) -> dict[str, An
     return resolved
 
 
-def _run(mirror: Mirror, statement: str, parameters: Mapping[str, Any]) -> QueryResult:
+@contextmanager
+def _running_query(mirror: Mirror) -> Iterator[None]:
     try:
         with _interruptible(mirror.database):
-            return mirror.database.query(statement, parameters)
+            yield
     except QueryError as error:
         raise CommandError(str(error), _QUERY_REMEDY) from None
 
 
 def print_result(
-    output: Output, mirror: Mirror, title: str, result: QueryResult, notes: Sequence[str] = ()
+    output: Output,
+    mirror: Mirror,
+    title: str,
+    result: QueryResult,
+    notes: Sequence[str] = (),
+    *,
+    zone: tzinfo = UTC,
 ) -> None:
     """Print a result, its non-empty notes, and up to which block it is verified."""
     output.rows(
@@ -217,4 +236,5 @@ def print_result(
         result.rows,
         notes=[*filter(None, notes), describe_status(mirror.status)],
         extra={"verified": status_json(mirror.status)},
+        zone=zone,
     )

@@ -1,13 +1,15 @@
 """`concordat audit report`: write the report for a council."""
 
+from datetime import tzinfo
 from pathlib import Path
 
 import click
 
 from audit.reports.council_files import CouncilReport
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
+from cli.audit.period_options import Bound, BoundType, resolve_bound, time_zone_option
 from cli.files import open_output_file
-from cli.output import Output, TimestampType, console, format_option
+from cli.output import Output, console, format_option
 from common.i18n import LOCALES
 from ledger.timestamps import LATEST_MS
 
@@ -15,14 +17,13 @@ from ledger.timestamps import LATEST_MS
 @click.command()
 @click.option(
     "--from",
-    "from_ms",
-    type=TimestampType(),
+    "start",
+    type=BoundType(),
     required=True,
-    help="Start of the period in UTC: 2026-11-01 or 2026-11-01T09:00.",
+    help="Start of the period: 2026-11-01 or 2026-11-01T09:00.",
 )
-@click.option(
-    "--to", "to_ms", type=TimestampType(), required=True, help="End of the period, exclusive."
-)
+@click.option("--to", "end", type=BoundType(), required=True, help="End of the period, exclusive.")
+@time_zone_option
 @click.option(
     "--language",
     type=click.Choice(tuple(LOCALES), case_sensitive=False),
@@ -42,12 +43,18 @@ from ledger.timestamps import LATEST_MS
 @mirror_option
 @format_option
 def report(
-    from_ms: int, to_ms: int, language: str, path: Path, mirror_path: Path, output: Output
+    start: Bound,
+    end: Bound,
+    zone: tzinfo | None,
+    language: str,
+    path: Path,
+    mirror_path: Path,
+    output: Output,
 ) -> None:
     """Write a report for a council, as a printable page and a workbook.
 
-    It has the verification verdict, volumes over time, the sharing graph, who read what under
-    which law, unused and over-broad grants, denials, emergencies with their reviews, overdue
+    The first page has the verification verdict, and the exports, searches and emergencies. The
+    rest shows who read what under which law, unused and over-broad grants, denials, overdue
     decisions and open findings. Each table names the query that reproduces it.
 
     Run `audit sync` first, and `audit openings` to have grants checked for unneeded fields. The
@@ -56,13 +63,16 @@ def report(
     \b
     concordat audit report --from 2026-11-01 --to 2026-12-01 --output november.html
     """
-    if not 0 <= from_ms < to_ms <= LATEST_MS:
-        raise click.UsageError("--to must be later than --from, and both between 1970 and 9998")
     if path.suffix.lower() not in (".html", ".htm"):
         raise click.UsageError(f"{path}: give --output a name that ends in .html")
     with open_mirror(mirror_path) as mirror:
         status = mirror.status
-        content = CouncilReport(mirror, from_ms=from_ms, to_ms=to_ms, language=language)
+        zone = zone or mirror.database.get_calendar_zone()
+        # East of Greenwich, the year 1970 begins before the epoch.
+        from_ms, to_ms = max(0, resolve_bound(start, zone)), resolve_bound(end, zone)
+        if not from_ms < to_ms <= LATEST_MS:
+            raise click.UsageError("--to must be later than --from, and between 1970 and 9998")
+        content = CouncilReport(mirror, from_ms=from_ms, to_ms=to_ms, zone=zone, language=language)
     workbook_path = path.with_suffix(".xlsx")
     with open_output_file(path) as page, open_output_file(workbook_path) as workbook:
         page.write(content.render_html().encode())
