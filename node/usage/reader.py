@@ -85,7 +85,9 @@ _COVER = "json_each(:cover) AS ranges CROSS JOIN"
 _IN_RANGES = """span = json_extract(ranges.value, '$[0]')
     AND at >= json_extract(ranges.value, '$[1]') AND at < json_extract(ranges.value, '$[2]')"""
 
-_BETWEEN_PARTIES = f":provider IN ('{ANY}', provider) AND :consumer IN ('{ANY}', consumer)"
+_BETWEEN_PARTIES = f"""
+    :provider IN ('{ANY}', provider) AND :consumer IN ('{ANY}', consumer)
+    AND grant_id NOT IN (SELECT grant_id FROM grants WHERE is_my_data)"""  # noqa: S608 - constants
 _SELECT_SUMMARY = f"""
     SELECT line, grant_id, consumer, provider, dataset, {_SUMS}
     FROM {_COVER} counts CROSS JOIN lines USING (line) WHERE {_IN_RANGES} AND {_BETWEEN_PARTIES}
@@ -159,6 +161,8 @@ _SELECT_SERIES = f"""
         WHERE {_SELECTED_REQUESTS} GROUP BY at)
     GROUP BY point"""  # noqa: S608 - only constants
 
+_SELECT_FIRST_REQUEST = "SELECT min(at) FROM requests WHERE span = ? AND at >= ?"
+
 _APPROVED = f"""
     status = 'approved' AND until_ms > :now_ms AND from_ms <= :now_ms AND {_SELECTED}
     AND (:application IS NULL OR instr(',' || applications || ',', ',' || :application || ','))"""
@@ -166,8 +170,9 @@ _SELECT_FAILING = f"""
     WITH offline AS (SELECT value FROM json_each(:offline))
     SELECT dataset, since_ms, iif(provider IN offline, 'provider-unavailable', code),
         json_group_array(json_array(consumer, applications))
-    FROM grants LEFT JOIN (SELECT * FROM faults WHERE last_ms >= :since_ms) USING (dataset)
-    WHERE (code IS NOT NULL
+    FROM grants
+    LEFT JOIN (SELECT * FROM faults WHERE last_ms >= :since_ms AND receipts <= 0) USING (dataset)
+    WHERE NOT is_my_data AND (code IS NOT NULL
             OR (provider IN offline AND in_key_figures AND NOT has_external_delivery))
         AND {_APPROVED}
     GROUP BY dataset ORDER BY dataset LIMIT :limit"""  # noqa: S608 - only constants
@@ -183,7 +188,7 @@ _SELECT_ALERT_CANDIDATES = " ".join(
         "SELECT line, provider FROM counts JOIN lines USING (line)",
         f"WHERE span = {HOURS} AND at BETWEEN :first AND :last GROUP BY line",
         f"HAVING provider = :own_department OR max(exchanges) >= {RATE_MIN}",
-        f"OR max(people_max) >= {PEOPLE_MIN} OR total(denied) >= {DENIED_MIN}",
+        f"OR max(people_max) >= {PEOPLE_MIN} OR total(violations) >= {DENIED_MIN}",
         f"OR total(exchanges) - total(settled) >= {MISSING_MIN}",
         "OR total(exchanges * (at IN (SELECT value FROM json_each(:off_hours)))) > 0",
         "ORDER BY max(exchanges) DESC",
@@ -242,7 +247,7 @@ class FailingService(NamedTuple):
 
     Attributes:
         dataset: "publisher/name".
-        since_ms: Block time of the first failure since the last receipt, or None without one.
+        since_ms: Block time of the first failure since a request was served, or None.
         code: The latest error code. `provider-unavailable` if no node of the provider is reachable.
         applications: The applications that have a grant for it, as "department/name", sorted.
     """
@@ -395,11 +400,26 @@ class UsageStatsReader:
             intervals[start_ms] = totals.get(point, Totals())
         return buckets["step"] * span_ms, intervals
 
-    def has_history(self, since_ms: int) -> bool:
-        """Return whether a grant had been requested by that time."""
+    def find_first_request(self, since_ms: int) -> int | None:
+        """Return the time of the first request on or after the day of `since_ms`, or None.
+
+        It is rounded down to the finest resolution that is still retained.
+        """
         with self._read_transaction() as db:
-            query = "SELECT 1 FROM grants WHERE requested_ms <= ? LIMIT 1"
-            return db.execute(query, (since_ms,)).fetchone() is not None
+            time_ms, offset_ms = db.execute(
+                "SELECT time_ms, utc_offset_ms FROM progress"
+            ).fetchone()
+            first_ms = since_ms
+            for span in (DAYS, HOURS, MINUTES):
+                if span != DAYS and first_ms < time_ms - _RETENTION_MS[span]:
+                    break
+                shift_ms = 0 if span == MINUTES else offset_ms
+                first = (first_ms + shift_ms) // SPAN_MS[span]
+                (at,) = db.execute(_SELECT_FIRST_REQUEST, (span, first)).fetchone()
+                if at is None:
+                    return None
+                first_ms = at * SPAN_MS[span] - shift_ms
+        return first_ms
 
     def failing(
         self,
@@ -409,7 +429,7 @@ class UsageStatsReader:
         since_ms: int,
         now_ms: int,
     ) -> tuple[FailingService, ...]:
-        """Return the granted datasets that failed after `since_ms` and have had no receipt since.
+        """Return the granted datasets that failed after `since_ms` and have served nothing since.
 
         Args:
             offline: Unreachable providers, whose granted datasets are all included.
@@ -497,7 +517,7 @@ class UsageStatsReader:
 
 
 def _most_used_first(usage: GrantUsage) -> tuple[int, int, GrantNames]:
-    return -usage.counts.exchanges, -usage.counts.denied - usage.counts.failed, usage.grant
+    return -usage.counts.served, -usage.counts.denied - usage.counts.failed, usage.grant
 
 
 def _period_parameters(db: sqlite3.Connection, since_ms: int, until_ms: int) -> dict[str, int]:
