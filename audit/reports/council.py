@@ -148,13 +148,14 @@ SECTIONS = {
     "refused": Section(
         N_("Denials"),
         N_(
-            "Denials, such as for a missing consent, show that the rules work. Only failures "
+            "A request is denied if it breaks a rule or lacks a consent. Only requests that fail "
             "lower the success rate."
         ),
         N_("The ledger records no denied exchange and no refused grant in this period."),
         f"consumer dataset {_WHY} outcome+reason attempts",
-        select="""SELECT * EXCLUDE (time_ms, grant_id, attempts), sum(attempts) AS attempts
-                  FROM result GROUP BY ALL ORDER BY attempts DESC, COLUMNS(*)""",
+        select="""SELECT consumer, dataset, outcome, reason, purpose, description, legal_basis,
+                         legal_reference, sum(attempts) AS attempts
+                  FROM result GROUP BY ALL ORDER BY attempts DESC, 1, 2, 3, 4, 5, 6, 7, 8""",
     ),
     "overdue": Section(
         N_("Overdue decisions"),
@@ -347,7 +348,9 @@ class RecordFormatter:
             return self._describe_circumstance(record)
         if column == "voids":
             return (
-                _("%(count)s voided", count=f"{record['voided']:,}") if record["voided"] else None
+                _("%(count)s voided", count=format(record["voided"], ","))
+                if record["voided"]
+                else None
             )
         return self._format_value(column, record[column])
 
@@ -356,10 +359,12 @@ class RecordFormatter:
         if not record["exchanges"]:
             return None
         if record["rows_at_most"] is not None:
-            return _("up to %(count)s rows", count=f"{record['rows_at_most']:,}")
+            return _("up to %(count)s rows", count=format(record["rows_at_most"], ","))
         # A receipt that identifies nobody states the smallest bucket too.
         if (record["people_at_most"] or 0) > ROWS_MIN * record["exchanges"]:
-            return _("up to %(count)s identified people", count=f"{record['people_at_most']:,}")
+            return _(
+                "up to %(count)s identified people", count=format(record["people_at_most"], ",")
+            )
         return _("Not counted")
 
     def _describe_circumstance(self, record: Record) -> Value:

@@ -195,16 +195,16 @@ class CouncilReport:
                 "Not checked: the fields of %(unchecked)s of the %(total)s grants in use, because "
                 "the auditor has not obtained the providers' details. Access modes were checked "
                 "for all.",
-                unchecked=f"{self._unchecked:,}",
-                total=f"{self._in_use:,}",
+                unchecked=format(self._unchecked, ","),
+                total=format(self._in_use, ","),
             )
         elif self._in_use and self._opened < self._all_exchanges:
             gaps["over-broad"] = _(
                 "The auditor has obtained the requested fields for only %(opened)s of the "
                 "%(total)s exchanges of all periods. A field that is listed here may have been "
                 "requested in the others.",
-                opened=f"{self._opened:,}",
-                total=f"{self._all_exchanges:,}",
+                opened=format(self._opened, ","),
+                total=format(self._all_exchanges, ","),
             )
         listed = self._count_refused()
         if (listed["denied"], listed["failed"]) != (self._totals.denied, self._totals.failed):
@@ -243,7 +243,7 @@ class CouncilReport:
                 "are voided exchanges, incomplete writes, second receipts of writes, or exchanges "
                 "whose details this copy lacks."
             )
-        return _(text, exchanges=f"{exchanges:,}", served=f"{served:,}")
+        return _(text, exchanges=format(exchanges, ","), served=format(served, ","))
 
     def _list_figures(self) -> list[tuple[str, int]]:
         _ = self._translations.gettext
@@ -292,15 +292,12 @@ class CouncilReport:
                 label = _("Grants in use whose fields were not checked")
                 lines.append((name, f"{label} {section.marks}", self._unchecked))
             if name == "refused":
-                lines += [
-                    (name, f"{_('Requests denied, or lacking consent')} *", self._totals.denied),
-                    (name, f"{_('Requests that failed')} *", self._totals.failed),
-                    (
-                        name,
-                        _("Requests for grants that were refused"),
-                        self._count_refused()["refused"],
-                    ),
-                ]
+                counts = {
+                    _("Requests denied, or lacking consent"): self._totals.denied,
+                    _("Requests that failed"): self._totals.failed,
+                    _("Requests for grants that were refused"): self._count_refused()["refused"],
+                }
+                lines += [(name, f"{label} *", count) for label, count in counts.items()]
         return lines
 
     def _list_identity(self) -> list[tuple[str, Value]]:
@@ -327,7 +324,9 @@ class CouncilReport:
         highest = max(counts)
         if not highest:
             return "", ""
-        caption = _(_CAPTIONS[unit], count=f"{highest:,}", label=labels[counts.index(highest)])
+        caption = _(
+            _CAPTIONS[unit], count=format(highest, ","), label=labels[counts.index(highest)]
+        )
         return render_time_series(labels, [counts], title=caption, size_px=(720, 230)), caption
 
     def _draw_flows(self) -> tuple[str, str]:

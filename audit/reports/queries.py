@@ -79,10 +79,11 @@ _MEASURED_LINES = f"""(
     items AS (
       SELECT record_id, grant_id, count(is_voided) AS voided, min(rows_at_most) AS smallest,
              max(greatest(rows_at_most, subjects_at_most)) AS largest,
-             sum(subjects_at_most) AS people
+             sum(rows_at_most) AS released, sum(subjects_at_most) AS people
       FROM receipts LEFT JOIN voids USING (grant_id, exchange_id) WHERE {IN_PERIOD} GROUP BY ALL)
-    SELECT l.*, coalesce(voided, 0) AS voided, largest, people,
-           NOT is_service AND (NOT reported OR coalesce(smallest, 0) > 0) AS has_rows
+    SELECT l.*, coalesce(items.voided, 0) AS voided, largest, people,
+           greatest(l.rows_at_most, items.released) AS released, -- no contract compares them
+           NOT is_service AND coalesce(smallest, if(reported, 0, l.rows_at_most)) > 0 AS has_rows
     FROM receipt_lines l JOIN grants USING (grant_id) JOIN datasets USING (dataset)
     LEFT JOIN items USING (record_id, grant_id) WHERE {IN_PERIOD})"""
 """The receipt lines of the period, with what their receipts say about the amount of data.
@@ -92,12 +93,13 @@ nor if a gateway reported an exchange without its number of rows.
 """
 
 _AMOUNTS = """coalesce(sum(l.exchanges), 0)::BIGINT AS exchanges,
-              if(bool_and(has_rows), sum(l.rows_at_most), NULL)::BIGINT AS rows_at_most,
-              coalesce(sum(l.voided), 0)::BIGINT AS voided,
-              -- Forged counts could overflow a 64-bit integer.
-              if(count(people) = count(*), nullif(least(sum(people), 9223372036854775807), 0), NULL
-              )::BIGINT AS people_at_most"""
-"""How much was released in the lines `l` of `_MEASURED_LINES`. An unknown bound is null."""
+              TRY_CAST(if(bool_and(has_rows), sum(released), NULL) AS BIGINT) AS rows_at_most,
+              TRY_CAST(if(count(people) = count(*), nullif(sum(people), 0), NULL) AS BIGINT)
+              AS people_at_most, coalesce(sum(l.voided), 0)::BIGINT AS voided"""
+"""How much was released in the lines `l` of `_MEASURED_LINES`.
+
+A bound is null if it is unknown, or if forged counts overflow a 64-bit integer.
+"""
 
 NAMED_QUERIES: dict[str, NamedQuery] = {
     "readers": NamedQuery(

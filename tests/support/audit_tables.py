@@ -1,6 +1,7 @@
 """Queries on a ledger's audit tables."""
 
 from contextlib import closing
+from datetime import UTC
 from typing import Any
 
 from audit.evidence.forks import KeyValueReader
@@ -52,5 +53,5 @@ def query_results(tables: Tables, name: str, **parameters: str | int) -> list[di
     query = NAMED_QUERIES[name]
     period = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]} if query.has_period else {}
     with Database(tables) as database:
-        result = database.query(query.sql, period | parameters)
+        result = database.run_named_query(query, period | parameters, UTC)
     return [dict(zip(result.columns, row, strict=True)) for row in result.rows]

@@ -2,6 +2,8 @@
 
 import re
 from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC
 from itertools import combinations
 from pathlib import Path
 
@@ -16,6 +18,17 @@ from audit.reports.derived_tables import PERIOD_OUTCOMES
 from audit.reports.queries import NAMED_QUERIES
 
 ALL_OUTCOMES = "(SELECT o.*, leaf_index FROM outcomes o JOIN records USING (record_id))"
+
+PERIOD_QUERIES = (
+    "totals",
+    "readers",
+    "exchanges",
+    "volumes",
+    "flows",
+    "departments",
+    "refused",
+    "timeline",
+)
 
 BOUNDARY_MS = START_MS + 5 * HOUR_MS
 
@@ -78,10 +91,11 @@ def count_scanned_rows(mirror: Mirror, directory: Path, *, days: int) -> dict[st
             database.query(f"CREATE TABLE aged.{file.stem} AS {rows}")
         database.query("SET search_path = 'aged,memory'")
         database.set_time(START_MS + days * 24 * HOUR_MS)
-        for name in ("totals", "readers", "exchanges", "volumes", "flows", "refused", "timeline"):
+        for name in PERIOD_QUERIES:
             parameters = get_parameters(mirror, name, START_MS, START_MS + 24 * HOUR_MS)
-            sql = f"EXPLAIN (ANALYZE, FORMAT json) {NAMED_QUERIES[name].sql}"
-            [(_, profile)] = database.query(sql, parameters).rows
+            query = NAMED_QUERIES[name]
+            query = replace(query, sql=f"EXPLAIN (ANALYZE, FORMAT json) {query.sql}")
+            [(_, profile)] = database.run_named_query(query, parameters, UTC).rows
             counts[name] = sum(map(int, re.findall(r'"rows_scanned": (\d+)', profile)))
     return counts
 

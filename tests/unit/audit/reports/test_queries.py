@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from operator import itemgetter
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -38,6 +39,7 @@ from contracts.writes import WriteOutcome, WriteRequest
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.store_keys import attached_key
+from ledger.timestamps import format_rfc3339
 from ledger.types import LeafIndex
 
 
@@ -315,3 +317,9 @@ def test_previous_month_crosses_the_year() -> None:
         datetime(*day, tzinfo=UTC).timestamp() * 1000 for day in ((2026, 12, 1), (2027, 1, 1))
     )
     assert previous_month(datetime(2027, 1, 31, 23, 59, tzinfo=UTC)) == (start, end)
+
+
+def test_previous_month_is_that_of_the_time_zone() -> None:
+    now = datetime(2026, 11, 1, 0, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    bounds = [format_rfc3339(time_ms) for time_ms in previous_month(now)]
+    assert bounds == ["2026-09-30T22:00:00Z", "2026-10-31T23:00:00Z"]

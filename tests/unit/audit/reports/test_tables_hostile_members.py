@@ -1,5 +1,7 @@
 """A hostile member's records do not affect query results about other members."""
 
+from datetime import UTC
+
 import msgspec
 import pytest
 from support.audit_tables import build_tables
@@ -71,7 +73,7 @@ def write(network: SampleLedger, department: str, kind: str, name: str, *items: 
 def query_results(network: SampleLedger, name: str, **given: str) -> list[dict[str, object]]:
     asked = NAMED_QUERIES[name]
     with Database(build_tables(network.branch, network.branch.genesis)) as database:
-        answer = database.query(asked.sql, (PERIOD if asked.has_period else {}) | given)
+        answer = database.run_named_query(asked, (PERIOD if asked.has_period else {}) | given, UTC)
     return [dict(zip(answer.columns, row, strict=True)) for row in answer.rows]
 
 

@@ -3,7 +3,7 @@
 import json
 import shutil
 import zipfile
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -53,44 +53,45 @@ def read_page(mirror: Path, path: Path, *options: str, from_ms: int = START_MS) 
 
 def read_rows(page: html.HtmlElement, section: str) -> list[list[str]]:
     rows = page.xpath(f"//section[@id='{section}']//tr[td]")
-    return [[cell.text_content() for cell in row] for row in rows]
+    return [[" ".join(cell.text_content().split()) for cell in row] for row in rows]
 
 
 def test_page_has_the_figures_of_the_ledger(mirror: Path, tmp_path: Path) -> None:
     page = read_page(mirror, tmp_path / "report.html")
-    assert page.xpath("//div[@class='figures']//b/text()") == ["358", "5", "4", "6"]
-    for section, column in (("volumes", 1), ("flows", 3), ("readers", 4)):
+    assert page.xpath("//div[@class='figures']//b/text()") == ["358", "358", "0", "0", "0"]
+    for section, column in (("flows", 2), ("readers", 5)):
         assert sum(int(row[column]) for row in read_rows(page, section)) == 358
-    assert read_rows(page, "readers")[0][1:5] == [
+    assert read_rows(page, "readers")[0] == [
+        "Lookup",
+        "Housing Bureau",
         "Lines (Transport Bureau)",
-        "a test",
-        "none",
+        "Service provision a test",
+        "Legal obligation none",
         "300",
+        "up to 600 rows",
     ]
     assert [row[0] for row in read_rows(page, "unused")] == ["Transport Bureau"]
     assert [row[-1] for row in read_rows(page, "refused")] == ["20", "10"]
-    assert page.xpath("//tr[td/a[@href='#refused']]//b/text()") == ["30"]
+    assert page.xpath("//li[a[@href='#refused']]/b/text()") == ["20", "10", "0"]
     text = page.text_content()
-    assert "The period is incomplete" in text and "0 of the ledger's 358 exchanges" in text
+    assert "The period is incomplete" in text
     assert "Serious" not in text
     assert "concordat audit query flows --from" in text
 
 
 def test_each_column_has_a_heading_and_comes_from_the_query(mirror: Path) -> None:
-    values = {"from_ms": 0, "to_ms": 1, "dataset": ""}
     with Mirror.open(mirror) as opened:
         for name in sorted(SECTIONS.keys() - {"findings"}):
-            query, section = NAMED_QUERIES[name], SECTIONS[name]
-            parameters = {key: value for key, value in values.items() if f"${key}" in query.sql}
-            available = {*opened.database.query(query.sql, parameters).columns, *query.parameters}
-            columns = set(f"{section.printed} {section.further}".split())
-            assert columns <= HEADINGS.keys() & available, name
+            query = NAMED_QUERIES[name]
+            period = {"from_ms": 0, "to_ms": 1} if query.has_period else {}
+            available = opened.database.run_named_query(query, period, UTC).columns
+            assert set(SECTIONS[name].workbook_columns) <= HEADINGS.keys() & available, name
 
 
 def test_ledger_text_is_inert(mirror: Path, tmp_path: Path) -> None:
     page = read_page(mirror, tmp_path / "report.html")
     shown = HOSTILE.replace("\u202e", "\\u202e")
-    assert read_rows(page, "refused")[1][3] == shown
+    assert read_rows(page, "refused")[1][4] == f"Failed {shown}"
     assert not page.xpath(
         "//script | //link | //*[@src] | //*[@href][not(starts-with(@href, '#'))]"
     )
@@ -99,7 +100,7 @@ def test_ledger_text_is_inert(mirror: Path, tmp_path: Path) -> None:
     assert len(sheets) == len(SECTIONS) + 1
     assert all(b"<f>" not in sheet and b'state="frozen"' in sheet for sheet in sheets)
     workbook = CalamineWorkbook.from_path(tmp_path / "report.xlsx")
-    assert workbook.get_sheet_by_name("Denials").to_python()[-1][3:] == [shown, 10]
+    assert workbook.get_sheet_by_name("Denials").to_python()[-1][-2:] == [shown, 10]
 
 
 def test_workbook_has_the_rows_that_the_page_omits(
@@ -137,7 +138,7 @@ def test_empty_sections_say_what_was_checked(mirror: Path, tmp_path: Path) -> No
 
 def test_grants_without_openings_are_reported_as_not_checked(mirror: Path, tmp_path: Path) -> None:
     page = read_page(mirror, tmp_path / "report.html")
-    count, unchecked = page.xpath("//tr[td/a[@href='#over-broad']]//b/text()")
+    count, unchecked = page.xpath("//li[a[@href='#over-broad']]/b/text()")
     assert count != "0" and int(unchecked) > 0
     sheet = CalamineWorkbook.from_path(tmp_path / "report.xlsx").get_sheet_by_name(
         "Over-broad grants"

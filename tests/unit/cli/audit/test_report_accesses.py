@@ -2,7 +2,6 @@
 
 import json
 import shlex
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -170,7 +169,7 @@ def test_time_zone_governs_the_period_and_all_times(mirror: Path, tmp_path: Path
     assert "UTC" not in page.find(".//header").text_content()
     assert read_rows(page, "emergencies")[0][0] == "1 Oct 2026 05:30"
     volumes = read_sheet(tmp_path, "Exchanges over time")
-    assert [datetime(2026, 10, 1, 6), 12] in [row[:2] for row in volumes]
+    assert ("2026-10-01 06:00:00", 12) in [(str(row[0]), row[1]) for row in volumes]
     assert "Asia/Shanghai" in str(volumes)
     table = audit(mirror, "query", "readers", "--time-zone=Asia/Shanghai", "--format=csv").stdout
     assert "2026-10-01T06:30:00.000+08:00" in table
