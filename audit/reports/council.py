@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import tzinfo
 from math import inf
+from operator import itemgetter
 from typing import Any
 
 from audit.mirror import Mirror
@@ -19,7 +20,6 @@ from audit.reports.request_counter import PROVIDER_FAULTS
 from audit.reports.time_zones import to_local
 from common.i18n import N_, Language
 from common.workbook import Value
-from contracts.limits import ROWS_MIN
 from contracts.refusals import REFUSALS, escape_control_characters
 from contracts.vocabularies import term_title
 from ledger.translations import Translations
@@ -170,8 +170,8 @@ SECTIONS = {
         N_("Open findings"),
         N_("Findings that the auditor has not acknowledged. Each needs an explanation."),
         N_("Receipts were reconciled and the alert rules were evaluated. No finding is open."),
-        "time_ms departments summary",
-        "kind id",
+        "time_ms departments summary+id",
+        "kind",
         N_("Open findings"),
         "*†",
     ),
@@ -282,8 +282,9 @@ def fetch_totals(mirror: Mirror, period: Mapping[str, int]) -> Totals:
 
 def list_highlights(sections: Mapping[str, Sequence[Record]]) -> list[list[Record]]:
     """Return the exports, emergencies, searches and bulk lookups, each with the gravest first."""
+    readers = _merge_grants(sections["readers"])
     # An unknown amount may be the largest.
-    readers = sorted(sections["readers"], key=lambda record: -(record["rows_at_most"] or inf))
+    readers.sort(key=lambda record: -(record["rows_at_most"] or inf))
     emergencies = sorted(
         sections["emergencies"],
         key=lambda record: (record["outcome"] not in IRREGULAR_OUTCOMES, -record["exchanges"]),
@@ -294,6 +295,23 @@ def list_highlights(sections: Mapping[str, Sequence[Record]]) -> list[list[Recor
         [record for record in readers if record["mode"] == "search"],
         [record for record in readers if _is_bulk_lookup(record)],
     ]
+
+
+def _merge_grants(readers: Iterable[Record]) -> list[Record]:
+    """Add up the rows of grants and versions that would look the same on the first page."""
+    get_key = itemgetter("mode", "emergency", "consumer", "dataset", "purpose", "legal_basis")
+    groups: defaultdict[object, list[Record]] = defaultdict(list)
+    for record in readers:
+        groups[get_key(record)].append(record)
+    merged = []
+    for records in groups.values():
+        total = dict(records[0])
+        for column in ("exchanges", "voided", "rows_at_most", "people_at_most"):
+            values = [record[column] for record in records]
+            total[column] = None if None in values else sum(values)
+        total["largest_at_most"] = max(record["largest_at_most"] or 0 for record in records)
+        merged.append(total)
+    return merged
 
 
 def _is_bulk_lookup(record: Record) -> bool:
@@ -360,8 +378,7 @@ class RecordFormatter:
             return None
         if record["rows_at_most"] is not None:
             return _("up to %(count)s rows", count=format(record["rows_at_most"], ","))
-        # A receipt that identifies nobody states the smallest bucket too.
-        if (record["people_at_most"] or 0) > ROWS_MIN * record["exchanges"]:
+        if record["people_at_most"] is not None:
             return _(
                 "up to %(count)s identified people", count=format(record["people_at_most"], ",")
             )

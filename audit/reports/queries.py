@@ -8,6 +8,7 @@ from audit.reports.denial_codes import DENIED_CODES
 from audit.reports.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
 from audit.reports.request_counter import INTERRUPTIONS
 from audit.reports.usage_stats import NUMBER_MAX
+from contracts.limits import ROWS_MIN
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,20 +93,23 @@ A line's rows bound nothing for a service, where each call counts as one row wha
 nor if a gateway reported an exchange without its number of rows.
 """
 
-_AMOUNTS = """coalesce(sum(l.exchanges), 0)::BIGINT AS exchanges,
+_AMOUNTS = f"""coalesce(sum(l.exchanges), 0)::BIGINT AS exchanges,
               TRY_CAST(if(bool_and(has_rows), sum(released), NULL) AS BIGINT) AS rows_at_most,
-              TRY_CAST(if(count(people) = count(*), nullif(sum(people), 0), NULL) AS BIGINT)
-              AS people_at_most, coalesce(sum(l.voided), 0)::BIGINT AS voided"""
+              TRY_CAST(if(count(people) = count(*) AND bool_or(has_rows OR largest > {ROWS_MIN}),
+                          nullif(sum(people), 0), NULL) AS BIGINT) AS people_at_most,
+              coalesce(sum(l.voided), 0)::BIGINT AS voided"""
 """How much was released in the lines `l` of `_MEASURED_LINES`.
 
-A bound is null if it is unknown, or if forged counts overflow a 64-bit integer.
+A bound is null if it is unknown, or if forged counts overflow a 64-bit integer. Without
+rows, the smallest bucket of people says nothing: a receipt that identifies nobody states it too.
 """
 
 NAMED_QUERIES: dict[str, NamedQuery] = {
     "readers": NamedQuery(
         "Who looked up, searched or exported data, for which purpose and under which law.",
         f"""SELECT g.consumer, l.grant_id, l.version, g.dataset, l.mode, g.emergency, {_AMOUNTS},
-                   {_WHY}, v.fields AS granted_fields, nullif(max(largest), 0) AS largest_at_most,
+                   {_WHY}, v.fields AS granted_fields,
+                   max(largest) FILTER (has_rows OR largest > {ROWS_MIN}) AS largest_at_most,
                    g.reported, min(l.time_ms) AS first_ms, max(l.time_ms) AS last_ms
             FROM {_MEASURED_LINES} l JOIN grant_versions v USING (grant_id, version)
             JOIN grants g USING (grant_id)
@@ -275,8 +279,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         f"""SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
                          ELSE 'complete' END AS outcome
-           FROM (SELECT exchange_id, l.mode, r.application, r.rows_at_most, r.size_bytes_at_most,
-                   g.reported, r.time_ms AS receipt_ms,
+           FROM (SELECT exchange_id, l.mode, r.application, r.rows_at_most, r.subjects_at_most,
+                   r.size_bytes_at_most, g.reported, r.time_ms AS receipt_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'acknowledgement') AS acknowledged_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'void') AS void_ms,
                    min(o.delivered_bytes) AS delivered_bytes,
@@ -289,6 +293,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                  GROUP BY ALL) ORDER BY receipt_ms, exchange_id""",
         ("grant",),
         has_period=True,
+        caveat="A service call counts as one row, whatever it returns. 0 stands for unknown.",
     ),
     "activity": NamedQuery(
         "Every record that one department wrote.",

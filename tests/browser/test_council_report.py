@@ -26,7 +26,7 @@ FIRST_PAGE = {
     "zh-Hans": ("导出", "至多500行", "检索", "紧急", "法定义务", "Europe/Berlin"),
 }
 
-LEDGER_TEXTS = "Bureau of Civil Affairs, Culture and Tourism Bureau, there was no flood, not needed"
+LEDGER_TEXTS = "A city's test consortium, Bureau of Civil Affairs, there was no flood"
 
 
 @pytest.fixture(scope="module")

@@ -74,7 +74,7 @@ class CouncilLedger(SampleLedger):
         self.branch.decide(AdoptDocument("calendar", "health", sha256(document).digest()))
 
     def build_request(self, dataset: str, **changes: Any) -> GrantRequest:
-        terms = {"description": "", "legal_reference": "", "valid_until_ms": USED_MS + 2 * DAY_MS}
+        terms = {"description": "", "legal_reference": "", "valid_until_ms": USED_MS + 60 * DAY_MS}
         fields = {GUESTS: "list", ACCESS_LOG: "person"}.get(dataset, "id_number")
         return replace(self.request(dataset, fields), **terms | changes)
 
@@ -121,7 +121,8 @@ def make_council_ledger(utc_offset: str | None = None) -> CouncilLedger:
     ledger.publish(ACCESS_LOG, "person part")
     _publish_others(ledger)
     ledger.now_ms = USED_MS - 3_600_000
-    request = ledger.build_request(RESIDENTS, limits=Limits(exchanges_max=5))
+    limits = Limits(exchanges_max=5)
+    request = ledger.build_request(RESIDENTS, limits=limits, valid_until_ms=USED_MS + DAY_MS)
     emergency = ledger.send("transport", "emergency.start", EmergencyStart(request, "a flood"))
     ledger.grants["emergency"] = emergency
     ledger.key("emergency", "civil-affairs")

@@ -155,7 +155,7 @@ def test_open_fork_qualifies_the_verdict(
     monkeypatch.setattr("audit.reports.council.list_findings", lambda _: [fork])
     page = read_page(mirror, tmp_path / "report.html")
     assert "conflicting or invalid ledger" in page.find(".//header").text_content()
-    assert read_rows(page, "findings")[0][1:] == ["Health Commission", "Two histories."]
+    assert read_rows(page, "findings")[0][1:] == ["Health Commission", f"Two histories. {fork.id}"]
 
 
 def test_invalid_options_write_nothing(mirror: Path, tmp_path: Path) -> None:

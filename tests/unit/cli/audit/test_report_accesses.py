@@ -9,10 +9,18 @@ import pytest
 from click.testing import CliRunner, Result
 from lxml import html
 from python_calamine import CalamineWorkbook
-from support.council_ledger import GUESTS, PATIENTS, RESIDENTS, make_council_ledger
+from support.council_ledger import (
+    GUESTS,
+    PATIENTS,
+    RESIDENTS,
+    USED_MS,
+    CouncilLedger,
+    make_council_ledger,
+)
 from support.mirrors import mirror_branch
 
 from cli.main import main
+from contracts.calendars import DAY_MS
 
 AUTUMN = ("--from", "2026-09-01", "--to", "2026-11-01")
 OCTOBER = ("--from", "2026-10-01", "--to", "2026-11-01")
@@ -72,9 +80,9 @@ def test_readers_have_a_row_for_each_access_mode(mirror: Path) -> None:
 
 def test_readers_state_no_bound_that_the_ledger_lacks(mirror: Path) -> None:
     reported = query(mirror, "readers", "--dataset", PATIENTS)
-    assert {row["consumer"]: row["rows_at_most"] for row in reported} == {
-        "housing": 5_000,
-        "tourism": None,
+    assert {row["consumer"]: (row["rows_at_most"], row["people_at_most"]) for row in reported} == {
+        "housing": (5_000, 5_000),
+        "tourism": (None, None),
     }
     [call] = query(mirror, "readers", "--dataset", GUESTS)
     assert (call["mode"], call["rows_at_most"], call["people_at_most"]) == ("search", None, 1_000)
@@ -116,6 +124,16 @@ def test_first_page_lists_exports_searches_and_emergencies(page: html.HtmlElemen
     ]
 
 
+def test_first_page_adds_up_exports_under_several_grants(tmp_path: Path) -> None:
+    ledger = CouncilLedger()
+    ledger.publish(RESIDENTS, "id_number name")
+    for rows in ([203, 3], [203]):
+        ledger.serve("civil-affairs", ledger.allow("health", RESIDENTS, "export"), "export", rows)
+    ledger.branch.certify(ledger.branch.consortium.departments)
+    page = write_report(mirror_branch(ledger.branch, tmp_path), tmp_path, *AUTUMN)
+    assert [row[4:] for row in read_rows(page, "highlights")] == [["3", "up to 1,010 rows"]]
+
+
 def test_first_page_is_bounded_and_keeps_each_kind(
     mirror: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -126,14 +144,27 @@ def test_first_page_is_bounded_and_keeps_each_kind(
     assert "3 of 7 are shown" in page.get_element_by_id("highlights").text_content()
 
 
-@pytest.mark.parametrize(
-    "section", ["highlights", "readers", "emergencies", "unused", "refused", "over-broad"]
-)
+@pytest.mark.parametrize("section", ["highlights", "readers", "emergencies", "unused", "refused"])
 def test_purpose_and_legal_basis_are_printed(page: html.HtmlElement, section: str) -> None:
     rows = read_rows(page, section)
-    assert rows or section == "over-broad"
+    assert rows
     for row in rows:
         assert "Service provision" in str(row) and "Legal obligation" in str(row)
+
+
+def test_overdue_decisions_and_over_broad_grants_have_their_purpose(tmp_path: Path) -> None:
+    ledger = CouncilLedger()
+    ledger.publish(RESIDENTS, "id_number name")
+    ledger.serve(
+        "civil-affairs", ledger.allow("health", RESIDENTS, "export", "lookup"), "lookup", [1]
+    )
+    ledger.send("housing", "grant.request", ledger.build_request(RESIDENTS))
+    ledger.branch.block(time_ms=USED_MS + 40 * DAY_MS)
+    ledger.branch.certify(ledger.branch.consortium.departments)
+    page = write_report(mirror_branch(ledger.branch, tmp_path), tmp_path, *AUTUMN)
+    for section in ("overdue", "over-broad"):
+        [row] = read_rows(page, section)
+        assert {"Service provision", "Legal obligation"} <= set(row)
 
 
 def test_figures_agree_or_say_why_not(page: html.HtmlElement) -> None:
