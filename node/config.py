@@ -209,8 +209,15 @@ class ConsoleSection:
         "", "URL of the issuer that this secret is for; empty: the portal's only issuer"
     )
     return_origins: str = _setting(
-        "", "comma-separated origins to which /my-data returns people, such as https://apps.example"
+        "",
+        "comma-separated origins to which /my-data returns people, such as https://apps.example; "
+        "its pages link back to the first",
     )
+
+    @property
+    def return_origin_list(self) -> list[str]:
+        """The origins in `return_origins`."""
+        return self.return_origins.replace(",", " ").split()
 
     @property
     def base_url(self) -> str:
@@ -599,7 +606,7 @@ def _check_console(path: Path, config: Config) -> None:
         raise ConfigInvalid(
             f"{path}: console.issuer requires console.client_id and console.public_url"
         )
-    for origin in console.return_origins.replace(",", " ").split():
+    for origin in console.return_origin_list:
         if not re.fullmatch(r"https?://[\w.:\[\]-]+", origin, re.ASCII):
             raise ConfigInvalid(
                 f"{path}: console.return_origins has {origin!r}; specify only the scheme, host and "

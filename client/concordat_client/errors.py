@@ -179,8 +179,9 @@ class ConsentRequired(Problem):
 
         Args:
             return_to: Where the portal sends the person afterwards, with the query parameter
-                `consent=given` or `consent=declined`. It must be registered with the portal. Anyone
-                can set that parameter, so use it only to choose what to display.
+                `consent=given`, `consent=declined` or, if the decision is not confirmed,
+                `consent=unknown`. It must be registered with the portal. Anyone can set that
+                parameter, so use it only to choose what to display.
 
         Raises:
             ConsentRequired: This error itself, if the node knows of no portal.

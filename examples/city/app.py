@@ -279,10 +279,18 @@ def count_certificates(facts: list[dict[str, Any]]) -> int:
 async def show_service(request: Request, person: Person, name: str) -> Response:
     """Show which fields each department will provide, before any data is requested."""
     service, sharing = get_service(name), request.app.state.sharing[name]
+    path = f"/services/{name}"
+    # Show the result from "My data" only once, because the user may decide again in another tab.
+    if (result := request.query_params.get("consent")) in ("given", "declined", "unknown"):
+        response = redirect(path)
+        response.set_cookie("consent", result, max_age=60, path=path, httponly=True)
+        return response
     grants = [await sharing.get_grant(dataset) for dataset in service.datasets]
-    return render(
+    response = render(
         request, "service.html", name=name, service=service, grants=grants, fields=services.FIELDS
     )
+    response.delete_cookie("consent", path=path)
+    return response
 
 
 @app.post("/services/{name}")

@@ -28,6 +28,14 @@ TITLES = {
     "transport": "Transport Bureau",
 }
 
+CHINESE_TITLES = {
+    "Bureau of Civil Affairs": "民政局",
+    "Health Commission": "卫生健康委员会",
+    "Housing Bureau": "住房局",
+    "Culture and Tourism Bureau": "文化和旅游局",
+    "Transport Bureau": "交通局",
+}
+
 ERROR_LINES = 60
 """Maximum number of log lines to print per node when the demo fails."""
 
@@ -195,7 +203,8 @@ class Cluster:
         return run([*self._launcher, *build_command(name, *arguments)])
 
     def _get_title_options(self, title: str) -> list[str]:
-        return ["--title", title]
+        chinese = CHINESE_TITLES.get(title)
+        return ["--title", title, *([f"--translation=zh-Hans={chinese}"] if chinese else [])]
 
     def bootstrap(self, *settings: str) -> str:
         """Found the consortium with the same commands as in production, and return its fingerprint.

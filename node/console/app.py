@@ -28,7 +28,6 @@ from contracts.consortium import get_node
 from contracts.services import get_operation_name
 from contracts.vocabularies import get_current_terms
 from ledger.checkpoints import Certificate
-from ledger.timestamps import format_date
 from node.console import csrf, login, post_redirect, tables
 from node.console.confirmation import ConfirmationRequired
 from node.console.field_labels import describe_modes
@@ -348,6 +347,8 @@ class Console:
         return {
             "ctx": ctx,
             "home_url": MY_DATA_HOME if is_my_data_request(ctx.request) else "/console",
+            "is_my_data": is_my_data_request(ctx.request),
+            "portal_url": next(iter(local_node.config.console.return_origin_list), ""),
             "session": ctx.session,
             "form": ctx.form,
             "is_redisplayed": bool(ctx.form) and not (ctx.submitted or ctx.is_revising),
@@ -414,7 +415,7 @@ class Console:
             datetime=translator.format_datetime,
             day=translator.format_day,
             failure_reason=translator.format_failure,
-            iso_day=format_date,
+            iso_day=translator.format_iso_date,
             label=translator.format_label,
             last_day=translator.format_last_day,
             limits=translator.format_limits,
@@ -427,6 +428,9 @@ class Console:
             nest_quotes=nest_quotes,
             number=translator.format_number,
             operation_name=get_operation_name,
+            purpose_text=lambda description: translator.format_purpose(
+                description, get_current_terms(self._department.node.view())
+            ),
             quoted=translator.quote,
             remedy=_problem_remedy,
             term=lambda name: translator.format_term(

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from contracts.catalogue import Description, get_dataset, parse_description
+from common.i18n import Language
+from contracts.catalogue import Description, Field, get_dataset, parse_description
 from contracts.services import Service
 from ledger.store_keys import read_document
 from node.console.i18n import Translator
@@ -42,24 +43,51 @@ def describe_modes(view: StateView, translator: Translator, modes: Iterable[str]
     return translator.format_modes(modes, get_dataset(view, publisher, name) if name else None)
 
 
-def list_meanings(description: Description, names: Sequence[str]) -> list[str]:
-    """Return the meanings of fields, in the dataset's order. Removed fields keep their names."""
+def list_meanings(description: Description, names: Sequence[str], language: Language) -> list[str]:
+    """Return the meanings of fields, in the dataset's order. Removed fields keep their names.
+
+    A title in the reader's language is preferred to a meaning that has no translation.
+    """
     if description.service is not None:
-        return _list_operations(description, description.service, names)
-    known = {each.name: each.meaning or each.title or each.name for each in description.fields}
+        return _list_operations(description, description.service, names, language)
+    known = {each.name: _get_meaning(each, language) for each in description.fields}
     removed = [name for name in names if name not in known]
     return [meaning for name, meaning in known.items() if name in names] + removed
 
 
-def _list_operations(description: Description, service: Service, names: Sequence[str]) -> list[str]:
+def get_short_label(field: Field, language: Language) -> str:
+    """Return a field's title, or its meaning if only that is translated or if it has no title."""
+    return (
+        language.select(field.translations, "")
+        or language.select(field.meaning_translations, "")
+        or field.title
+        or field.meaning
+        or field.name.rpartition(".")[2].replace("_", " ")
+    )
+
+
+def _get_meaning(field: Field, language: Language) -> str:
+    return (
+        language.select(field.meaning_translations, "")
+        or language.select(field.translations, "")
+        or field.meaning
+        or field.title
+        or field.name
+    )
+
+
+def _list_operations(
+    description: Description, service: Service, names: Sequence[str], _: Language
+) -> list[str]:
     """Return the titles of operations, each followed by those of its response fields in `names`."""
-    titles = {
-        each.name: each.title or each.meaning or each.name.rpartition(".")[2].replace("_", " ")
-        for each in description.fields
-    }
+    titles = {each.name: get_short_label(each, _) for each in description.fields}
     labels = []
     for operation in service.operations:
-        parts = ", ".join(titles[f.name] for f in operation.response_fields if f.name in names)
-        if parts or operation.name in names:
-            labels.append(titles[operation.name] + (f" ({parts})" if parts else ""))
+        title = titles[operation.name]
+        parts = [titles[each.name] for each in operation.response_fields if each.name in names]
+        if parts:
+            fields = _(", ").join(parts)
+            labels.append(_("%(operation)s (%(fields)s)", operation=title, fields=fields))
+        elif operation.name in names:
+            labels.append(title)
     return labels

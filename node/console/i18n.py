@@ -117,6 +117,10 @@ class Translator(Language):
         time_of_day = format_time(local_time, "short", locale=self.locale)
         return pattern.format(time_of_day, self.format_date(time_ms))
 
+    def format_iso_date(self, time_ms: int) -> str:
+        """Format the local date in ISO 8601, such as 2030-12-31."""
+        return self._to_local(time_ms).date().isoformat()
+
     def format_day(self, time_ms: int) -> str:
         """Format the day of the month."""
         return str(self._to_local(time_ms).day)

@@ -249,7 +249,7 @@ def parse_return_url(ctx: PageContext) -> str:
         Problem: Its origin is not in `console.return_origins`, which prevents open redirects.
     """
     url = ctx.query.get("return_to", "")
-    origins = ctx.department.node.config.console.return_origins.replace(",", " ").split()
+    origins = ctx.department.node.config.console.return_origin_list
     match = re.fullmatch(r"(https?://[^/?]+)([/?][!-~]*)?", url)
     if url and not (match and match[1] in origins and len(url) <= RETURN_URL_LENGTH_MAX):
         detail = LocalizedText("the site that sent you here is not registered with this portal")

@@ -62,7 +62,8 @@ PROBLEMS: dict[str, ProblemType] = {
     "citizen-sign-in-failed": ProblemType(
         401,
         "Your sign-in failed.",
-        "Sign in again. If the problem persists, contact the department that runs this page.",
+        "This attempt has not given or withdrawn any consent. Sign in again. If the problem "
+        "persists, contact the department that runs this page.",
     ),
     "department-unavailable": ProblemType(
         502, "The department is not responding.", "Nothing was sent. Try again later."

@@ -12,8 +12,9 @@ from contracts.consents import (
     get_consent,
 )
 from contracts.grants import Grant, get_grant
+from contracts.issuers import get_portal_departments
 from ledger.codec import Format, encode
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.credentials.record_signer import VALID_MS, RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR, TIMEOUT_S
 from node.exchange.errors import ExchangeRefused
 from node.peers.rpc import RpcError
@@ -26,6 +27,9 @@ from node.privacy.id_token import VerifiedSubject
 from node.replica import ports
 from node.runtime.node import Node
 from node.system.threads import in_thread
+
+RECORDING_MS_MAX = 2 * VALID_MS
+"""How long after its verification a consent may still reach the ledger, with a margin."""
 
 
 class ConsentPortal:
@@ -131,6 +135,34 @@ class ConsentPortal:
             body = ConsentWithdraw(each)
             await self._certify("consent.withdraw", body, unless="consent-withdrawn")
         return self._store.evaluate([entry.stored], entry.grant)[0]
+
+    async def withdraw_all(self, person: VerifiedSubject, grant_id: bytes) -> bool:
+        """Withdraw a person's consents to a grant, if any, and return once that is certified.
+
+        Returns:
+            False if a consent that she gave at another portal may be in force. This portal cannot
+            see those, and ends them only by withdrawing one of its own.
+
+        Raises:
+            ExchangeRefused: A consent that she gave at this portal may be in force.
+        """
+        gaps = await self._sync.find_gaps()
+        found = await in_thread(self._store.find, map(index_by_person, person.identifiers))
+        consents = [each for each in found if each.signed.terms.grant_id == grant_id]
+        entries = self._store.evaluate(consents, self._get_grant(grant_id)) if consents else []
+        entries.sort(key=lambda entry: -entry.state.given.height)
+        remaining = [entry for entry in entries if entry.status not in ("withdrawn", "expired")]
+        for entry in remaining:
+            body = ConsentWithdraw(entry.terms.consent_id)
+            await self._certify("consent.withdraw", body, unless="consent-withdrawn")
+        if gaps.is_recovering:
+            raise ExchangeRefused("busy", "the portal is still recovering consents; try again")
+        recorded = [entry.stored for entry in entries]
+        since_ms = self._node.clock.now_ms() - RECORDING_MS_MAX
+        if any(each not in recorded and each.verified_ms > since_ms for each in consents):
+            raise ExchangeRefused("unknown-outcome", "a consent may be about to be recorded")
+        other_portals = get_portal_departments(self._node.view()) - {self._author.department}
+        return bool(remaining) or not other_portals
 
     async def _require_copy(self, consent_id: bytes) -> None:
         """Fetch a consent of this portal if necessary. Only a copy shows who may withdraw it."""

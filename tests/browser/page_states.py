@@ -268,8 +268,13 @@ def _sign_in(page: "Page") -> None:
 
 def _decline_consent(page: "Page") -> None:
     page.locator("[name=decision][value=decline]").click()
-    page.locator("[name=decision]").first.wait_for(state="detached")
-    page.wait_for_load_state()
+    page.get_by_role("button", name="I am").click()
+    page.locator("#declined").wait_for()
+
+
+def _open_about(page: "Page") -> None:
+    _sign_in(page)
+    page.locator("#about summary").click()
 
 
 def _open_first_entry(page: "Page") -> None:
@@ -335,6 +340,7 @@ OTHER_STATES = (
     PageState("no page", "/console/nowhere"),
     PageState("no grant", "/console/requests/00ff"),
     PageState("my data, signed out", "/my-data", ""),
+    PageState("about my data", "/my-data", "", then=_open_about),
     PageState("one use", "/my-data", "", then=_open_first_entry),
     PageState(
         "consent declined", "/my-data/consents/new?grant={consent}", "", then=_decline_consent

@@ -1,6 +1,7 @@
 """Data subjects view, verify and ask about their own access log, and no one else's."""
 
 import json
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,6 +35,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 NEIGHBOUR = sources.generate_people()[101]
 WHY = "allocation of social housing"
+ROWS = ".uses tbody tr"
 
 
 @dataclass
@@ -94,14 +96,19 @@ def ada(city: City) -> None:
 
 
 def test_subject_verifies_access_asks_why_and_receives_reply(city: City) -> None:
-    page = city.open()
+    page = city.open(viewport={"width": 390, "height": 844})
     sign_in_until_complete(page, lambda: sign_in(page, city.person))
-    expect(page.locator("h1")).to_contain_text("1 department accessed your data 2 times")
+    expect(page.locator(ROWS)).to_contain_text([WHY, WHY])
+    expect(page.locator(ROWS).last).to_be_in_viewport(ratio=1)
+    assert len(set(page.locator(ROWS).all_inner_texts())) == 2, "the rows show what differs"
+    assert not re.search(r"\b(block|entry) \d", page.content(), re.IGNORECASE)
+    page.get_by_text("About this log").click()
     expect(page.locator("#anchor")).to_be_visible()
     expect(page.locator("#anchor")).not_to_contain_text("{time}")
     assert find_accessibility_violations(page) == []
 
-    page.get_by_role("link", name="full name").first.click()
+    page.get_by_role("link", name="Housing Bureau").first.click()
+    expect(page.locator(".facts")).to_contain_text("full name")
     assert find_accessibility_violations(page) == []
     page.get_by_role("link", name="Why was my data accessed?").click()
     page.get_by_label("Your question").fill("I have a flat. Why did you look?")
@@ -163,6 +170,19 @@ def test_downloaded_access_log_verifies_at_another_department(city: City, tmp_pa
     expect(other.locator("#result")).to_contain_text("Accesses to data held by ")
 
 
+def test_times_do_not_depend_on_the_time_zone_of_the_browser(city: City) -> None:
+    page = city.open(timezone_id="Pacific/Kiritimati")
+    sign_in(page, city.person)
+    with page.expect_response("**/verify/voters.json") as response:
+        page.reload()
+    anchor = page.locator("#anchor:not([hidden])")
+    anchor.wait_for(state="attached")
+    other = city.open(timezone_id="America/St_Johns", storage_state=page.context.storage_state())
+    other.route("**/verify/voters.json", lambda route: route.fulfill(body=response.value.body()))
+    other.goto("/my-data")
+    expect(other.locator("#anchor")).to_have_text(anchor.text_content() or "")
+
+
 def test_log_with_missing_entry_is_never_shown_as_complete(city: City) -> None:
     page = city.open()
 
@@ -195,7 +215,7 @@ def test_whole_history_is_prepared_and_verifies(city: City) -> None:
     page = city.open()
     sign_in(page, city.person)
     page.get_by_role("button", name="Prepare a file with all periods").click()
-    expect(page.locator("h1")).to_contain_text("Your file is ready")
+    expect(page.locator("h1 .tag")).to_have_text("Ready")
     assert find_accessibility_violations(page) == []
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
@@ -219,7 +239,7 @@ def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
     page.route("**/access-log.js*", lose)
     sign_in(page, city.person)
     expect(page.locator("#check")).to_contain_text("cannot attribute to a person: 3.")
-    expect(page.locator("h1")).to_contain_text("This access log is incomplete.")
+    expect(page.locator("#incomplete")).to_be_visible()
     expect(page.locator("#complete")).to_be_hidden()
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
@@ -242,17 +262,17 @@ def test_log_is_shown_as_unverified_without_javascript(city: City) -> None:
     sign_in(page, city.person)
     expect(page.locator("#check")).to_contain_text("has not verified")
     expect(page.locator("#complete")).to_be_hidden()
-    page.get_by_role("link", name="full name").first.click()
+    page.get_by_role("link", name="Housing Bureau").first.click()
     page.get_by_role("link", name="Objection").click()
     page.get_by_label("The correct value, or your reason").fill("I did not apply.")
     page.get_by_role("button", name="Send this request").click()
-    expect(page.locator("h1")).to_contain_text("Objection to processing. A reply is due by")
+    expect(page.locator("h1")).to_contain_text("Objection to processing Awaiting reply")
 
 
 def test_next_user_of_browser_sees_nothing_of_previous_user(city: City) -> None:
     first = city.open()
     sign_in(first, city.person)
-    address = first.get_by_role("link", name="full name").first.get_attribute("href")
+    address = first.get_by_role("link", name="Housing Bureau").first.get_attribute("href")
     listed = first.locator("#check").get_attribute("data-list")
     csrf_token = first.locator("[name=csrf_token]").first.get_attribute("value")
     assert address and listed and csrf_token
@@ -260,12 +280,12 @@ def test_next_user_of_browser_sees_nothing_of_previous_user(city: City) -> None:
     switch_user(city.person, NEIGHBOUR.name, NEIGHBOUR.id_number)
     second = first.context.new_page()
     sign_in(second, city.person)
-    expect(second.locator("h1")).to_contain_text("1 department accessed your data once")
+    expect(second.locator(ROWS)).to_have_count(1)
     for stale in (address, listed):
         answer = second.request.get(stale)
         assert answer.status in (401, 404)
         assert "H-1" not in answer.text()
-    first.get_by_role("link", name="full name").first.click()
+    first.get_by_role("link", name="Housing Bureau").first.click()
     expect(first.locator("main")).to_contain_text("Sign in")
     mine = "/my-data/requests/new?dataset=civil-affairs/residents"
     origin = {"Origin": city.cluster[PORTAL].url}
@@ -278,13 +298,13 @@ def test_next_user_of_browser_sees_nothing_of_previous_user(city: City) -> None:
     expect(second.get_by_role("link", name="Sign in")).to_be_visible()
     assert city.person.signed_out
     second.go_back()
-    expect(second.get_by_role("link", name="full name")).to_have_count(0)
+    expect(second.get_by_role("link", name="Housing Bureau")).to_have_count(0)
 
 
 def test_personal_pages_are_not_cacheable(city: City) -> None:
     page = city.open()
     sign_in(page, city.person)
-    use = page.get_by_role("link", name="full name").first.get_attribute("href")
+    use = page.get_by_role("link", name="Housing Bureau").first.get_attribute("href")
     listed = page.locator("#check").get_attribute("data-list")
     for address in (
         "/my-data",
@@ -319,7 +339,7 @@ def test_parent_sees_child_log_and_end_of_representation(city: City) -> None:
     switch_user(city.person, PERSON.name, PERSON.id_number, represents=represented)
     page = city.open()
     sign_in(page, city.person)
-    expect(page.locator("h1")).to_contain_text("once")
+    expect(page.locator(ROWS)).to_have_count(1)
     expect(page.locator(".head")).to_contain_text(
         f"number {NEIGHBOUR.id_number}, whom you represent"
     )

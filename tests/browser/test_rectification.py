@@ -1,5 +1,6 @@
-"""One wrong income, from the prefilled form to the confirmations of its recipients, on a phone."""
+"""Residents of the example city correct an income on a phone, and change their minds on consent."""
 
+import re
 import shutil
 import tempfile
 import time
@@ -12,6 +13,7 @@ from city.i18n import Translator
 from city.town.bootstrap import ROLES, VISITOR, Town
 from city.town.members import DEPARTMENTS_MIN, HOSTED_DEPARTMENTS, NODES, PORTAL, REGISTERS
 from city.town.registers import generate_people
+from concordat_client import Client, ConsentRequired
 from faults.load import wait_for
 
 from browser.helpers import (
@@ -115,7 +117,7 @@ def test_correction_of_an_income_reaches_both_recipients(
     phone.get_by_role("link", name=wrong).click()
     phone.locator("a[href^='/my-data/sign-in']").click()
     _ = Translator("en" if language == "en-GB" else "zh-Hans")
-    expect(phone.locator("h1")).to_contain_text(_("Tax Office"))
+    expect(phone.locator(".head")).to_contain_text(_("Tax Office"))
     expect(phone.locator("[name=kind]:checked")).to_have_value("rectification")
     expect(phone.locator("[name=field]:checked")).to_have_value("income")
     check_page(phone, language)
@@ -172,3 +174,77 @@ def test_correction_of_an_income_reaches_both_recipients(
     check_page(phone, language)
     apply_for_allowance(phone, town)
     expect(phone.locator(".facts")).to_contain_text(CLAIM)
+
+
+def open_consent_tabs(browser: "Browser", town: Town, person: str, count: int) -> list["Page"]:
+    """Apply for the leisure pass in several tabs, each of which then asks for consent."""
+    context = browser.new_context(locale="en-GB")
+    context.request.post(f"{town.app}/sign-in", form={"card": person})
+    tabs = [context.new_page() for _ in range(count)]
+    for tab in tabs:
+        tab.goto(f"{town.app}/services/leisure-pass")
+        tab.locator("main button.first").click()
+        tab.get_by_role("button", name="Agree").wait_for()
+    return tabs
+
+
+def decide(tab: "Page", decision: str, message: str) -> None:
+    tab.get_by_role("button", name=decision).click()
+    expect(tab.get_by_role("status")).to_contain_text(message)
+
+
+def is_income_released(town: Town, person: str) -> bool:
+    """Request a person's income from the Tax Office, under the grant that relies on consent."""
+    with Client(town[PORTAL].url, town[PORTAL].tokens["leisure-pass"]) as client:
+        [grant] = client.list_grants()
+        query = {"where": {"id_number": person}}
+        try:
+            client.exchange(grant["grant_id"], purpose=grant["purpose"], case="T-1", query=query)
+        except ConsentRequired:
+            return False
+    return True
+
+
+def test_last_decision_about_a_consent_is_in_force(browser: "Browser", town: Town) -> None:
+    person = "SYN-000020"
+    first, second, third = open_consent_tabs(browser, town, person, 3)
+    decide(first, "Agree", "Thank you for your consent")
+    assert is_income_released(town, person)
+
+    decide(second, "Decline", "You declined")
+    assert not is_income_released(town, person)
+    first.reload()
+    assert "Thank you for your consent" not in first.content()
+
+    decide(third, "Agree", "Thank you for your consent")
+    assert is_income_released(town, person)
+    second.reload()
+    assert "You declined" not in second.content()
+
+    third.go_back()
+    decide(third, "Decline", "You declined")
+    assert not is_income_released(town, person)
+
+
+def test_consent_is_requested_in_chinese(browser: "Browser", town: Town) -> None:
+    [tab] = open_consent_tabs(browser, town, "SYN-000022", 1)
+    tab.get_by_role("link", name="简体中文").click()
+    expect(tab.locator(".facts")).to_contain_text("收入")
+    assert not re.search("[A-Za-z]", tab.locator("main").inner_text())
+    assert tab.get_by_role("link", name="返回办事门户").get_attribute("href") == town.app
+
+
+def test_withdrawal_on_an_outdated_page_ends_a_newer_consent(
+    browser: "Browser", town: Town
+) -> None:
+    person = "SYN-000021"
+    outdated, declining, agreeing = open_consent_tabs(browser, town, person, 3)
+    decide(outdated, "Agree", "Thank you for your consent")
+    outdated.goto(f"{town[PORTAL].url}/my-data/sign-in")
+    outdated.get_by_role("button", name="Withdraw consent").click()
+    decide(declining, "Decline", "You declined")
+    decide(agreeing, "Agree", "Thank you for your consent")
+
+    confirm(outdated)
+    expect(outdated.locator("#consents [data-status=withdrawn]")).to_have_count(2)
+    assert not is_income_released(town, person)

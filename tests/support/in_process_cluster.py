@@ -13,7 +13,7 @@ from pathlib import Path
 from shutil import copy
 
 import msgspec
-from demo.cluster import Cluster
+from demo.cluster import CHINESE_TITLES, Cluster
 
 from ledger.codec import encode
 from ledger.genesis import EnrolledDepartment, FounderSignature, Genesis, GenesisFile, Setting
@@ -54,10 +54,12 @@ def bootstrap_cluster(
     founders: dict[str, EnrolledDepartment] = {}
     for name, department in cluster.departments.items():
         owner = second_nodes.get(name, name)
+        chinese = CHINESE_TITLES.get(cluster.titles[owner])
         founder = init_node(
             department.folder,
             department=owner,
             title=cluster.titles[owner],
+            translations=(("zh-Hans", chinese),) if chinese else (),
             rpc_address=f"{department.host}:{department.rpc_port}",
             rpc_listen=f"{department.host}:{department.rpc_port}",
             http_listen=f"{department.host}:{department.http_port}",

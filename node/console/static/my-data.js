@@ -1,7 +1,5 @@
 // Verifies that a data subject's access log is complete, and that the page displays the verified log.
 
-import { ring } from "./ring.js";
-
 const status = document.getElementById("check");
 const print = document.getElementById("print");
 
@@ -9,10 +7,12 @@ function showState(state) {
   for (const item of status.children) item.hidden = item.dataset.state !== state;
 }
 
-/** Shows the date of the trust anchor, on which the verdict depends. */
+/** Shows the date of the trust anchor, on which the verdict depends, in the page's time zone. */
 function showAnchor({ time_ms: time }) {
   const language = document.documentElement.lang.replace(/^en$/, "en-GB");
-  const date = new Intl.DateTimeFormat(language, { dateStyle: "long", timeStyle: "short" }).format(time);
+  const offsetMs = -Date.parse(`1970-01-01T00:00${status.dataset.utcOffset}`);
+  const options = { dateStyle: "medium", timeStyle: "short", timeZone: "UTC" };
+  const date = new Intl.DateTimeFormat(language, options).format(time + offsetMs);
   const anchor = document.getElementById("anchor");
   anchor.textContent = anchor.textContent.replace("{time}", date);
   anchor.hidden = false;
@@ -57,14 +57,13 @@ async function check() {
     unopened.hidden = !unopenedCount;
     unopened.textContent = unopened.textContent.replace("{unopened}", unopenedCount);
     const isConfirmed = facts.providers.every((provider) => provider.confirmed.length);
-    document.getElementById("counted")?.toggleAttribute("hidden", !isConfirmed);
     document.getElementById("uncounted")?.toggleAttribute("hidden", isConfirmed);
-    document.getElementById("seal").replaceChildren(ring(result.voters));
     showAnchor(result.anchor);
     // The page of a new period says that there is no log yet.
     const isNew = facts.providers.every((provider) => !provider.until_ms && provider.is_current);
-    if (!facts.is_whole && !isNew && !("incomplete" in status.dataset)) {
-      document.querySelector("h1").textContent = status.dataset.gapHeadline;
+    if (!facts.is_whole && !isNew) {
+      document.getElementById("incomplete").hidden = false;
+      document.getElementById("no-accesses")?.remove();
     }
     return showState((facts.is_whole || isNew) && !isPartial ? "valid" : "partial");
   } catch (error) {

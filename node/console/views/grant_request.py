@@ -215,7 +215,7 @@ def _confirm_decision(ctx: PageContext, grant: Grant, decision: str, terms: Gran
             decision=decision,
             terms=terms,
             what=grant_title(view, grant, ctx.translator),
-            fields=list_meanings(description, terms.fields),
+            fields=list_meanings(description, terms.fields, ctx.translator),
             has_subjects=description.subject_field is not None,
             others=[name for name in deciders if name != ctx.department.name],
         )

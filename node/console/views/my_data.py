@@ -2,12 +2,13 @@
 
 import re
 import zlib
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from contracts.calendars import DAY_MS
 from contracts.catalogue import Description
-from ledger.timestamps import format_date
-from node.console.field_labels import list_meanings, load_description
+from node.console.field_labels import get_short_label, list_meanings, load_description
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
 from node.console.subject_sessions import (
     HOME,
@@ -23,13 +24,7 @@ from node.console.views.my_data_consents import ConsentsSection, build_consents_
 from node.errors import LocalizedText
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogEntry, GrantNotice, PeriodView
-
-TIMELINE_WIDTH = 365
-"""Width of a period's timeline in SVG units."""
-
-EXPANDED_MAX = 5
-"""Entries shown per department. Older ones are collapsed."""
+from node.handlers.schemas.my_data import AccessLogEntry, GrantNotice
 
 # The access log
 
@@ -40,11 +35,14 @@ class AccessRow(NamedTuple):
     Attributes:
         number: Index in the period's entries.
         fields: Descriptions of the fields that were read.
+        shows_fields, shows_case: Whether that tells it from a row that would look the same.
     """
 
     number: int
     access: AccessLogEntry
     fields: list[str]
+    shows_fields: bool = False
+    shows_case: bool = False
 
 
 class NoticeRow(NamedTuple):
@@ -60,20 +58,6 @@ class NoticeRow(NamedTuple):
     row_filter: str
 
 
-class ConsumerSection(NamedTuple):
-    """The accesses by one consumer.
-
-    Attributes:
-        access_count: Number of accesses, without lookups that were refused for lack of consent.
-        timeline: SVG path that marks them on a timeline of the period.
-    """
-
-    name: str
-    access_count: int
-    timeline: str
-    rows: list[AccessRow]
-
-
 async def _show_access_log(ctx: PageContext) -> PageResponse:
     session = await await_session(ctx)
     if session is None:
@@ -86,18 +70,14 @@ async def _show_access_log(ctx: PageContext) -> PageResponse:
 def _render_access_log(
     ctx: PageContext, session: SubjectSession, stored: StoredPeriod, consents: ConsentsSection
 ) -> PageResponse:
-    """Render one period of the access log, grouped by consumer. Blocks."""
+    """Render one period of the access log. Blocks."""
     access_log = stored.to_view()
-    by_consumer: dict[str, list[AccessRow]] = {}
-    for row in _describe_fields(ctx, access_log.entries):
-        if row.access.kind == "exchange":
-            by_consumer.setdefault(row.access.consumer, []).append(row)
+    rows = _describe_fields(ctx, access_log.entries)
     indexes = [item.index for item in access_log.providers if item.index is not None]
     own_views = [item for item in access_log.entries if item.kind == "lookup"]
-    views_by_day: dict[str, int] = {}  # every provider logs a view, so take the maximum
-    for item in own_views:
-        day = ctx.translator.format_date(item.time_ms)
-        views_by_day[day] = max(views_by_day.get(day, 0), item.count)
+    # Every provider logs a view, so keep each day's largest entry.
+    by_count = sorted(own_views, key=lambda item: item.count)
+    views_by_day = {item.time_ms // DAY_MS: item for item in by_count}
     return ctx.render(
         "my_data.html",
         subject_session=session,
@@ -107,15 +87,8 @@ def _render_access_log(
         consents=consents.entries,
         consent_gaps=consents.gaps,
         violations=consents.find_violations(access_log.entries),
-        consumers=[
-            ConsumerSection(
-                name,
-                sum(item.access.count for item in rows if item.access.consent != "missing"),
-                _draw_timeline(rows, access_log.period),
-                rows,
-            )
-            for name, rows in by_consumer.items()
-        ],
+        has_declined="declined" in ctx.query and consents.has_none_for(ctx.query["declined"]),
+        rows=_mark_differences([row for row in rows if row.access.kind == "exchange"]),
         notices=_describe_notices(ctx, access_log.notices),
         providers=access_log.providers,
         is_incomplete=access_log.is_incomplete,
@@ -123,14 +96,13 @@ def _render_access_log(
         late=[item for item in access_log.providers if item.missing and item.index],
         disputed=[item for item in access_log.providers if item.index and item.index.disputed_by],
         has_more=access_log.has_more,
-        own_views=views_by_day,
+        own_views=[views_by_day[day] for day in sorted(views_by_day, reverse=True)],
         own_view_receipts=" ".join(
             entry.record_id[:16] for item in own_views for entry in item.receipts
         ),
         from_ms=access_log.from_ms,
         holds=access_log.holds,
         complete_ms=min((item.until_ms for item in indexes), default=None),
-        expanded_max=EXPANDED_MAX,
     )
 
 
@@ -146,38 +118,41 @@ def _load_descriptions(
 def _describe_fields(ctx: PageContext, accesses: Sequence[AccessLogEntry]) -> list[AccessRow]:
     """Replace field names with their descriptions from the dataset. Blocks."""
     descriptions = _load_descriptions(ctx, accesses)
-    return [
-        AccessRow(
-            number, each, list_meanings(descriptions[each.provider, each.dataset], each.fields)
+    rows = []
+    for number, access in enumerate(accesses):
+        description = descriptions[access.provider, access.dataset]
+        fields = list_meanings(description, access.fields, ctx.translator)
+        rows.append(AccessRow(number, access, fields))
+    return rows
+
+
+def _mark_differences(rows: Sequence[AccessRow]) -> list[AccessRow]:
+    """Mark what differs between one consumer's accesses to one dataset within the same minute."""
+    groups: dict[tuple[object, ...], list[AccessRow]] = defaultdict(list)
+    for row in rows:
+        access = row.access
+        groups[access.time_ms // 60_000, access.consumer, access.provider, access.dataset].append(
+            row
         )
-        for number, each in enumerate(accesses)
-    ]
+    marked: list[AccessRow] = []
+    for group in groups.values():
+        shows_fields = len({tuple(row.fields) for row in group}) > 1
+        shows_case = len({row.access.case for row in group}) > 1
+        marked += (row._replace(shows_fields=shows_fields, shows_case=shows_case) for row in group)
+    return sorted(marked, key=lambda row: row.number)
 
 
 def _describe_notices(ctx: PageContext, notices: Sequence[GrantNotice]) -> list[NoticeRow]:
     """Put each notice's fields and row filter into words. Blocks."""
-    descriptions = _load_descriptions(ctx, notices)
-    return [
-        NoticeRow(
-            each,
-            list_meanings(descriptions[each.provider, each.dataset], each.fields),
-            ctx.translator.format_row_filter(
-                each.conditions,
-                {
-                    field.name: field.title
-                    for field in descriptions[each.provider, each.dataset].fields
-                },
-            ),
-        )
-        for each in notices
-    ]
-
-
-def _draw_timeline(rows: Sequence[AccessRow], period: PeriodView) -> str:
-    """Return an SVG path with a tick at the time of each access in the period."""
-    length_ms = period.end_ms - period.start_ms
-    ticks = {(row.access.time_ms - period.start_ms) * TIMELINE_WIDTH // length_ms for row in rows}
-    return "".join(f"M{tick} 3V21" for tick in sorted(ticks))
+    descriptions, translator = _load_descriptions(ctx, notices), ctx.translator
+    rows = []
+    for notice in notices:
+        description = descriptions[notice.provider, notice.dataset]
+        labels = {field.name: get_short_label(field, translator) for field in description.fields}
+        fields = list_meanings(description, notice.fields, translator)
+        row_filter = translator.format_row_filter(notice.conditions, labels)
+        rows.append(NoticeRow(notice, fields, row_filter))
+    return rows
 
 
 async def _download(ctx: PageContext) -> PageResponse:
@@ -188,7 +163,7 @@ async def _download(ctx: PageContext) -> PageResponse:
     stored = await load_period(ctx, session, ctx.query.get("period", ""))
     if not stored.compressed_proof:
         raise Problem("not-found", LocalizedText("the proof could not be built; sign in again"))
-    day = format_date(ctx.department.node.clock.now_ms())
+    day = ctx.translator.format_iso_date(ctx.department.node.clock.now_ms())
     proof = await in_thread(ctx, zlib.decompress, stored.compressed_proof)
     return file_response(proof, "application/json", f"my-data-{day}-period-{stored.number}.json")
 

@@ -1,15 +1,19 @@
 """The pages on which a data subject gives a consent, withdraws it and downloads its proof.
 
     application ──> /my-data/consents/new ──> issuer ──> sign-in callback ──> application
-                      └─ decline ─────────────────────────────────────────────────┘
 
-Agreeing is a sign-in whose nonce commits to the terms (`node.privacy.consents`). It starts only
-from a same-origin form, and `state` and PKCE tie its callback to this browser as for any sign-in.
+Agreeing is a sign-in whose nonce commits to the terms (`node.privacy.consents`). Declining is a
+sign-in too, because it withdraws the person's earlier consents, and a session in this browser may
+be somebody else's. Both start only from a same-origin form, and `state` and PKCE tie the callback
+to this browser as for any sign-in.
+
+The application is told `consent=given` or `consent=declined` only once that is in force, and
+`consent=unknown` otherwise.
 """
 
 import re
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 from urllib.parse import urlencode
 
 import msgspec
@@ -53,6 +57,7 @@ from node.handlers.proofs import wait_until_certified
 from node.handlers.schemas.my_data import AccessLogEntry
 from node.privacy.consents import ConsentEntry
 from node.privacy.document_sync import DocumentGaps
+from node.privacy.id_token import VerifiedSubject
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 
 NEW = f"{HOME}/consents/new"
@@ -84,6 +89,14 @@ class ConsentsSection(NamedTuple):
     entries: list[tuple[ConsentEntry, TermsView]]
     gaps: DocumentGaps
 
+    def has_none_for(self, grant_id: str) -> bool:
+        """Return True if all of the person's consents to a grant are known to have ended."""
+        return not self.gaps.is_recovering and all(
+            entry.status in ("withdrawn", "expired", "replaced")
+            for entry, _ in self.entries
+            if entry.terms.grant_id.hex() == grant_id
+        )
+
     def find_violations(self, accesses: Sequence[AccessLogEntry]) -> dict[int, int]:
         """Return the Unix time of the withdrawal that an access violates, by the access's index."""
         violations = {}
@@ -106,7 +119,7 @@ class ConsentsSection(NamedTuple):
         return violations
 
 
-class _PendingConsent(msgspec.Struct, array_like=True, frozen=True):
+class _Agreement(msgspec.Struct, array_like=True, frozen=True, tag=True):
     """The payload of a sign-in. The rest of the terms may not fit a cookie, and is in the grant."""
 
     grant_id: bytes
@@ -114,6 +127,18 @@ class _PendingConsent(msgspec.Struct, array_like=True, frozen=True):
     consent_id: bytes
     blinding: bytes
     return_to: str
+
+
+class _Refusal(msgspec.Struct, array_like=True, frozen=True, tag=True):
+    """The payload of a sign-in with which a person declines."""
+
+    grant_id: bytes
+    return_to: str
+
+
+_DECISION: msgspec.msgpack.Decoder[_Agreement | _Refusal] = msgspec.msgpack.Decoder(
+    _Agreement | _Refusal
+)
 
 
 def _describe_terms(ctx: PageContext, terms: Sequence[ConsentTerms]) -> list[TermsView]:
@@ -126,25 +151,29 @@ def _describe_terms(ctx: PageContext, terms: Sequence[ConsentTerms]) -> list[Ter
             description = load_description(
                 view, grant.request.provider, grant.request.dataset, ctx.translator
             )
-            fields = list_meanings(description, each.fields)
+            fields = list_meanings(description, each.fields, ctx.translator)
             views.append(TermsView(each, grant, description.title, fields))
     return views
 
 
-# Giving consent
+# Agreeing and declining
 
 
 async def _handle_request(ctx: PageContext) -> PageResponse:
     """Show what a grant asks for, or act on the decision."""
     return_to, decision = parse_return_url(ctx), ctx.form.get("decision")
-    if decision == "decline":  # this leaves no trace
-        if return_to:
-            return _return_to_application(return_to, "declined")
-        return ctx.render("my_data_consent_result.html", result="declined")
-    terms = _build_terms(ctx.department, _parse_id(ctx.query.get("grant", "")))
+    grant_id = _parse_id(ctx.query.get("grant", ""))
+    if decision == "decline":  # even if the grant has changed or is suspended
+        next_url = f"{HOME}?declined={grant_id.hex()}#consents"
+        return await _start_sign_in(ctx, _Refusal(grant_id, return_to), next_url)
+    terms = _build_terms(ctx.department, grant_id)
     has_changed = ctx.submitted and ctx.form.get("version") != str(terms.grant_version)
     if decision == "agree" and not has_changed:
-        return await _start_sign_in(ctx, terms, return_to)
+        agreement = _Agreement(
+            grant_id, terms.grant_version, terms.consent_id, terms.blinding, return_to
+        )
+        nonce = ctx.department.consents.compute_nonce(terms)
+        return await _start_sign_in(ctx, agreement, f"{HOME}#consents", nonce)
     [asked] = await in_thread(ctx, _describe_terms, ctx, [terms])
     issuers = await in_thread(ctx, list_registrations, ctx.department)
     if not issuers:
@@ -155,49 +184,74 @@ async def _handle_request(ctx: PageContext) -> PageResponse:
         asked=asked,
         issuers=issuers,
         has_changed=has_changed,
-        action=_request_url(terms.grant_id, return_to),
+        action=_request_url(grant_id, return_to),
+        return_to=return_to,
     )
 
 
-async def _start_sign_in(ctx: PageContext, terms: ConsentTerms, return_to: str) -> PageResponse:
+async def _start_sign_in(
+    ctx: PageContext, decision: _Agreement | _Refusal, next_url: str, nonce: str = ""
+) -> PageResponse:
     client = get_client(ctx, str(ctx.form.get("issuer", "")))
-    pending = _PendingConsent(
-        terms.grant_id, terms.grant_version, terms.consent_id, terms.blinding, return_to
-    )
+    payload = msgspec.msgpack.encode(decision)
     with citizen_errors():
-        url, state = await client.start_sign_in(
-            f"{HOME}#consents",
-            nonce=ctx.department.consents.compute_nonce(terms),
-            payload=msgspec.msgpack.encode(pending),
-        )
+        url, state = await client.start_sign_in(next_url, nonce=nonce, payload=payload)
     # The policy `form-action 'self'` also forbids an HTTP redirect from a form to another site.
     headers = (client.state_cookie_header(state),)
     return redirect_page(url, headers=headers)
 
 
-async def finish_consent(ctx: PageContext, tokens: TokenResponse) -> PageResponse | None:
-    """Record the consent for which a person has signed in.
+async def record_decision(
+    ctx: PageContext, tokens: TokenResponse, person: VerifiedSubject
+) -> PageResponse | None:
+    """Record the decision for which a person has signed in.
 
     Returns:
         The next page, or None to continue to "My data". A person who returns to an application gets
         no session here, because they would not know that they have to sign out.
     """
-    pending = msgspec.msgpack.decode(tokens.payload, type=_PendingConsent)
-    terms = msgspec.structs.replace(
-        _build_terms(ctx.department, pending.grant_id),
-        consent_id=pending.consent_id,
-        blinding=pending.blinding,
+    decision = _DECISION.decode(tokens.payload)
+    if isinstance(decision, _Agreement):
+        result = await _agree(ctx.department, decision, tokens.id_token)
+    else:
+        result = await _decline(ctx.department, decision.grant_id, person)
+    return_to = decision.return_to
+    if result in ("given", "declined"):
+        return redirect_page(_add_result(return_to, result)) if return_to else None
+    return ctx.render(
+        "my_data_consent_result.html",
+        status=200 if result == "declined-here" else 409,
+        result=result,
+        again_url=_request_url(decision.grant_id, return_to),
+        return_to=return_to and _add_result(return_to, "unknown"),
     )
-    again_url = _request_url(pending.grant_id, pending.return_to)
+
+
+async def _agree(department: DepartmentContext, agreement: _Agreement, id_token: str) -> str:
+    """Give a consent. Return "given", or the code of the error."""
+    terms = msgspec.structs.replace(
+        _build_terms(department, agreement.grant_id),
+        consent_id=agreement.consent_id,
+        blinding=agreement.blinding,
+    )
+    if terms.grant_version != agreement.grant_version:
+        return "version-mismatch"
     try:
-        if terms.grant_version != pending.grant_version:
-            raise ExchangeRefused("version-mismatch", "the grant was amended during the sign-in")
-        await ctx.department.consents.give(terms, tokens.id_token)
+        await department.consents.give(terms, id_token)
     except ExchangeRefused as error:
-        return ctx.render(
-            "my_data_consent_result.html", status=409, result=error.code, again_url=again_url
-        )
-    return _return_to_application(pending.return_to, "given") if pending.return_to else None
+        return error.code
+    return "given"
+
+
+async def _decline(
+    department: DepartmentContext, grant_id: bytes, person: VerifiedSubject
+) -> Literal["declined", "declined-here", "not-withdrawn"]:
+    """Withdraw a person's consents to a grant. "declined-here" leaves other portals' unknown."""
+    try:
+        has_none_left = await department.consents.withdraw_all(person, grant_id)
+    except ExchangeRefused:
+        return "not-withdrawn"
+    return "declined" if has_none_left else "declined-here"
 
 
 def _build_terms(department: DepartmentContext, grant_id: bytes) -> ConsentTerms:
@@ -213,9 +267,8 @@ def _request_url(grant_id: bytes, return_to: str) -> str:
     return f"{NEW}?{urlencode(query)}"
 
 
-def _return_to_application(return_to: str, result: str) -> PageResponse:
-    url = URL(return_to).include_query_params(consent=result)
-    return redirect_page(str(url))
+def _add_result(return_to: str, result: str) -> str:
+    return str(URL(return_to).include_query_params(consent=result))
 
 
 def _parse_id(text: str) -> bytes:
@@ -253,10 +306,11 @@ async def _withdraw(ctx: PageContext) -> PageResponse:
         ctx, "confirm_withdrawal.html", asked=asked, subject_session=session, cancel_url=url
     )
     person = await authenticate_person(ctx.department, session.id_token)
-    try:
-        await ctx.department.consents.withdraw(person, terms.consent_id)
-    except ExchangeRefused:
-        return ctx.render("my_data_consent_result.html", status=503, result="not-withdrawn")
+    # She may have agreed again since the page was shown, so this is not about one consent.
+    result = await _decline(ctx.department, terms.grant_id, person)
+    if result != "declined":
+        status = 200 if result == "declined-here" else 503
+        return ctx.render("my_data_consent_result.html", status=status, result=result)
     return ctx.redirect(url)
 
 

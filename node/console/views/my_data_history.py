@@ -6,7 +6,6 @@ The file stays in the session's memory. The work stops when the session ends.
 import asyncio
 from dataclasses import replace
 
-from ledger.timestamps import format_date
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
 from node.console.subject_sessions import (
     HOME,
@@ -82,7 +81,7 @@ async def _download(ctx: PageContext) -> PageResponse:
     session = await get_tagged_session(ctx)
     if session is None or session.history is None:
         raise Problem("not-found", LocalizedText("your session has expired; sign in again"))
-    day = format_date(ctx.department.node.clock.now_ms())
+    day = ctx.translator.format_iso_date(ctx.department.node.clock.now_ms())
     return file_response(session.history.file, "application/json", f"my-data-{day}.json")
 
 

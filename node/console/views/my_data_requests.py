@@ -10,6 +10,7 @@ Sending a form twice creates one request (`node.privacy.subject_requests`).
 """
 
 from collections.abc import Sequence
+from functools import cache, partial
 from itertools import islice
 from typing import NamedTuple, cast
 from urllib.parse import urlencode
@@ -17,6 +18,7 @@ from urllib.parse import urlencode
 from common.i18n import N_
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
 from contracts.consortium import get_setting
+from contracts.grants import Grant, get_grant
 from contracts.subject_requests import NOTIFIED_KINDS, TEXT_LENGTH_MAX, RequestDraft, RequestKind
 from node.console.confirmation import require_confirmation
 from node.console.field_labels import list_meanings, load_description
@@ -71,7 +73,7 @@ def _load_register(ctx: PageContext, holder: str, name: str) -> Register:
     operations = () if description.service is None else description.service.operations
     fields = [field for each in operations for field in each.response_fields]
     names = [field.name for field in (fields if operations else description.fields)]
-    meanings = {each: list_meanings(description, [each])[0] for each in names}
+    meanings = {each: list_meanings(description, [each], ctx.translator)[0] for each in names}
     return Register(holder, name, description.title, meanings)
 
 
@@ -179,9 +181,29 @@ async def _show_requests(ctx: PageContext) -> PageResponse:
     if session is None:
         return await render_sign_in(ctx, resume=True)
     requests, gaps = await _list_requests(ctx, session)
+    registers = await in_thread(ctx, _load_registers, ctx, requests)
     return ctx.render(
-        "my_data_requests.html", subject_session=session, requests=requests, gaps=gaps
+        "my_data_requests.html",
+        subject_session=session,
+        requests=list(zip(requests, registers, strict=True)),
+        gaps=gaps,
     )
+
+
+def _load_registers(ctx: PageContext, requests: Sequence[SubjectRequest]) -> list[Register | None]:
+    """Return the dataset that each request is about, or None if it names none. Blocks."""
+    load = cache(partial(_load_register, ctx))
+    registers = []
+    for request in requests:
+        name = None if request.content is None else request.content.draft.dataset
+        registers.append(None if name is None else load(request.state.body.addressee, name))
+    return registers
+
+
+def _load_recipient_grants(ctx: PageContext, grant_ids: Sequence[str]) -> dict[str, Grant | None]:
+    """Return grants by their hexadecimal ids. Blocks."""
+    with open_snapshot(ctx.department) as view:
+        return {each: get_grant(view, bytes.fromhex(each)) for each in grant_ids}
 
 
 async def _show_request(ctx: PageContext) -> PageResponse:
@@ -191,19 +213,20 @@ async def _show_request(ctx: PageContext) -> PageResponse:
         return await render_sign_in(ctx, resume=True)
     requests, gaps = await _list_requests(ctx, session)
     own = {each.state.request_id.hex(): each for each in requests}
-    request, register = own.get(ctx.path_params["request_id"]), None
+    request = own.get(ctx.path_params["request_id"])
     if request is None:
         raise explain_unlisted(gaps, LocalizedText("you sent no such request through this portal"))
-    if request.content is not None and (name := request.content.draft.dataset) is not None:
-        holder = request.state.body.addressee
-        register = await in_thread(ctx, _load_register, ctx, holder, name)
+    [register] = await in_thread(ctx, _load_registers, ctx, [request])
     notices = await ctx.department.notices.fetch_status(request.state.request_id, session.id_token)
+    recipients = () if notices is None else notices.recipients or ()
+    grants = await in_thread(ctx, _load_recipient_grants, ctx, [x.grant_id for x in recipients])
     return ctx.render(
         "my_data_request.html",
         subject_session=session,
         request=request,
         register=register,
         notices=notices,
+        grants=grants,
         return_to=return_to,
     )
 

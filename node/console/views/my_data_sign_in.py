@@ -23,7 +23,7 @@ from node.console.subject_sessions import (
     has_valid_csrf_token,
     list_registrations,
 )
-from node.console.views.my_data_consents import finish_consent
+from node.console.views.my_data_consents import record_decision
 from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
@@ -55,7 +55,7 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
     with citizen_errors():
         tokens = await client.handle_callback(ctx.request)
         subject = await my_data.authenticate_person(ctx.department, tokens.id_token)
-    if tokens.payload and (page := await finish_consent(ctx, tokens)):
+    if tokens.payload and (page := await record_decision(ctx, tokens, subject)):
         return replace(page, headers=(client.state_cookie_header(""),))
     name = str(tokens.claims.get("name") or "")[:100]
     session = SubjectSession(

@@ -168,20 +168,19 @@ def test_pages_list_every_field_and_report_searches_and_exports(
             (await pair.consumer.consumer.exchange(request, timeout_s=10.0)).close()
         await publish_index(pair)
         # The sample dataset has too few fields for a page to be tempted to abbreviate them.
-        monkeypatch.setattr(my_data, "list_meanings", lambda _, names: 2 * names)
+        monkeypatch.setattr(my_data, "list_meanings", lambda _, names, language: 2 * names)
         browsers = Browsers(pair, monkeypatch)
         async with browsers.sign_in(ADA) as browser:
             page = (await browser.get("/my-data")).text
             [address] = re.findall('href="(/my-data/access-log/[^"]+)"', page)
-            for text in (page, (await browser.get(address)).text):
-                [listed] = re.findall("(?:Accessed: <em>|your data: <b>)([^<]+)", text)
-                assert listed == ", ".join(2 * fields)
+            assert f"<dd>{', '.join(2 * fields)}</dd>" in (await browser.get(address)).text
         async with browsers.sign_in(CLEO) as browser:
             page = re.sub("<[^>]+>", "", (await browser.get("/my-data")).text)
-            assert "No department looked you up" in page and "all were reported" in page
+            assert page.index("searched once and copied once") < page.index("No department looked")
+            assert "all were reported" in page
             assert re.search("searched the register Residents of .* once", page)
             assert "copied the register Residents" in page
-            assert "Only records where name is at least “A”." in page
+            assert "Only records where full name is at least “A”." in page
         connected = Request({"type": "http"}, asyncio.Queue[Any]().get)
         tracked = await data_tracker.find_usage(
             connected, pair.consumer, TOKEN, id_tokens.token(CLEO), CLEO, ""

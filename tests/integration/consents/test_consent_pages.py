@@ -26,7 +26,10 @@ from integration.consents.portal_browser import (
     open_my_data,
 )
 from node.console.app import Console
+from node.exchange.errors import ExchangeRefused
+from node.privacy import consent_portal
 from node.privacy.consent_lookup import ConsentLookup
+from node.privacy.document_sync import DocumentGaps, DocumentSync
 
 pytestmark = pytest.mark.usefixtures("disable_polling", "fake_issuer")
 
@@ -42,7 +45,8 @@ async def decline_then_agree(browser: httpx2.AsyncClient, url: str) -> None:
         response = await browser.post(forged, data={"decision": "decline"}, headers=SAME_ORIGIN)
         assert response.is_client_error and "url=" not in response.text, other
     declined = await browser.post(url, data={"decision": "decline"}, headers=SAME_ORIGIN)
-    assert next_url(declined) == f"{APP}/pass?consent=declined"
+    returned = await browser.get(callback_url(declined, ADA))
+    assert next_url(returned) == f"{APP}/pass?consent=declined"
 
     form = {"decision": "agree", "version": find(r'name="version" value="(\d+)"', page)}
     forged_form = await browser.post(url, data=form, headers={"Sec-Fetch-Site": "cross-site"})
@@ -84,6 +88,53 @@ async def withdraw_and_prove(browser: httpx2.AsyncClient, pair: Pair) -> None:
     assert (facts["consumer"], facts["description"]) == ("service-desk", "another task")
 
 
+async def decide(browser: httpx2.AsyncClient, url: str, decision: str) -> httpx2.Response:
+    form = {"decision": decision, "version": "1"}
+    return await browser.get(
+        callback_url(await browser.post(url, data=form, headers=SAME_ORIGIN), ADA)
+    )
+
+
+def assert_unknown(page: httpx2.Response, text: str) -> None:
+    assert text in page.text and "url=" not in page.text
+    assert find('id="return" href="([^"]+)"', page) == f"{APP}/pass?consent=unknown"
+
+
+def test_application_is_told_of_a_refusal_only_if_no_consent_can_be_in_force(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def time_out(*_: Any, **__: Any) -> None:
+        raise ExchangeRefused("unknown-outcome", "not certified yet")
+
+    async def find_gaps(_: Any) -> DocumentGaps:
+        return DocumentGaps(is_recovering=True, lost=None)
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        grant_id = await create_grant(pair, legal_basis="dpv:Consent", modes=("lookup",))
+        await pair.consumer.node.read_barrier(timeout_s=10.0)
+        url = f"/my-data/consents/new?grant={grant_id.hex()}&return_to={APP}/pass"
+        pages = httpx2.ASGITransport(Console(pair.consumer))
+        async with httpx2.AsyncClient(transport=pages, base_url=PORTAL) as browser:
+            with monkeypatch.context() as patch:
+                patch.setattr(consent_portal, "get_portal_departments", lambda _: {"registry"})
+                assert_unknown(await decide(browser, url, "decline"), "at another portal")
+            with monkeypatch.context() as patch:
+                patch.setattr(DocumentSync, "find_gaps", find_gaps)
+                assert_unknown(await decide(browser, url, "decline"), "still in force")
+
+            await decide(browser, url, "agree")
+            with monkeypatch.context() as patch:
+                patch.setattr(consent_portal.ConsentPortal, "_certify", time_out)
+                assert_unknown(await decide(browser, url, "decline"), "still in force")
+                assert "In force until" in (await open_my_data(browser, ADA)).text
+                assert_unknown(await decide(browser, url, "agree"), "may still take effect")
+            assert_unknown(await decide(browser, url, "decline"), "still in force")
+            assert "In force until" not in (await open_my_data(browser, ADA)).text
+
+    run(tmp_path, scenario, prepare=configure_portal)
+
+
 def test_consent_is_given_used_withdrawn_and_proven(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,8 +167,8 @@ def test_consent_is_given_used_withdrawn_and_proven(
             assert "redirect" in await apply()
             await publish_index(pair)
             page = (await open_my_data(browser, ADA)).text
-            assert page.count("Asked; nothing was released") == 2 and "violation" not in page
-            assert 'accessed your data <b class="nowrap">once</b>' in page
+            assert page.count("Nothing released") == 2 and "violation" not in page
+            assert page.count("<tr data-receipts") == 3
 
             async def ignore_withdrawal(*_: Any) -> Any:
                 return NO_CONSENTS
@@ -126,6 +177,6 @@ def test_consent_is_given_used_withdrawn_and_proven(
             assert await apply() == {"name": "Ada Example"}
             await publish_index(pair)
             page = (await open_my_data(browser, ADA)).text
-            assert page.count("after your withdrawal") == 1 and "violation" in page
+            assert page.count("After your withdrawal") == 1 and "violation" in page
 
     run(tmp_path, scenario, prepare=configure_portal, settings=EVERY_SECOND)

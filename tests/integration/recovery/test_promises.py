@@ -342,8 +342,10 @@ def new_index(recovery: Recovery) -> None:
 
 
 def get_headline(page: str) -> str:
-    [heading] = re.findall(r"(?s)<h1.*?</h1>", page)
-    return " ".join(re.sub(r"<b [^>]*hidden>.*?</b>|<[^>]+>", " ", heading).lower().split())
+    """Return the visible title with its status, and any statement that there were no accesses."""
+    parts = re.findall(r'(?s)<h1.*?</h1>|<p id="no-accesses">.*?</p>', page)
+    text = re.sub(r"<span [^>]*hidden>.*?</span>|<[^>]+>", " ", " ".join(parts))
+    return " ".join(text.lower().split())
 
 
 @pytest.mark.usefixtures("new_index")
