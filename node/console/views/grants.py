@@ -7,11 +7,11 @@ from urllib.parse import urlencode
 from common.i18n import N_
 from contracts.consortium import get_active_departments
 from contracts.grants import Grant, find_grant_usability_refusal, get_grant, has_ended
-from contracts.vocabularies import get_current_terms
 from node.console import dashboard
 from node.console.cells import CellBuilder, grant_url
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table, is_download, time_cell
+from node.console.views.grant_history import grant_purpose
 from node.errors import LocalizedText
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import PAGE_ROWS_MAX
@@ -61,9 +61,7 @@ def is_lagging(ctx: PageContext) -> bool:
 
 def purpose_cell(ctx: PageContext, grant: Grant) -> Cell:
     """Return a grant's purpose, with a link to its page."""
-    purpose = grant.request.description or ctx.translator.format_term(
-        grant.request.purpose, get_current_terms(ctx.department.node.view())
-    )
+    purpose = grant_purpose(ctx.department.node.view(), ctx.translator, grant.grant_id.hex())
     if grant.emergency is not None:
         purpose = ctx._("Emergency: %(purpose)s", purpose=purpose)
     return Cell(purpose, url=grant_url(ctx, grant.grant_id.hex()))

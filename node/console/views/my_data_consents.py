@@ -129,15 +129,15 @@ class _Agreement(msgspec.Struct, array_like=True, frozen=True, tag=True):
     return_to: str
 
 
-class _Refusal(msgspec.Struct, array_like=True, frozen=True, tag=True):
+class _Decline(msgspec.Struct, array_like=True, frozen=True, tag=True):
     """The payload of a sign-in with which a person declines."""
 
     grant_id: bytes
     return_to: str
 
 
-_DECISION: msgspec.msgpack.Decoder[_Agreement | _Refusal] = msgspec.msgpack.Decoder(
-    _Agreement | _Refusal
+_DECISION: msgspec.msgpack.Decoder[_Agreement | _Decline] = msgspec.msgpack.Decoder(
+    _Agreement | _Decline
 )
 
 
@@ -165,7 +165,7 @@ async def _handle_request(ctx: PageContext) -> PageResponse:
     grant_id = _parse_id(ctx.query.get("grant", ""))
     if decision == "decline":  # even if the grant has changed or is suspended
         next_url = f"{HOME}?declined={grant_id.hex()}#consents"
-        return await _start_sign_in(ctx, _Refusal(grant_id, return_to), next_url)
+        return await _start_sign_in(ctx, _Decline(grant_id, return_to), next_url)
     terms = _build_terms(ctx.department, grant_id)
     has_changed = ctx.submitted and ctx.form.get("version") != str(terms.grant_version)
     if decision == "agree" and not has_changed:
@@ -190,7 +190,7 @@ async def _handle_request(ctx: PageContext) -> PageResponse:
 
 
 async def _start_sign_in(
-    ctx: PageContext, decision: _Agreement | _Refusal, next_url: str, nonce: str = ""
+    ctx: PageContext, decision: _Agreement | _Decline, next_url: str, nonce: str = ""
 ) -> PageResponse:
     client = get_client(ctx, str(ctx.form.get("issuer", "")))
     payload = msgspec.msgpack.encode(decision)
