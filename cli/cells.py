@@ -1,4 +1,4 @@
-"""Converts the values of a result for JSON and for CSV that a spreadsheet opens unchanged."""
+"""Converts the values of a result for JSON and CSV."""
 
 import json
 import math
@@ -7,13 +7,10 @@ from datetime import date
 from numbers import Number
 from typing import Any
 
-from common.csv_text import escape_csv_text
 from ledger.timestamps import format_rfc3339
 
 UNIX_MS_MIN = 10**12
 """Millisecond values from this one (September 2001) up are timestamps; smaller ones durations."""
-
-_EXCEL_INTEGER_MAX = 10**15 - 1
 
 
 def is_timestamp(name: str, value: Any) -> bool:
@@ -69,17 +66,13 @@ def to_json(value: Any) -> Any:
     return value if is_finite or isinstance(value, str | int | None) else str(value)
 
 
-def format_csv_cell(value: Any) -> str:
-    """Format a value, with a leading apostrophe if a spreadsheet would run or alter it."""
+def to_csv(value: Any) -> Any:
+    """Convert a value to a number, a string or None."""
     if isinstance(value, Number):
-        return (
-            f"'{value}"
-            if isinstance(value, int) and abs(value) > _EXCEL_INTEGER_MAX
-            else str(value)
-        )
+        return value
     value = to_json(value)
     if isinstance(value, list) and not any(isinstance(part, dict | list) for part in value):
         value = ", ".join(map(str, value))
     elif isinstance(value, dict | list):
         value = json.dumps(value, ensure_ascii=False)
-    return "" if value is None else escape_csv_text(str(value))
+    return value

@@ -26,11 +26,26 @@ from cli.output import (
 )
 from cli.prompts import Prompter
 from cli.write_options import Writer, write_command
+from common.click_help import SectionedGroup
 from contracts.calendars import DAY_MS
 from contracts.catalogue import SourceField
 
 
-@click.group()
+@click.group(
+    cls=SectionedGroup,
+    sections={
+        "For consumers": ("list", "show", "download-description"),
+        "For providers": (
+            "add",
+            "add-service",
+            "propose",
+            "publish",
+            "change",
+            "declare",
+            "withdraw",
+        ),
+    },
+)
 def dataset() -> None:
     """Browse and manage the dataset catalogue."""
 
@@ -92,7 +107,10 @@ def dataset_list(
 def dataset_show(
     url: str, token: str | None, name: str, offer_path: Path | None, output: Output
 ) -> None:
-    """Show the dataset NAME (publisher/name) with its fields, or a service's operations."""
+    """Show a dataset's fields or a service's operations.
+
+    NAME is publisher/name.
+    """
     parse_dataset_name(name)
     client = connect(url, token)
     value = client.get(f"/v1/datasets/{name}")
@@ -152,9 +170,10 @@ def _operation_row(operation: dict[str, Any]) -> tuple[str, ...]:
     "-o", "--output", "file", type=click.File("wb", atomic=True), default="-", help="File to write."
 )
 def dataset_download_description(url: str, token: str | None, name: str, file: Any) -> None:
-    """Download the OpenAPI or WSDL file of the service NAME (publisher/name).
+    """Download a service's OpenAPI or WSDL file.
 
-    The node fetches it from the provider, and verifies it against the digest on the ledger.
+    NAME is publisher/name. The node fetches the file from the provider, and verifies it against the
+    digest on the ledger.
 
     \b
     concordat dataset download-description registry/persons -o persons.yaml
@@ -190,11 +209,12 @@ def dataset_propose(
     output: Output,
     **options: Any,
 ) -> None:
-    """Draft the description of a dataset from SOURCE, a file or a configured source's dataset.
+    """Draft the description of a dataset.
 
-    For a file on the node's machine, the command suggests its settings, shows sample rows and adds
-    the source to node.toml. With a token, it also makes the node reload its sources. To publish
-    the file as well, use `concordat dataset add` instead.
+    SOURCE is a file or a configured source's dataset. For a file on the node's machine, the command
+    suggests its settings, shows sample rows and adds the source to node.toml. With a token, it also
+    makes the node reload its sources. To publish the file as well, use `concordat dataset add`
+    instead.
 
     \b
     concordat dataset propose residents.csv -o residents.json
@@ -314,10 +334,10 @@ def _offer_options(command: Any) -> Any:
 @dataset.command("publish")
 @_offer_options
 def dataset_publish(writer: Writer, offer: Any, skip_source_check: bool) -> None:
-    """Publish the dataset described by the JSON file OFFER (- for standard input).
+    """Publish a dataset from its description.
 
-    OFFER is the body of `POST /v1/datasets`. The command first samples the source, and writes
-    nothing if the source cannot provide a field.
+    OFFER is a JSON file with the body of `POST /v1/datasets`, or - for standard input. The
+    command first samples the source, and writes nothing if the source cannot provide a field.
 
     \b
     concordat dataset publish residents.json --idempotency-key residents-1
@@ -333,11 +353,11 @@ def dataset_publish(writer: Writer, offer: Any, skip_source_check: bool) -> None
 @dataset.command("change")
 @_offer_options
 def dataset_change(writer: Writer, offer: Any, skip_source_check: bool) -> None:
-    """Update this department's dataset to match the JSON file OFFER.
+    """Update one of this department's datasets.
 
-    Edit the file that `dataset show --save-offer` writes. Fields can be added and their types
-    corrected, but none can be removed. Existing grants remain valid: a consumer that needs a new
-    field must amend its grant.
+    OFFER is a JSON file with the new description. Edit the file that `dataset show --save-offer`
+    writes. Fields can be added and their types corrected, but none can be removed. Existing grants
+    remain valid: a consumer that needs a new field must amend its grant.
 
     \b
     concordat dataset show registry/residents --save-offer residents.json

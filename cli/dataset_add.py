@@ -103,12 +103,13 @@ def dataset_add(
     output: Output,
     **terms: Any,
 ) -> None:
-    """Publish the CSV, Parquet, JSON, XLSX, XLS or ODS file FILE as a dataset.
+    """Publish a file as a dataset.
 
-    Run it on the node's machine, as a user who may edit node.toml, with a steward's token. It
-    previews the file, asks for whatever no option has given, and checks every row. Then it adds
-    the source to node.toml, reloads the node's sources and publishes the description. If it fails
-    or is cancelled, node.toml is left as it was. The file stays where it is.
+    FILE is a CSV, Parquet, JSON, XLSX, XLS or ODS file. Run it on the node's machine, as a user who
+    may edit node.toml, with a steward's token. It previews the file, asks for whatever no option
+    has given, and checks every row. Then it adds the source to node.toml, reloads the node's
+    sources and publishes the description. If it fails or is cancelled, node.toml is left as it was.
+    The file stays where it is.
 
     \b
     concordat dataset add trees.csv

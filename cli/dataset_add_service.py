@@ -70,12 +70,13 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
 def dataset_add_service(
     file: str, url: str, token: str | None, yes: bool, output: Output, **options: Any
 ) -> None:
-    """Publish the REST or SOAP service that the OpenAPI, Swagger or WSDL file FILE describes.
+    """Publish a REST or SOAP service.
 
-    Run it on the node's machine, as a user who may edit node.toml, with a steward's token. It lists
-    the operations, whether they read or write, and where persons appear, and lets you correct
-    that. Then it adds the source to node.toml, reloads the node's sources and publishes the
-    service. The file must stay where it is, because the node serves it.
+    FILE is its description in OpenAPI, Swagger or WSDL. Run it on the node's machine, as a user who
+    may edit node.toml, with a steward's token. It lists the operations, whether they read or write,
+    and where persons appear, and lets you correct that. Then it adds the source to node.toml,
+    reloads the node's sources and publishes the service. The file must stay where it is, because
+    the node serves it.
 
     FILE may be a URL, and may refer to other files in its folder or on its server. The node then
     serves a merged copy, which is saved beside node.toml. An interface that is too large for one
@@ -87,7 +88,8 @@ def dataset_add_service(
     A PATTERN matches an operation's name, its name in the file, or 'METHOD /path'; * is any text.
 
     \b
-    concordat dataset add-service persons.yaml --service-url https://persons.internal/api
+    concordat dataset add-service persons.yaml \\
+        --service-url https://persons.internal/api
     concordat dataset add-service persons.yaml --save-review review.toml
     concordat dataset add-service 'https://persons.internal/soap?wsdl'
     """

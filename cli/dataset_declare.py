@@ -30,14 +30,16 @@ from cli.write_options import Writer, write_command
 def dataset_declare(
     writer: Writer, service: str, patterns: tuple[str, ...], **names: tuple[str, ...]
 ) -> None:
-    """Declare parameters, headers or media types for operations of this department's SERVICE.
+    """Declare more of what an operation accepts.
 
-    They apply to existing grants, and stay when a newer file is published. A declared parameter no
-    longer makes a call count as a search. If a parameter or header is named like the service's
-    identifier, the persons in it are tagged.
+    Adds parameters, headers or media types to operations of this department's SERVICE. They apply
+    to existing grants, and stay when a newer file is published. A declared parameter no longer
+    makes a call count as a search. If a parameter or header is named like the service's identifier,
+    the persons in it are tagged.
 
     \b
-    concordat dataset declare registry/persons --operation 'get_*' --parameter language
+    concordat dataset declare registry/persons --operation 'get_*' \\
+        --parameter language
     """
     from cli import service_source  # imports DuckDB
 

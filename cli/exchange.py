@@ -8,20 +8,32 @@ import click
 from audit.id_prefix import normalize_id
 from cli.client import Client, ReasonOption, connect, node_options
 from cli.lazy_group import LazyCommands
-from cli.output import CommandError, ExitCode, Output, console, output_options, print_table
+from cli.output import (
+    CommandError,
+    ExitCode,
+    Output,
+    console,
+    output_options,
+    print_table,
+    print_wrapped,
+    spell_out_terms,
+)
+from cli.terms import resolve_exchange_purpose
 from cli.write_options import DryRunOption, exit_with_dry_run
+from common.click_help import SectionedGroup
 from contracts.catalogue import INTEGER
 from contracts.refusals import format_count
 from ledger.timestamps import format_time
 
 
 @click.group(
+    cls=SectionedGroup,
     commands=LazyCommands(
         {
             "export": "cli.export:export",
             "import-xroad": "cli.import_xroad:import_xroad",
         }
-    )
+    ),
 )
 def exchange() -> None:
     """Exchange data under grants."""
@@ -30,7 +42,7 @@ def exchange() -> None:
 @exchange.command("get")
 @node_options
 @click.argument("grant_id", type=normalize_id)
-@click.option("--purpose", required=True, help="The grant's purpose, as a vocabulary term.")
+@click.option("--purpose", required=True, help="The grant's purpose, as `grant list` shows it.")
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
@@ -61,12 +73,12 @@ def exchange_get(
     dry_run: bool,
     output: Output,
 ) -> None:
-    """Request data under the grant GRANT_ID, with a certified receipt.
+    """Request data under a grant, with a certified receipt.
 
     \b
-    concordat exchange get $GRANT --purpose dpv:RequestedServiceProvision \\
+    concordat exchange get $GRANT --purpose "Requested service provision" \\
         --case A-17 --where id_number=SYN-000100
-    concordat exchange get $GRANT --purpose dpv:ProvideOfficialStatistics \\
+    concordat exchange get $GRANT --purpose "Provide official statistics" \\
         --case S-3 --query '{"where": {"age": {">=": 18}}, "limit": 10}'
     """
     client = connect(url, token)
@@ -75,7 +87,7 @@ def exchange_get(
         query_body = {"where": _convert_conditions(client, grant_id, query_body["where"])}
     body = {
         "grant_id": grant_id,
-        "purpose": purpose,
+        "purpose": resolve_exchange_purpose(client, grant_id, purpose),
         "case": case,
         "query": query_body,
         "fields": list(names) or None,
@@ -107,12 +119,12 @@ def exchange_get(
 def exchange_find(
     url: str, token: str | None, case: str | None, actor: str | None, reason: str, output: Output
 ) -> None:
-    """List the exchanges that this node requested for the case number CASE, including denied ones.
+    """Find this node's exchanges by case number or actor.
 
-    The ledger contains neither case numbers nor actors, so only the requesting node can search by
-    them. The node returns nothing until this lookup is certified on the ledger. That record
-    contains the reason, but not the case or the actor. Exchanges whose retention has ended are not
-    found, because their case and actor have been destroyed.
+    Denied exchanges are included. The ledger contains neither case numbers nor actors, so only the
+    requesting node can search by them. The node returns nothing until this lookup is certified on
+    the ledger. That record contains the reason, but not the case or the actor. Exchanges whose
+    retention has ended are not found, because their case and actor have been destroyed.
 
     \b
     concordat exchange find A-17 --reason "the applicant objects"
@@ -170,7 +182,8 @@ def _print_exchanges(items: list[dict[str, Any]], case: str | None, actor: str |
     for failure in dict.fromkeys(
         tuple(item["failure"].values()) for item in items if item["failure"]
     ):
-        console.print("{}: {}\n  what to do: {}".format(*failure), markup=False)
+        text = "{}: {}\n  what to do: {}".format(*failure)
+        print_wrapped(spell_out_terms(text, code=failure[0]))
 
 
 def _build_query(where: tuple[str, ...], query: str | None, *, all_rows: bool) -> Any:

@@ -30,7 +30,7 @@ from rich.progress import (
 )
 
 from audit.id_prefix import normalize_id
-from cli.client import TIMEOUT_S, node_options
+from cli.client import TIMEOUT_S, connect, node_options
 from cli.output import (
     CommandError,
     ExitCode,
@@ -40,6 +40,7 @@ from cli.output import (
     error_console,
     format_option,
 )
+from cli.terms import resolve_exchange_purpose
 from common.ca_bundle import load_ca_bundle
 from common.click_types import ExistingFile
 from common.proxy import select_proxy
@@ -67,7 +68,7 @@ STAGE_LABELS = {
     type=click.Path(dir_okay=False, readable=False, path_type=Path),
     help="The file to create or replace, such as residents.parquet or residents.csv.",
 )
-@click.option("--purpose", help="The purpose, as a vocabulary term. Defaults to the grant's.")
+@click.option("--purpose", help="The purpose, as `grant list` shows it. Defaults to the grant's.")
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
@@ -99,19 +100,23 @@ def export(
     genesis: Path | None,
     output: Output,
 ) -> None:
-    """Copy all rows that the grant GRANT_ID covers into a file, under one certified receipt.
+    """Copy all rows that a grant covers into a file.
 
-    The file is one consistent snapshot of the source. It appears only once it is complete and
-    verified; after an error, an existing file is unchanged. A broken download is resumed.
+    One certified receipt covers the whole export. The file is one consistent snapshot of the
+    source. It appears only once it is complete and verified; after an error, an existing file is
+    unchanged. A broken download is resumed.
 
     \b
-    concordat exchange export $GRANT -o residents.parquet --case N-1 --genesis genesis.json
+    concordat exchange export $GRANT -o residents.parquet --case N-1 \\
+        --genesis genesis.json
     concordat exchange export $GRANT -o changes.csv --case N-2 --since 2027-01-31
     """
     if file_format is None and path.suffix.lower().removeprefix(".") not in FORMATS:
         raise click.UsageError(f"{path} does not end in .parquet or .csv: specify --file-format")
     if not grant_id:
         raise click.UsageError("GRANT_ID is empty: is a shell variable unset?")
+    if purpose:
+        purpose = resolve_exchange_purpose(connect(url, token), grant_id, purpose)
     with _connect(url, token, genesis) as client, _progress_bar() as progress:
         result = client.export(
             grant_id,

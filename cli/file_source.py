@@ -263,7 +263,6 @@ def _print_preview(plan: FileSourcePlan, skipped: Sequence[str]) -> None:
             (field["name"], field["title"], field["type"], *(_shorten(row[i]) for row in rows))
             for i, field in enumerate(drafted)
         ],
-        has_ids=False,
     )
 
 

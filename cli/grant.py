@@ -32,11 +32,14 @@ from cli.output import (
     print_summary,
     print_table,
 )
+from cli.terms import resolve_term
 from cli.write_options import Writer, write_command
+from common.click_help import SectionedGroup
 from contracts.access_modes import ALL_MODES
 from contracts.calendars import DAY_MS
 from contracts.row_filters import InvalidRowFilter, parse_row_condition
 from contracts.services import get_operation_name
+from contracts.vocabularies import term_title
 from ledger.timestamps import format_time
 
 VersionOption = click.option(
@@ -105,13 +108,13 @@ def request_options(
         click.option(
             "--purpose",
             required=True,
-            help="A vocabulary term, such as dpv:ServiceProvision.",
+            help='A purpose from the vocabulary, such as "Service provision".',
         ),
         click.option("--description", default="", help="Free-text description of the purpose."),
         click.option(
             "--legal-basis",
             required=True,
-            help="A vocabulary term, such as dpv:LegalObligation.",
+            help='A legal basis from the vocabulary, such as "Legal obligation".',
         ),
         click.option(
             "--application",
@@ -204,7 +207,8 @@ def _describe_use(client: Client, details: dict[str, Any]) -> str:
         return f"gets data through the gateway of {details['provider']}"
     if dataset["service"]:
         return f"calls the service at /v1/services/{name} on its own node"
-    command = f"concordat exchange get {details['grant_id'][:16]} --purpose {details['purpose']}"
+    purpose = term_title(details["purpose"])
+    command = f'concordat exchange get {details["grant_id"][:16]} --purpose "{purpose}"'
     query = "--all" if details["modes"] == ["export"] else "--where FIELD=VALUE"
     return f"gets data: {command} --case CASE {query}"
 
@@ -217,9 +221,29 @@ def _has_policy(client: Client, details: dict[str, Any]) -> bool:
     return True
 
 
-@click.group()
+@click.group(
+    cls=SectionedGroup,
+    sections={
+        "For every steward": ("list", "show", "history"),
+        "For consumers": ("request", "answer", "retract", "amend", "widen", "withdraw"),
+        "For providers and co-approvers": (
+            "accept",
+            "ask",
+            "approve",
+            "refuse",
+            "defer",
+            "suspend",
+            "resume",
+            "revoke",
+        ),
+        "For consumers and providers": ("hold", "release-hold"),
+    },
+)
 def grant() -> None:
-    """Manage grants, which define who may read which data for which purpose."""
+    """Request, decide and end access to data.
+
+    A grant defines who may read which data for which purpose.
+    """
 
 
 @grant.command("list")
@@ -250,7 +274,7 @@ def grant_list(url: str, token: str | None, output: Output, **filters: Any) -> N
             item["consumer"],
             format_status(item),
             format_next_action(item["next_action"]),
-            item["purpose"],
+            term_title(item["purpose"]),
             ", ".join(item["modes"]) + (" (filtered)" if item["row_filter"] else ""),
             item["exchanges"],
             item["denied"],
@@ -290,14 +314,16 @@ def grant_request(
     dataset_name: str,
     **options: Any,
 ) -> None:
-    """Request a grant. The response's record id is the grant id.
+    """Request a grant.
+
+    The response's record id is the grant id.
 
     \b
     concordat grant request civil-affairs/residents --field name \\
-        --purpose dpv:RequestedServiceProvision --description "social housing" \\
-        --legal-basis dpv:LegalObligation --legal-reference "Housing Act §4"
+        --purpose "Requested service provision" --description "social housing" \\
+        --legal-basis "Legal obligation" --legal-reference "Housing Act §4"
     """
-    body = _build_request_body(dataset_name, options)
+    body = _build_request_body(writer.client, dataset_name, options)
     _submit(writer, "/v1/grants", body)
 
 
@@ -314,17 +340,17 @@ def grant_amend(
     all_rows: bool,
     **options: Any,
 ) -> None:
-    """Request an amendment or renewal of a grant, as the consumer.
+    """Request an amendment or a renewal, as the consumer.
 
     Without --mode and --where, the access modes and the row filter stay as they are. Limits are not
     kept: repeat those that the new version should have.
 
     \b
     concordat grant amend $GRANT civil-affairs/residents --field name \\
-        --purpose dpv:RequestedServiceProvision \\
-        --legal-basis dpv:LegalObligation --days 730
+        --purpose "Requested service provision" \\
+        --legal-basis "Legal obligation" --days 730
     """
-    body = _build_request_body(dataset_name, options)
+    body = _build_request_body(writer.client, dataset_name, options)
     if all_rows:
         if options["row_filter"]:
             raise click.UsageError("--all-rows and --where are mutually exclusive")
@@ -340,7 +366,10 @@ def grant_amend(
 def grant_widen(
     writer: Writer, grant_id: str, names: tuple[str, ...], modes: tuple[str, ...]
 ) -> None:
-    """Request an amendment that only adds fields or modes, as the consumer."""
+    """Request more fields or modes, as the consumer.
+
+    All other terms of the grant stay as they are.
+    """
     if not (names or modes):
         raise click.UsageError("give at least one --field or --mode")
     current = writer.client.get(f"/v1/grants/{grant_id}")
@@ -419,7 +448,7 @@ def grant_approve(
     version: int | None,
     **limits: Any,
 ) -> None:
-    """Approve a request in full or in part, as the provider or a co-approver.
+    """Approve a request in full or in part.
 
     Terms that no option restricts are approved as requested. The grant allows only what every
     approver allows.
@@ -455,7 +484,7 @@ def grant_approve(
 @click.option("--reason", required=True, help="The reason; visible to all members.")
 @write_command
 def grant_defer(writer: Writer, grant_id: str, until_ms: int, reason: str) -> None:
-    """Change when data subjects can first see the exchanges of a deferred grant.
+    """Change when data subjects see a deferred grant's exchanges.
 
     The provider and the co-approvers can do this until that time has passed.
     """
@@ -531,12 +560,12 @@ grant.add_command(
 grant.add_command(_build_reply_command("retract", "Retract an undecided request, as the consumer."))
 grant.add_command(
     _build_decision_command(
-        "suspend", "Suspend a grant: no data is released under it until `resume`."
+        "suspend", "Suspend a grant, so that it releases no data until `resume`."
     )
 )
 grant.add_command(
     _build_decision_command(
-        "resume", "Lift this department's suspension of a grant. Other suspensions remain."
+        "resume", "Lift this department's suspension of a grant.\n\nOther suspensions remain."
     )
 )
 grant.add_command(
@@ -546,20 +575,21 @@ grant.add_command(
 )
 grant.add_command(_build_decision_command("withdraw", "Give up a grant, as the consumer."))
 grant.add_command(
-    _build_decision_command(
-        "hold", "Place a legal hold, as the provider or the consumer: no receipt expires under it."
-    )
+    _build_decision_command("hold", "Place a legal hold, so that no receipt of a grant expires.")
 )
 grant.add_command(
     _build_decision_command(
-        "release-hold", "Release this department's legal hold. What is due is then destroyed."
+        "release-hold", "Release this department's legal hold.\n\nWhat is due is then destroyed."
     )
 )
 
 
-@click.group()
+@click.group(cls=SectionedGroup)
 def emergency() -> None:
-    """Manage emergency grants, which two people activate and which are reviewed afterwards."""
+    """Declare, confirm and review emergencies.
+
+    Two people activate an emergency grant, and it is reviewed afterwards.
+    """
 
 
 @emergency.command("declare")
@@ -575,15 +605,16 @@ def emergency_declare(
     situation: str,
     **options: Any,
 ) -> None:
-    """Declare an emergency, as the consumer. The record id is the grant id.
+    """Declare an emergency, as the consumer.
 
-    By default the grant lasts one day, or --hours if given, and allows as many exchanges as the
-    ledger's settings permit. For personal data, every query must identify its subjects.
+    The record id is the grant id. By default the grant lasts one day, or --hours if given, and
+    allows as many exchanges as the ledger's settings permit. For personal data, every query must
+    identify its subjects.
 
     \b
     concordat emergency declare health/patients \\
         --situation "the river floods the old town" --field name \\
-        --purpose dpv:PublicBenefit --legal-basis dpv:VitalInterest --days 1 \\
+        --purpose "Public benefit" --legal-basis "Vital interest" --days 1 \\
         --exchanges-max 200
     """
     source = click.get_current_context().get_parameter_source("days")
@@ -592,7 +623,7 @@ def emergency_declare(
     if not options["exchanges_max"]:
         settings = writer.client.get("/v1/consortium")["settings"]
         options["exchanges_max"] = settings["emergency-exchanges-max"]
-    body = _build_request_body(dataset_name, options) | {"situation": situation}
+    body = _build_request_body(writer.client, dataset_name, options) | {"situation": situation}
     _submit(writer, "/v1/emergencies", body)
 
 
@@ -620,9 +651,10 @@ def emergency_review(
     verdict: str,
     findings: str,
 ) -> None:
-    """Record whether an emergency was justified, as a co-approver or, without one, the provider.
+    """Record whether an emergency was justified.
 
-    Once the review is overdue, any other department can submit it. The grant then ends.
+    A co-approver reviews it or, without one, the provider. Once the review is overdue, any other
+    department can submit it. The grant then ends.
 
     \b
     concordat emergency review $GRANT --verdict justified \\
@@ -654,10 +686,12 @@ def emergency_list(url: str, token: str | None, output: Output) -> None:
     output.result(items, lambda: print_table("emergencies", columns, rows))
 
 
-def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str, Any]:
+def _build_request_body(
+    client: Client, dataset_name: str, options: dict[str, Any]
+) -> dict[str, Any]:
     """Build a grant request body from the values of `request_options`."""
     provider, name = parse_dataset_name(dataset_name)
-    plain_keys = ("purpose", "description", "legal_basis", "legal_reference", "onward")
+    plain_keys = ("description", "legal_reference", "onward")
     limit_keys = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max")
     disclosure: dict[str, Any] = {}
     if options["applications"] and options["no_applications"]:
@@ -673,6 +707,8 @@ def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str,
         "provider": provider,
         "dataset": name,
         "fields": list(options["names"]),
+        "purpose": resolve_term(client, "purpose", options["purpose"]),
+        "legal_basis": resolve_term(client, "legal basis", options["legal_basis"]),
         "modes": list(options["modes"]) or None,
         "row_filter": options["row_filter"] or None,
         "applications": list(options["applications"])

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from audit.proofs.certified_view import format_term
-from cli.output import ROUNDING_NOTE, console, format_value, print_summary
+from cli.output import ROUNDING_NOTE, format_value, print_summary, print_wrapped
 from contracts.calendars import DAY_MS
 from contracts.refusals import format_count
 from contracts.row_filters import RowFilter, format_row_filter
@@ -41,9 +41,9 @@ def print_grant(details: dict[str, Any]) -> None:
     """Print the output of `grant show`."""
     print_summary(f"grant {details['grant_id']}", _summarize_grant(details))
     if details["exchanges"]:
-        console.print(f"Rows and bytes are upper bounds. {ROUNDING_NOTE}")
+        print_wrapped(f"Rows and bytes are upper bounds. {ROUNDING_NOTE}")
         if details["limits"]["rows_max"] or details["limits"]["size_bytes_max"]:
-            console.print("Only the exact amounts count against the limits.")
+            print_wrapped("Only the exact amounts count against the limits.")
 
 
 def _format_availability(details: dict[str, Any]) -> str:

@@ -45,12 +45,13 @@ def import_xroad(
     token: str | None,
     output: Output,
 ) -> None:
-    """Import X-Road operational-monitoring records from FILES into the ledger.
+    """Import X-Road monitoring records into the ledger.
 
-    FILES contain JSON: a list of records, an object with `records`, an object with `data` and
-    `columns` (X-Road's open data), or concatenated objects. The command pairs the client's and the
-    producer's records by message id, client and service, imports this department's side, and
-    reports why it skipped any record. The import is idempotent.
+    FILES contain operational-monitoring records. FILES contain JSON: a list of records, an object
+    with `records`, an object with `data` and `columns` (X-Road's open data), or concatenated
+    objects. The command pairs the client's and the producer's records by message id, client and
+    service, imports this department's side, and reports why it skipped any record. The import is
+    idempotent.
 
     X-Road's records name no data subjects. Add their identifiers to the producer's records as
     `subjects`; otherwise an exchange of personal data counts as a search. An entry of the grants
@@ -58,7 +59,8 @@ def import_xroad(
     the role `reporter`, and the datasets must be published with external delivery.
 
     \b
-    concordat exchange import-xroad monitoring.json --side producer --grants grants.json
+    concordat exchange import-xroad monitoring.json --side producer \\
+        --grants grants.json
     """
     client = connect(url, token)
     result = convert_records(_read_records(files), side=side, grants=_read_grants(grants_file))

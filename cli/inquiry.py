@@ -8,10 +8,11 @@ from audit.id_prefix import normalize_id
 from cli.client import connect, node_options
 from cli.output import Output, TimestampType, console, output_options, print_table
 from cli.write_options import Writer, write_command
+from common.click_help import SectionedGroup
 from ledger.timestamps import format_time
 
 
-@click.group()
+@click.group(cls=SectionedGroup)
 def inquiry() -> None:
     """Open and reply to inquiries about anomalous use of data."""
 

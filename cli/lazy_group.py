@@ -4,13 +4,15 @@ import io
 import signal
 import sys
 from collections import UserDict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import pairwise, takewhile
 from pkgutil import resolve_name
 from typing import Any
 
 import click
+
+from common.click_help import SectionedGroup
 
 
 class LazyCommands(UserDict[str, Any]):
@@ -21,23 +23,7 @@ class LazyCommands(UserDict[str, Any]):
         return resolve_name(command) if isinstance(command, str) else command
 
 
-class SectionedGroup(click.Group):
-    """A group whose help lists its commands in sections, without importing them."""
-
-    def __init__(self, *, sections: Mapping[str, Mapping[str, str]], **options: Any) -> None:
-        """`sections` maps each heading to the names and summaries of its commands."""
-        super().__init__(**options)
-        self.sections = sections
-
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the sections, with their summaries aligned."""
-        width = max(map(len, self.commands))
-        for heading, summaries in self.sections.items():
-            with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), text) for name, text in summaries.items()])
-
-
-class ErrorHandlingGroup(click.Group):
+class ErrorHandlingGroup(SectionedGroup):
     """A group that reports errors with a remedy and an exit code, as JSON if that was asked for."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -6,46 +6,46 @@ from types import FrameType
 
 import click
 
-from cli.lazy_group import ErrorHandlingGroup, LazyCommands, SectionedGroup
+from cli.lazy_group import ErrorHandlingGroup, LazyCommands
+from common.click_help import SectionedGroup
 
-EXIT_CODES_HELP = """\b
-Exit codes:
-  0  valid: the command succeeded and found nothing wrong
-  1  finding: a ledger or proof is invalid, or another check failed
-  2  usage error
-  3  could not run: an unreachable node, a refused request, an unreadable file
-  4  unconfirmed: correctly signed, but possibly with former voters' keys
-"""
+EXIT_CODES = {
+    "0": "valid: the command succeeded and found nothing wrong",
+    "1": "finding: a ledger or proof is invalid, or another check failed",
+    "2": "usage error",
+    "3": "could not run: an unreachable node, a refused request, an unreadable file",
+    "4": "unconfirmed: correctly signed, but possibly with former voters' keys",
+}
 
-AUDIT_SECTIONS = {
-    "Mirror": {
-        "sync": "Update a verified local copy of the ledger.",
-        "watch": "Monitor several nodes and report new findings.",
-    },
-    "Questions": {
-        "query": "Run a named query, such as who read a dataset.",
-        "sql": "Run SQL on the mirror's tables.",
-        "subject": "List every access to one person's data.",
-        "graph": "Show who shares data with whom.",
-        "report": "Write a report as HTML and XLSX.",
-        "findings": "List or acknowledge findings.",
-    },
-    "Evidence": {
-        "prove": "Write a proof or an evidence bundle.",
-        "check": "Verify a proof or an evidence bundle.",
-        "verify": "Verify a whole ledger.",
-        "compare": "Compare ledgers, and name who signed a fork.",
-    },
-    "Transfer": {
-        "openings": "Fetch a provider's openings into the mirror.",
-        "export": "Export the ledger as tiles, or its tables as Parquet.",
-    },
+AUDIT_SUMMARIES = {
+    "check": "Verify a proof or an evidence bundle.",
+    "compare": "Compare ledgers, and name who signed a fork.",
+    "export": "Export the ledger as tiles, or its tables as Parquet.",
+    "findings": "List or acknowledge findings.",
+    "graph": "Show who shares data with whom.",
+    "openings": "Fetch a provider's openings into the mirror.",
+    "prove": "Write a proof or an evidence bundle.",
+    "query": "Run a named query, such as who read a dataset.",
+    "report": "Write a report as HTML and XLSX.",
+    "sql": "Run SQL on the mirror's tables.",
+    "subject": "List every access to one person's data.",
+    "sync": "Update a verified local copy of the ledger.",
+    "verify": "Verify a whole ledger.",
+    "watch": "Monitor several nodes and report new findings.",
 }
 
 
 @click.group(
     cls=ErrorHandlingGroup,
-    epilog=EXIT_CODES_HELP,
+    sections={
+        "For stewards": ("dataset", "grant", "policy", "emergency", "notice"),
+        "For application developers": ("exchange", "write"),
+        "For data protection officers": ("subject-request",),
+        "For auditors": ("audit", "inquiry"),
+        "For delegates": ("consortium",),
+        "For operators (see also concordat-node)": ("node",),
+    },
+    lists={"Exit codes": EXIT_CODES},
     context_settings={"help_option_names": ["-h", "--help"]},
     commands=LazyCommands(
         {
@@ -83,8 +83,13 @@ def _exit_on_signal(signal_number: int, _: FrameType | None) -> None:
 
 @main.group(
     cls=SectionedGroup,
-    sections=AUDIT_SECTIONS,
-    epilog=EXIT_CODES_HELP,
+    sections={
+        "For auditors: keep a mirror of the ledger": ("sync", "openings", "watch", "findings"),
+        "For auditors: query the mirror": ("report", "query", "subject", "graph", "sql", "export"),
+        "For anyone who needs evidence": ("prove", "check", "verify", "compare"),
+    },
+    summaries=AUDIT_SUMMARIES,
+    lists={"Exit codes": EXIT_CODES},
     commands=LazyCommands(
         {
             "check": "cli.audit.check:check",
@@ -105,10 +110,16 @@ def _exit_on_signal(signal_number: int, _: FrameType | None) -> None:
     ),
 )
 def audit() -> None:
-    """Verify and query ledgers and proofs without trusting any node."""
+    """Verify and query ledgers without trusting any node."""
 
 
 @main.group(
+    cls=SectionedGroup,
+    sections={
+        "For founders": ("enrolment", "assemble", "show", "sign", "merge"),
+        "For delegates": ("status", "propose", "vote", "withdraw", "publish"),
+        "For holders of a department's keys": ("add-key", "revoke-key", "recover-key"),
+    },
     commands=LazyCommands(
         {
             "add-key": "cli.consortium.proposals:add_key",
@@ -125,7 +136,7 @@ def audit() -> None:
             "vote": "cli.consortium.proposals:vote",
             "withdraw": "cli.consortium.proposals:withdraw",
         }
-    )
+    ),
 )
 def consortium() -> None:
     """Found and govern a consortium."""

@@ -5,10 +5,11 @@ from typing import Any
 import click
 
 from cli.client import connect, node_options
-from cli.output import Output, console, output_options, print_fields, print_table
+from cli.output import Output, console, output_options, print_fields, print_labelled, print_table
+from common.click_help import SectionedGroup
 
 
-@click.group()
+@click.group(cls=SectionedGroup)
 def node() -> None:
     """Inspect a node."""
 
@@ -40,6 +41,9 @@ def _print_status(url: str, status: dict[str, Any]) -> None:
         ],
     )
     for check in checks:
-        console.print(f"{check['state']:8} {check['name']:12} {check['text']}", markup=False)
-        if check["remedy"]:
-            console.print(f"{'':8} {'what to do:':12} {check['remedy']}", markup=False)
+        print_labelled(f"{check['state']:8} {check['name']:12} ", check["text"])
+        label = f"{'':8} {'what to do:':12} "
+        if check["remedy"].endswith(";"):  # a line break could change the SQL statement
+            console.print(label + check["remedy"])
+        elif check["remedy"]:
+            print_labelled(label, check["remedy"])

@@ -4,12 +4,13 @@ import click
 
 from cli.client import connect, node_options
 from cli.output import Output, console, output_options, print_table
+from common.click_help import SectionedGroup
 from ledger.timestamps import format_time
 
 
-@click.group()
+@click.group(cls=SectionedGroup)
 def notice() -> None:
-    """List and confirm notices that received data was corrected."""
+    """List and confirm notices of corrected data."""
 
 
 @notice.command("list")
@@ -17,7 +18,10 @@ def notice() -> None:
 @click.option("--unconfirmed", is_flag=True, help="Only notices that are not confirmed yet.")
 @output_options
 def notice_list(url: str, token: str | None, unconfirmed: bool, output: Output) -> None:
-    """List notices, oldest first. Access to the identifiers in them is logged on the ledger."""
+    """List notices, oldest first.
+
+    Access to the identifiers in them is logged on the ledger.
+    """
     items = list(connect(url, token).pages("/v1/notices", unconfirmed=unconfirmed))
     columns = ("notice", "dataset", "kind", "person", "fields", "cases", "confirmed")
     rows = [
@@ -39,6 +43,9 @@ def notice_list(url: str, token: str | None, unconfirmed: bool, output: Output) 
 @node_options
 @output_options
 def notice_confirm(notice_id: str, url: str, token: str | None, output: Output) -> None:
-    """Confirm that this department has acted on a notice. The person sees the confirmation."""
+    """Confirm that this department has acted on a notice.
+
+    The person sees the confirmation.
+    """
     result = connect(url, token).post(f"/v1/notices/{notice_id}/confirm")
     output.result(result, lambda: console.print(f"confirmed {format_time(result['confirmed_ms'])}"))

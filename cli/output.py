@@ -1,6 +1,5 @@
 """Command output: the --format and --output options, tables, errors and exit codes."""
 
-import csv
 import io
 import json
 import re
@@ -11,6 +10,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, redi
 from datetime import UTC, datetime
 from enum import IntEnum
 from functools import wraps
+from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -18,21 +18,15 @@ import click
 from rich.cells import cell_len
 from rich.console import Console
 from rich.progress import Progress
-from rich.table import Table
 from rich.text import Text
 
-from cli.cells import flatten, format_csv_cell, format_times, is_timestamp, to_json
+from cli.cells import flatten, format_times, is_timestamp, to_csv, to_json
 from cli.files import open_output_file
+from common import terminal
+from common.csv_text import format_csv_row
 from contracts.refusals import escape_control_characters
+from contracts.vocabularies import term_title
 from ledger.timestamps import format_time
-
-WIDTH_MAX = 1_000
-"""Maximum table width in characters when the output is not a terminal."""
-
-COLUMN_WIDTH_MIN = 12
-"""Minimum column width in characters on a terminal, unless the content is shorter."""
-
-ID_PATTERN = re.compile("[0-9a-f]{16}")
 
 PROGRESS_INTERVAL_S = 10
 """Time between progress lines when standard error is not a terminal."""
@@ -49,15 +43,21 @@ class SafeConsole(Console):
 
 
 console = SafeConsole(highlight=False, markup=False, emoji=False, soft_wrap=True)
-_wide_console = SafeConsole(
-    highlight=False, markup=False, emoji=False, width=WIDTH_MAX, color_system=None
-)
 error_console = SafeConsole(stderr=True, highlight=False, markup=False, emoji=False, soft_wrap=True)
 
 
 def collapse_whitespace(text: str) -> str:
     """Collapse whitespace, so that an untrusted string cannot add lines to the output."""
     return " ".join(text.split())
+
+
+def spell_out_terms(text: str, *, code: str) -> str:
+    """Replace the vocabulary terms in the text of a node's error with their words."""
+    if code not in ("purpose-mismatch", "legal-basis-mismatch", "consent-not-applicable"):
+        return text
+    return re.sub(
+        r"\b[a-z][a-z0-9-]*:[A-Za-z][\w-]*", lambda term: f'"{term_title(term[0])}"', text
+    )
 
 
 class ExitCode(IntEnum):
@@ -93,7 +93,8 @@ class CommandError(click.ClickException):
 
     def show(self, file: Any = None) -> None:
         """Print the error and its remedy to standard error."""
-        error_console.print(f"error: {self.message}\n  what to do: {self.remedy}", markup=False)
+        text = f"error: {self.message}\n  what to do: {self.remedy}"
+        error_console.print(spell_out_terms(text, code=self.code))
 
 
 class Output:
@@ -182,7 +183,7 @@ class Output:
         """Print a line below the result, or to standard error if the result is JSON or CSV."""
         if self.is_table:
             with self._redirect():
-                console.print(text)
+                print_wrapped(text)
         else:
             error_console.print(text)
 
@@ -198,13 +199,12 @@ class Output:
         with self._open() as stream:
             # Without a byte order mark, Excel assumes a legacy encoding.
             stream.write("\N{BYTE ORDER MARK}")
-            writer = csv.writer(stream)
-            if columns:
-                writer.writerow(map(format_csv_cell, columns))
             is_terminal = stream.isatty()
-            for row in rows:
-                cells = map(format_csv_cell, row)
-                writer.writerow(map(escape_control_characters, cells) if is_terminal else cells)
+            for row in chain([columns] if columns else [], rows):
+                line = format_csv_row(map(to_csv, row))
+                if is_terminal:
+                    line = escape_control_characters(line.removesuffix("\r\n")) + "\r\n"
+                stream.write(line)
 
     @contextmanager
     def _open(self) -> Iterator[io.TextIOWrapper]:
@@ -330,84 +330,31 @@ def print_rounding_note(names: Iterable[str]) -> None:
     """Print a note on rounding if any of these columns can exceed the amount actually sent."""
     rounded = [name for name in names if name in ROUNDED_FIELDS]
     if rounded:
-        console.print(f"{' and '.join(rounded)}: upper bounds. {ROUNDING_NOTE}", markup=False)
+        print_wrapped(f"{' and '.join(rounded)}: upper bounds. {ROUNDING_NOTE}")
 
 
-def print_table(
-    title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]], *, has_ids: bool = True
-) -> None:
-    """Print a table, at its natural width if the output is not a terminal.
-
-    Ids and dataset names are never wrapped, so that they can be copied. If the terminal is too
-    narrow, the last columns without ids are dropped and listed below the table. Cells are untrusted
-    and never parsed as markup.
-
-    Args:
-        has_ids: False for a source's data, in which a long number only resembles an id.
-    """
-    output = console if console.is_terminal else _wide_console
-    cells = [[escape_control_characters(format_value(value)) for value in row] for row in rows]
-    by_column = [
-        [escape_control_characters(name), *(row[index] for row in cells)]
-        for index, name in enumerate(columns)
-    ]
-    id_widths = [
-        max(map(cell_len if name == "dataset" else _id_width, column))
-        for name, column in zip(columns, by_column, strict=True)
-    ]
-    natural_widths = [max(map(cell_len, column)) for column in by_column]
-    visible = list(range(len(columns)))
-    is_narrow = has_ids and any(id_widths) and _table_width(natural_widths) > output.width
-    if is_narrow:
-        minimum_widths = [
-            id_widths[index] or min(COLUMN_WIDTH_MIN, natural_widths[index]) for index in visible
-        ]
-        for index in reversed(range(len(columns))):
-            if (
-                not id_widths[index]
-                and _table_width([minimum_widths[other] for other in visible]) > output.width
-            ):
-                visible.remove(index)
-    rich_table = Table(
-        title=Text(escape_control_characters(title), style="table.title"), title_justify="left"
-    )
-    for index in visible:
-        width = (id_widths[index] or None) if is_narrow else None
-        rich_table.add_column(Text(by_column[index][0]), overflow="fold", width=width)
-    for row in cells:
-        rich_table.add_row(*(Text(row[index]) for index in visible))
-    output.print(rich_table)
-    if len(visible) < len(columns):
-        missing = ", ".join(
-            name for index, (name, *_) in enumerate(by_column) if index not in visible
-        )
-        output.print(
-            f"hidden columns: {missing}. Widen the window or use --format csv.", markup=False
-        )
+def print_wrapped(text: str) -> None:
+    """Print text that belongs to a table, within the same width."""
+    width = terminal.get_width()
+    for line in escape_control_characters(text, preserve="\n").split("\n"):
+        console.print("\n".join(terminal.wrap(line, width)))
 
 
-def _id_width(text: str) -> int:
-    """Return the width of the longest word that contains an id, or 0 if there is none."""
-    return max((cell_len(word) for word in text.split() if ID_PATTERN.search(word)), default=0)
+def print_labelled(label: str, text: str) -> None:
+    """Print text to the right of a padded label, within the terminal's width."""
+    label, text = escape_control_characters(label), escape_control_characters(text)
+    console.print(terminal.format_labelled(label, text, terminal.get_width()))
 
 
-def _table_width(columns: Sequence[int]) -> int:
-    """Return the width of a table with these column widths, including borders."""
-    return sum(columns) + 3 * len(columns) + 1
+def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:
+    """Print a table of JSON values, within the terminal's width."""
+    terminal.print_table(title, columns, [list(map(format_value, row)) for row in rows])
 
 
 def print_fields(title: str, values: Mapping[str, Any]) -> None:
-    """Print one object as a two-column table, or as plain lines if its ids would not fit."""
-    values = dict(_format_field(*item) for item in values.items())
-    id_width = max((_id_width(format_value(value)) for value in values.values()), default=0)
-    name_width = max(map(cell_len, ("field", *values)))
-    if id_width and console.is_terminal and _table_width([name_width, id_width]) > console.width:
-        console.print(Text(escape_control_characters(title), style="table.title"))
-        for name, value in values.items():
-            text = escape_control_characters(format_value(value))
-            console.print(Text(f"{escape_control_characters(name)}: {text}"))
-        return
-    print_table(title, ("field", "value"), list(values.items()))
+    """Print one JSON object as labelled lines."""
+    fields = (_format_field(*item) for item in values.items())
+    print_summary(title, {name: format_value(value) or "none" for name, value in fields})
 
 
 def print_summary(title: str, values: Mapping[str, str | Sequence[str] | None]) -> None:
@@ -417,12 +364,12 @@ def print_summary(title: str, values: Mapping[str, str | Sequence[str] | None]) 
         for label, value in values.items()
         if value
     }
-    width = max(map(len, lines), default=0) + 1
-    console.print(collapse_whitespace(title))
+    width = max(map(cell_len, lines), default=0) + 1
+    print_wrapped(collapse_whitespace(title))
     for label, items in lines.items():
         for index, item in enumerate(items):
-            prefix = "" if index else f"{label}:"
-            console.print(f"  {prefix:{width}} {collapse_whitespace(item)}")
+            prefix = terminal.pad("" if index else f"{label}:", width)
+            print_labelled(f"  {prefix} ", collapse_whitespace(item))
 
 
 def format_value(value: Any) -> str:

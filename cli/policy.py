@@ -7,12 +7,14 @@ import click
 from cli.client import connect, node_options, parse_dataset_name
 from cli.output import CommandError, Output, console, output_options, print_table
 from cli.write_options import Writer, write_command
+from common.click_help import SectionedGroup
+from contracts.vocabularies import term_title
 from ledger.text_files import normalize_text
 
 
-@click.group()
+@click.group(cls=SectionedGroup)
 def policy() -> None:
-    """Manage Cedar policies, which decide grant requests automatically for a provider."""
+    """Decide grant requests automatically, with Cedar policies."""
 
 
 @policy.command("show")
@@ -35,10 +37,11 @@ def policy_show(dataset_name: str, url: str, token: str | None, output: Output) 
 def policy_simulate(
     dataset: str, file: BinaryIO, url: str, token: str | None, output: Output
 ) -> None:
-    """Show how the policy in FILE would have decided past requests for DATASET.
+    """Show how a policy would have decided past requests.
 
-    A renewal with limits or a second grant with limits always goes to a steward, even if the policy
-    permits it. This policy approves requests for at most 100 rows:
+    FILE contains a Cedar policy for DATASET. A renewal with limits or a second grant with limits
+    always goes to a steward, even if the policy permits it. This policy approves requests for at
+    most 100 rows:
 
     \b
     permit(principal, action, resource)
@@ -49,7 +52,7 @@ def policy_simulate(
         (
             item["grant_id"][:16],
             item["consumer"],
-            item["purpose"],
+            term_title(item["purpose"]),
             item["status"],
             item["verdict"],
             ", ".join(item["policies"]),
@@ -65,7 +68,10 @@ def policy_simulate(
 @click.argument("file", type=click.File("rb"))
 @write_command
 def policy_publish(writer: Writer, dataset: str, file: BinaryIO) -> None:
-    """Publish the policy in FILE to decide future requests for this department's DATASET."""
+    """Publish a policy that decides future requests.
+
+    FILE contains a Cedar policy for this department's DATASET.
+    """
     writer.post(f"/v1/policies/{dataset}", _read_policy(file))
 
 
@@ -74,7 +80,7 @@ def policy_publish(writer: Writer, dataset: str, file: BinaryIO) -> None:
 @click.option("--reason", required=True, help="The reason; recorded on the ledger.")
 @write_command
 def policy_withdraw(writer: Writer, dataset: str, reason: str) -> None:
-    """Withdraw the policy for DATASET, so that stewards decide its requests again."""
+    """Withdraw a dataset's policy, so that stewards decide again."""
     writer.post(f"/v1/policies/{dataset}/withdraw", {"reason": reason})
 
 

@@ -262,7 +262,7 @@ def _print_operations(proposal: ServiceProposal, reviews: Mapping[str, Operation
         fields = len(operation.response_fields)
         rows.append((operation.name, request, effect if decided.publish else "left out", fields))
     columns = ("operation", "request", "effect", "response fields")
-    print_table("operations", columns, rows[:LINES_MAX], has_ids=False)
+    print_table("operations", columns, rows[:LINES_MAX])
     if hidden := Counter(effect for _, _, effect, _ in rows[LINES_MAX:]):
         counts = "; ".join(f"{count} {effect}" for effect, count in hidden.items())
         console.print(f"and {hidden.total()} more ({counts}); --save-review FILE lists them all")

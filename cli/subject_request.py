@@ -9,6 +9,7 @@ from audit.id_prefix import normalize_id
 from cli.client import connect, node_options
 from cli.output import Output, format_option, output_options, print_fields, print_table
 from cli.proof_files import save_proof
+from common.click_help import SectionedGroup
 from contracts.subject_requests import RequestKind
 from ledger.timestamps import format_time
 
@@ -20,9 +21,12 @@ _fields = click.option("--field", "fields", multiple=True, help="A field concern
 _reply = click.option("--reply", required=True, help="What the sender reads; stays off the ledger.")
 
 
-@click.group("subject-request")
+@click.group("subject-request", cls=SectionedGroup)
 def subject_request() -> None:
-    """Handle requests for explanation, access, rectification, erasure and objection."""
+    """Handle people's requests about their data.
+
+    A person can object, or request an explanation, access, rectification or erasure.
+    """
 
 
 def _print_request(output: Output, request: dict[str, Any]) -> None:
@@ -51,7 +55,10 @@ def list_requests(url: str, token: str | None, decided: bool, sent: bool, output
 @_request_id
 @output_options
 def show(url: str, token: str | None, request_id: str, output: Output) -> None:
-    """Show a request with the person's identifiers. This access is logged on the ledger."""
+    """Show a request with the person's identifiers.
+
+    This access is logged on the ledger.
+    """
     _print_request(output, connect(url, token).get(f"{_PATH}/{request_id}"))
 
 
@@ -61,7 +68,10 @@ def show(url: str, token: str | None, request_id: str, output: Output) -> None:
 @_reply
 @format_option
 def fulfil(url: str, token: str | None, request_id: str, reply: str, output: Output) -> None:
-    """Record that a request is fulfilled. Change the data in its source first."""
+    """Record that a request is fulfilled.
+
+    Change the data in its source first.
+    """
     body = {"outcome": "fulfilled", "reply": reply}
     _print_request(output, connect(url, token).post(f"{_PATH}/{request_id}/decision", body))
 
@@ -94,7 +104,10 @@ def reject(url: str, token: str | None, request_id: str, reply: str, output: Out
 @_fields
 @format_option
 def enter(url: str, token: str | None, output: Output, **letter: Any) -> None:
-    """Enter a request that arrived by letter, as a data protection officer."""
+    """Enter a request that arrived by letter.
+
+    This needs the role of a data protection officer.
+    """
     _print_request(output, connect(url, token).post(_PATH, letter))
 
 
@@ -106,7 +119,10 @@ def enter(url: str, token: str | None, output: Output, **letter: Any) -> None:
 @_fields
 @format_option
 def report(url: str, token: str | None, exchange_id: str, output: Output, **body: Any) -> None:
-    """Report that an exchange returned inaccurate data, and ask its holder to rectify it."""
+    """Report that an exchange returned inaccurate data.
+
+    The holder of the data is asked to rectify it.
+    """
     path = f"/v1/exchanges/{exchange_id}/rectification-requests"
     _print_request(output, connect(url, token).post(path, body))
 
@@ -124,6 +140,9 @@ def report(url: str, token: str | None, exchange_id: str, output: Output, **body
 )
 @format_option
 def prove(url: str, token: str | None, request_id: str, path: Path, output: Output) -> None:
-    """Save the proof of a request's deadline and status, which `concordat audit check` verifies."""
+    """Save the proof of a request's deadline and status.
+
+    `concordat audit check` verifies it.
+    """
     data = b"".join(connect(url, token).stream(f"{_PATH}/{request_id}/proof"))
     save_proof(path, data, output)

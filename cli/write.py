@@ -13,11 +13,12 @@ from cli.output import (
     print_fields,
 )
 from cli.proof_files import save_proof
+from common.click_help import SectionedGroup
 
 
-@click.group()
+@click.group(cls=SectionedGroup)
 def write() -> None:
-    """Look up writes to services, and prove that they were filed."""
+    """Look up writes to services, and prove their filing."""
 
 
 @write.command("status")
@@ -43,9 +44,10 @@ def write_status(url: str, token: str | None, key: str, output: Output) -> None:
 )
 @format_option
 def write_prove(url: str, token: str | None, key: str, path: Path, output: Output) -> None:
-    """Save the proof of filing of the completed write that had the Idempotency-Key KEY.
+    """Save the proof of filing of a completed write.
 
-    It is an evidence bundle, which `concordat audit check` verifies.
+    KEY is the write's Idempotency-Key. It is an evidence bundle, which `concordat audit check`
+    verifies.
     """
     data = b"".join(connect(url, token).stream(f"/v1/filings/{quote(key, safe='')}"))
     save_proof(path, data, output)

@@ -12,7 +12,7 @@ import click
 
 from cli.client import Client, connect, node_options
 from cli.consortium.offline_signer import sign_record
-from cli.output import CommandError, ExitCode, Output, console, output_options
+from cli.output import CommandError, ExitCode, Output, console, output_options, spell_out_terms
 from common.click_types import ExistingDirectory
 
 RECORDS_PATH = "/v1/records"
@@ -99,7 +99,9 @@ class Writer:
 def exit_with_dry_run(result: dict[str, Any], output: Output) -> NoReturn:
     """Print the result of a dry run, and exit with FINDING if the request would be refused."""
     is_allowed = result["allowed"]
-    message = "would be accepted" if is_allowed else f"{result['code']}: {result['detail']}"
+    message = "would be accepted"
+    if not is_allowed:
+        message = spell_out_terms(f"{result['code']}: {result['detail']}", code=result["code"])
     output.result(result, lambda: console.print(message))
     sys.exit(ExitCode.VALID if is_allowed else ExitCode.FINDING)
 

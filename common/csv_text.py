@@ -1,12 +1,48 @@
-"""Protects text in a CSV file from being run or altered by a spreadsheet (CWE-1236)."""
+"""Writes CSV for people, which a spreadsheet neither runs nor alters (CWE-1236).
 
+A spreadsheet in a European locale splits a line at semicolons, and some split it at tabs. It then
+ignores the quotes around a cell, so each semicolon, tab or line break in the text can start a cell
+of its own. Each of these parts is therefore escaped like a whole cell.
+
+Dataset exports are for programs and keep every value unchanged. They do not use this module.
+"""
+
+import csv
+import io
 import re
+from collections.abc import Iterable
 
-_FORMULA = re.compile(r"[\t\r\n]|[\s\x00-\x1f]*[-=+@\uff0d\uff1d\uff0b\uff20]")
+_PART = re.compile(r"[^;\t\r\n]+")
+_FORMULA = re.compile(r'[\s\x00-\x1f"]*[-=+@\uff0d\uff1d\uff0b\uff20]')
 _LOSSY_NUMBER = re.compile(r"0\d+|\d{12,}|\d+[eE]\d+")
 """Strings that Excel reads as numbers, and then rounds or strips of leading zeros."""
 
+_EXCEL_INTEGER_MAX = 10**15 - 1
 
-def escape_csv_text(text: str) -> str:
-    """Prepend an apostrophe to text that a spreadsheet would read as a formula or a number."""
-    return f"'{text}" if _FORMULA.match(text) or _LOSSY_NUMBER.fullmatch(text) else text
+
+def format_csv_row(values: Iterable[object]) -> str:
+    """Format a row (RFC 4180), with an apostrophe before whatever a spreadsheet would run or alter.
+
+    None is an empty cell.
+    """
+    cells = [_format_cell(value) for value in values]
+    # Unless the line is split at commas, the cells -1 and 2+f() read as the formula -1,2+f().
+    if len(cells) > 1 and cells[0].startswith("-"):
+        cells[0] = f"'{cells[0]}"
+    line = io.StringIO()
+    csv.writer(line).writerow(cells)
+    return line.getvalue()
+
+
+def _format_cell(value: object) -> str:
+    if isinstance(value, str):
+        text = _PART.sub(_escape_formula, value)
+        needs_prefix = text.startswith(("\t", "\r", "\n")) or _LOSSY_NUMBER.fullmatch(text)
+        return f"'{text}" if needs_prefix else text
+    if isinstance(value, int) and abs(value) > _EXCEL_INTEGER_MAX:
+        return f"'{value}"
+    return "" if value is None else str(value)
+
+
+def _escape_formula(part: re.Match[str]) -> str:
+    return f"'{part[0]}" if _FORMULA.match(part[0]) else part[0]

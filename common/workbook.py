@@ -1,6 +1,5 @@
 """Writes tables as an XLSX workbook, or one table as CSV."""
 
-import csv
 import io
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -8,7 +7,7 @@ from datetime import datetime
 
 import xlsxwriter
 
-from common.csv_text import escape_csv_text
+from common.csv_text import format_csv_row
 
 XLSX = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 
@@ -65,9 +64,4 @@ def render_workbook(sheets: Iterable[Sheet], *, created: datetime) -> bytes:
 
 def render_csv(sheet: Sheet) -> bytes:
     """Render a sheet without its notes (RFC 4180), with the byte order mark that Excel needs."""
-    file = io.StringIO()
-    csv.writer(file).writerows(
-        [escape_csv_text(value) if isinstance(value, str) else value for value in row]
-        for row in (sheet.headings, *sheet.rows)
-    )
-    return file.getvalue().encode("utf-8-sig")
+    return "".join(map(format_csv_row, (sheet.headings, *sheet.rows))).encode("utf-8-sig")

@@ -17,6 +17,10 @@ PROJECT = Path(__file__).resolve().parent.parent
 # Failed assertions in shared harnesses show their values, like those in test modules.
 pytest.register_assert_rewrite("support", "differential.comparison")
 
+# Tables fit COLUMNS, which the shell may export, and which readline sets for child processes.
+os.environ.pop("COLUMNS", None)
+os.unsetenv("COLUMNS")
+
 # With the default threshold, collecting garbage dominates test collection and AST-based checks.
 gc.set_threshold(50_000, 20, 20)
 

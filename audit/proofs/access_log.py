@@ -25,6 +25,7 @@ from contracts.periods import Period, get_period
 from contracts.row_filters import RowCondition, format_row_filter
 from contracts.state import PROVIDERS_LIST, View, index_key, provider_periods_key
 from contracts.usage_index import get_index
+from contracts.vocabularies import term_title
 from ledger.timestamps import format_time
 from ledger.tree import matches_head
 from ledger.types import HASH_BYTES
@@ -276,7 +277,7 @@ def _format_access(entry: _Facts) -> str:
         return f"{when}: the log of {entry['provider']} was viewed through {entry['consumer']}."
     return (
         f"{when}: {entry['mode']} by {entry['consumer']} in {entry['provider']}/{entry['dataset']} "
-        f"for {entry['description'] or entry['purpose']}. "
+        f"for {entry['description'] or term_title(entry['purpose'])}. "
         f"Fields: {', '.join(entry['fields']) or 'none'}."
     )
 
@@ -289,6 +290,7 @@ def _format_notice(notice: _Facts) -> str:
     return (
         f"{notice['consumer']} may read {', '.join(notice['fields'])} in {rows} of "
         f"{notice['provider']}/{notice['dataset']} for "
-        f"{notice['description'] or notice['purpose']}. Searches: {notice['searches']}. "
+        f"{notice['description'] or term_title(notice['purpose'])}. "
+        f"Searches: {notice['searches']}. "
         f"Exports: {notice['exports']}{latest}. These are totals for all periods.{amended}"
     )

@@ -9,6 +9,7 @@ from audit.proofs.trust import verify_state_value
 from contracts.exchanges import parse_item
 from contracts.grants import Grant, parse_grant
 from contracts.state import grant_key
+from contracts.vocabularies import term_title
 from ledger.blocks import BlockHeader, parse_block_header
 from ledger.checkpoints import Checkpoint
 from ledger.errors import BadSignature
@@ -131,5 +132,5 @@ def verify_signed_inclusion(
 
 
 def format_term(term: str, explanation: str) -> str:
-    """Format a purpose or a legal basis with its explanation, if there is one."""
-    return f"{term} ({explanation})" if explanation else term
+    """Format a purpose or a legal basis in words, with its explanation, if there is one."""
+    return f"{term_title(term)} ({explanation})" if explanation else term_title(term)

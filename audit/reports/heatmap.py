@@ -6,6 +6,7 @@ page.
 
 from audit.reports.lineage import Lineage
 from common.charts import Cell, render_heatmap
+from contracts.vocabularies import term_title
 
 DATASETS_MAX = 60
 """Maximum number of dataset rows. With more datasets, there is one row per provider instead."""
@@ -27,7 +28,8 @@ def render_sharing_graph(lineage: Lineage, *, title: str, note: str) -> bytes:
     for (row, consumer), ids in pairs.items():
         active = sum(map(lineage.is_active, ids))
         exchanges = sum(lineage.grants[grant_id]["exchanges"] for grant_id in ids)
-        purposes = ", ".join(sorted({lineage.grants[grant_id]["purpose"] for grant_id in ids}))
+        terms = {lineage.grants[grant_id]["purpose"] for grant_id in ids}
+        purposes = ", ".join(sorted(map(term_title, terms)))
         counts = f"{len(ids)} grants, {active} in force, {exchanges} exchanges"
         tooltip = f"{row} to {consumer}: {counts}, for {purposes}"
         cells[row, consumer] = Cell(exchanges, tooltip, is_active=active > 0)

@@ -24,7 +24,15 @@ from audit.verify.trusted_checkpoint import (
 from cli.audit.bundle_content import extract_content, read_content, verify_body
 from cli.audit.prove import with_derived_keys
 from cli.client import target_options
-from cli.output import ROUNDING_NOTE, CommandError, ExitCode, Output, console, output_options
+from cli.output import (
+    ROUNDING_NOTE,
+    CommandError,
+    ExitCode,
+    Output,
+    console,
+    output_options,
+    print_labelled,
+)
 from cli.proof_files import GenesisOption, VotersOption, read_genesis, write_new_file
 from common.click_types import ExistingFile
 from common.text_files import read_text_file
@@ -210,9 +218,9 @@ _NON_PROOF_FILES = (
 
 def print_evidence(evidence: VerifiedEvidence) -> None:
     """Print the departments that an evidence file accuses."""
-    console.print(f"ledger      {evidence.ledger_id.hex()}", markup=False)
-    console.print(f"fingerprint {evidence.fingerprint}  (compare it by telephone)", markup=False)
-    console.print(_format_anchor(evidence.anchor), markup=False)
+    print_labelled("ledger      ", evidence.ledger_id.hex())
+    print_labelled("fingerprint ", f"{evidence.fingerprint}  (compare it by telephone)")
+    _print_anchor(evidence.anchor)
     console.print(f"\naccused: {', '.join(evidence.departments) or 'nobody'}", markup=False)
     if evidence.vouched_departments:
         line = f"accused (vouched for by founders): {', '.join(evidence.vouched_departments)}"
@@ -231,14 +239,14 @@ def print_evidence(evidence: VerifiedEvidence) -> None:
         )
 
 
-def _format_anchor(anchor: Anchor | None) -> str:
-    if anchor is not None and anchor.checkpoint is not None:
-        return f"anchor      {describe_anchor(anchor)}"
-    return (
-        f"anchor      {'genesis' if anchor is None else describe_anchor(anchor)}\n"
-        "            Keys that were discarded since then could have forged this. To rule that out, "
-        "pass a recent voter chain with --voters."
-    )
+def _print_anchor(anchor: Anchor | None) -> None:
+    print_labelled("anchor      ", "genesis" if anchor is None else describe_anchor(anchor))
+    if anchor is None or anchor.checkpoint is None:
+        print_labelled(
+            "            ",
+            "Keys that were discarded since then could have forged this. To rule that out, "
+            "pass a recent voter chain with --voters.",
+        )
 
 
 def evidence_as_json(evidence: VerifiedEvidence) -> dict[str, Any]:
@@ -257,13 +265,17 @@ def _anchor_as_json(anchor: Anchor | None) -> dict[str, int] | None:
 def _print_proof(file: Path, proof: VerifiedProof) -> None:
     checkpoint = proof.checkpoint
     count = f"{len(proof.signers)} of {proof.voters} voters"
+    header = {
+        "ledger": proof.ledger_id.hex(),
+        "fingerprint": f"{proof.fingerprint}  (compare it by telephone)",
+        "as of": f"height {checkpoint.height}, {format_time(proof.time_ms)}",
+        "checkpoint": f"{checkpoint.tree_size} leaves, root {checkpoint.root.hex()}",
+        "signed by": f"{', '.join(proof.signers)} ({count})",
+    }
+    for label, text in header.items():
+        print_labelled(f"{label:12}", text)
+    _print_anchor(proof.anchor)
     lines = (
-        f"ledger      {proof.ledger_id.hex()}",
-        f"fingerprint {proof.fingerprint}  (compare it by telephone)",
-        f"as of       height {checkpoint.height}, {format_time(proof.time_ms)}",
-        f"checkpoint  {checkpoint.tree_size} leaves, root {checkpoint.root.hex()}",
-        f"signed by   {', '.join(proof.signers)} ({count})",
-        _format_anchor(proof.anchor),
         "",
         f"{file} proves:",
         *(f"  {sentence}" for sentence in proof.sentences),

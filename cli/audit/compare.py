@@ -26,7 +26,7 @@ from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_led
 from audit.verify.verifier import SourceUnreadable
 from cli.audit.check import evidence_as_json, load_saved_anchors, print_evidence
 from cli.client import CaOption
-from cli.output import CommandError, ExitCode, Output, console, output_options
+from cli.output import CommandError, ExitCode, Output, console, output_options, print_labelled
 from cli.proof_files import VotersOption, check_path_is_free, read_genesis, write_new_file
 from common.text_files import read_text_file
 from ledger.checkpoints import are_conflicting
@@ -95,7 +95,8 @@ def compare_command(
 
     \b
     concordat audit compare https://a.example:8400 https://b.example:8400 \\
-        --token @a.token --token @b.token --genesis genesis.json --evidence fork.json
+        --token @a.token --token @b.token --genesis genesis.json \\
+        --evidence fork.json
     """
     if genesis_path is None and (len(targets) < 2 or voters_path or evidence_path):
         raise click.UsageError("a single target, --voters and --evidence need --genesis")
@@ -120,7 +121,7 @@ def compare_command(
             if pair["relation"] == relation and relation in ("fork", "unknown"):
                 console.print(f"{pair['one']} and {pair['other']}: {_VERDICTS[relation]}")
                 for name, value in list(pair.items())[3:]:
-                    console.print(f"  {name.replace('_', ' '):18} {value}")
+                    print_labelled(f"  {name.replace('_', ' '):18} ", str(value))
         if pairs:
             console.print(f"{len(targets)} ledgers: {_VERDICTS[relation]}")
         for file in evidence:

@@ -58,7 +58,8 @@ def findings_command(
     new finding; alerts and clock skew recur once a day. Listing exits with 1 if a finding is open.
 
     \b
-    concordat audit findings --acknowledge 3f9c0a1b5d7e2c48 --note "A planned test."
+    concordat audit findings --acknowledge 3f9c0a1b5d7e2c48 \\
+        --note "A planned test."
     """
     if bool(ids) != bool(note and note.strip()):
         raise click.UsageError("--acknowledge and a --note that is not empty need each other")

@@ -19,6 +19,8 @@ from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.audit.query import print_result, resolve_names
 from cli.output import CommandError, Output, console, output_options
 from cli.proof_files import write_new_file
+from common.click_help import SectionedGroup
+from contracts.vocabularies import term_title
 
 _LINEAGE_TABLES = {
     "departments": "department",
@@ -30,7 +32,7 @@ _LINEAGE_TABLES = {
 """The tables that `Lineage` reads, and the order of their rows."""
 
 
-@click.group()
+@click.group(cls=SectionedGroup)
 def graph() -> None:
     """Analyse departments, datasets, grants, exchanges and derived data as a graph.
 
@@ -82,11 +84,12 @@ def draw(output: Path, mirror_path: Path) -> None:
 @mirror_option
 @output_options
 def reach(dataset: str, field: str | None, mirror_path: Path, output: Output) -> None:
-    """List who may have seen DATASET (publisher/name), directly or through derived data.
+    """List who may have seen a dataset or data derived from it.
 
-    `publishes`, `may have read` and `derived` mean that the department may have seen the data;
-    `audit query field-readers` shows whether it requested a field. `may read` and `may derive` mean
-    that a grant allows it, but no data has been sent under that grant yet.
+    DATASET is publisher/name. `publishes`, `may have read` and `derived` mean that the department
+    may have seen the data; `audit query field-readers` shows whether it requested a field. `may
+    read` and `may derive` mean that a grant allows it, but no data has been sent under that grant
+    yet.
 
     \b
     concordat audit graph reach civil-affairs/residents --field address
@@ -108,9 +111,9 @@ def reach(dataset: str, field: str | None, mirror_path: Path, output: Output) ->
 @mirror_option
 @output_options
 def revocation(grant: str, mirror_path: Path, output: Output) -> None:
-    """List the grants that revoking GRANT would invalidate, including GRANT itself.
+    """List the grants that a revocation would invalidate.
 
-    Recipients keep the data already sent: see `reach`.
+    The list includes GRANT itself. Recipients keep the data already sent: see `reach`.
     """
     with Mirror.open(mirror_path) as mirror:
         grant = resolve_names(mirror, {"grant": grant})["grant"]
@@ -124,7 +127,10 @@ def revocation(grant: str, mirror_path: Path, output: Output) -> None:
 @mirror_option
 @output_options
 def leak(department: str, mirror_path: Path, output: Output) -> None:
-    """List the data that a breach at DEPARTMENT would expose: all it publishes or may have read."""
+    """List the data that a breach at DEPARTMENT would expose.
+
+    That is everything it publishes or may have read.
+    """
     mirror, lineage = _load(mirror_path)
     if department not in lineage.departments:
         raise CommandError(
@@ -138,7 +144,7 @@ def leak(department: str, mirror_path: Path, output: Output) -> None:
 @mirror_option
 @output_options
 def cycles(mirror_path: Path, output: Output) -> None:
-    """List sharing cycles, and whether a department's own data flows back to it."""
+    """List sharing cycles, and whether data returns to its source."""
     mirror, lineage = _load(mirror_path)
     sharing_cycles = graphs.find_cycles(lineage)
     _print_rows(output, mirror, "Sharing cycles", graphs.Cycle, sharing_cycles)
@@ -158,7 +164,7 @@ def providers(mirror_path: Path, output: Output) -> None:
 @mirror_option
 @output_options
 def onward(mirror_path: Path, output: Output) -> None:
-    """List onward sharing that is no longer permitted or may be undeclared.
+    """List onward sharing that may be forbidden or undeclared.
 
     `origin-grant-invalid` means that exchanges are no longer allowed. `undeclared` marks a dataset
     with fields that its publisher may have received earlier, which warrants an inquiry.
@@ -181,9 +187,11 @@ def _print_rows(
     output: Output, mirror: Mirror, title: str, row_type: type, results: Sequence[Any]
 ) -> None:
     columns = tuple(field.name for field in fields(row_type))
-    rows = [tuple(_format_cell(value) for value in asdict(row).values()) for row in results]
+
+    def format_cell(column: str, value: Any) -> Any:
+        if output.is_table and column in ("purpose", "legal_basis"):
+            return term_title(value)
+        return ", ".join(value) if isinstance(value, tuple) else value
+
+    rows = [tuple(format_cell(*cell) for cell in asdict(row).items()) for row in results]
     print_result(output, mirror, title, QueryResult(columns, rows))
-
-
-def _format_cell(value: Any) -> Any:
-    return ", ".join(value) if isinstance(value, tuple) else value

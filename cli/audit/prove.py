@@ -1,6 +1,5 @@
 """`concordat audit prove`: create stand-alone proof files."""
 
-import inspect
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -28,6 +27,7 @@ from cli.client import (
 )
 from cli.output import CommandError, Output, console, format_option
 from cli.proof_files import check_path_is_free, read_genesis, write_new_file
+from common.click_help import CommandWithLists
 from common.click_types import ExistingFile
 from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
@@ -52,8 +52,15 @@ KINDS = {
 """Arguments and description of each proof kind, named after its `Prover` method."""
 
 
-@click.command()
-@click.argument("kind", type=click.Choice(tuple(KINDS)))
+@click.command(
+    cls=CommandWithLists,
+    lists={
+        "KIND and ARGUMENTS": {
+            " ".join((kind, *names)): meaning for kind, (names, meaning) in KINDS.items()
+        }
+    },
+)
+@click.argument("kind", type=click.Choice(tuple(KINDS)), metavar="KIND")
 @click.argument("arguments", nargs=-1)
 @click.argument("target")
 @click.option(
@@ -99,10 +106,6 @@ def prove(
 
     A bundle discloses no personal data unless you pass --openings-from, with an auditor token of
     that node. The node logs the disclosure on the ledger.
-
-    \b
-    KIND and ARGUMENTS:
-    {kinds}
 
     \b
     concordat audit prove bundle 5b88423e… audit-mirror -o bundle.json
@@ -155,14 +158,6 @@ def _fetch_openings(node: Client, exchange_id: bytes, reason: str) -> tuple[byte
     if not isinstance(bundle, BundleStatement):
         raise CommandError(f"{node.url} did not return an evidence bundle", "Check the URL.")
     return parse_leaf(bundle.receipt.record.leaf).record_id, bundle.openings
-
-
-prove.help = inspect.cleandoc(prove.help or "").format(
-    kinds="\n".join(
-        f"  {' '.join((kind, *argument_names)):37}{meaning}"
-        for kind, (argument_names, meaning) in KINDS.items()
-    )
-)
 
 
 def _parse_arguments(

@@ -16,6 +16,7 @@ from audit.reports.queries import ALL_TIME, NAMED_QUERIES, NamedQuery
 from audit.reports.tables import SCHEMA
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.output import CommandError, Output, TimestampType, output_options
+from common.click_help import CommandWithLists
 from ledger.timestamps import format_time
 
 PARAMETER_DEFAULTS = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
@@ -60,16 +61,9 @@ def _interruptible(database: Database) -> Iterator[None]:
             signal.signal(signal_number, handler)
 
 
-def _format_epilog(title: str, entries: Mapping[str, str]) -> str:
-    """Format a help epilog that lists names and their descriptions, one per line."""
-    width = max(map(len, entries))
-    return f"\b\n{title}:\n" + "\n".join(f"  {key:{width}}  {entries[key]}" for key in entries)
-
-
 @click.command(
-    epilog=_format_epilog(
-        "Named queries", {name: query.description for name, query in NAMED_QUERIES.items()}
-    )
+    cls=CommandWithLists,
+    lists={"Named queries": {name: query.description for name, query in NAMED_QUERIES.items()}},
 )
 @click.argument("name", type=click.Choice(tuple(NAMED_QUERIES)), metavar="NAME")
 @click.option("--dataset", help="Dataset as publisher/name, for readers and field-readers.")
@@ -159,10 +153,11 @@ def _describe_period(from_ms: int | None, to_ms: int | None, verified_ms: int) -
 
 
 @click.command(
-    epilog="\n\n".join(
-        _format_epilog(f"Table {name}", {column: meaning for column, _, meaning in columns})
+    cls=CommandWithLists,
+    lists={
+        f"Table {name}": {column: meaning for column, _, meaning in columns}
         for name, columns in SCHEMA.items()
-    )
+    },
 )
 @click.argument("statement", metavar="QUERY")
 @mirror_option

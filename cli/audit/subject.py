@@ -18,9 +18,7 @@ from cli.output import (
     ExitCode,
     Output,
     collapse_whitespace,
-    console,
     output_options,
-    print_summary,
 )
 from ledger.timestamps import format_time
 
@@ -99,16 +97,13 @@ def subject(
         output.note(f"{verdict} The reasons follow the list.")
     lines = (verdict, *failures, *map(_describe, coverage), *LEGEND, describe_status(status))
     notes = [collapse_whitespace(line) for line in lines]
-    if output.is_table and console.is_terminal:  # a table would be too wide, and hide columns
-        output.result(None, lambda: _print_accesses(rows, notes))
-    else:
-        extra = {
-            "is_complete": is_complete,
-            "providers": [asdict(each) for each in coverage],
-            "failures": failures,
-            "verified": status_json(status),
-        }
-        output.rows("Accesses to one person's data", Access._fields, rows, notes=notes, extra=extra)
+    extra = {
+        "is_complete": is_complete,
+        "providers": [asdict(each) for each in coverage],
+        "failures": failures,
+        "verified": status_json(status),
+    }
+    output.rows("Accesses to one person's data", Access._fields, rows, notes=notes, extra=extra)
     if any(each.is_finding for each in coverage):
         raise SystemExit(ExitCode.FINDING)
     if not is_complete:
@@ -172,12 +167,3 @@ def _describe(coverage: Coverage) -> str:
         text = text or "no access is retained"
         text += f"; accesses before {format_time(coverage.expired_until_ms)} may have expired"
     return f"{coverage.provider}: {text or 'the ledger shows no access to its personal data'}."
-
-
-def _print_accesses(rows: list[Access], notes: list[str]) -> None:
-    for row in rows:
-        values = row._asdict()
-        time_ms = values.pop("time_ms")
-        title = "Several exchanges" if time_ms is None else format_time(time_ms)
-        print_summary(title, values | {"fields": ", ".join(row.fields)})
-    console.print("" if rows else "No accesses were found.\n", *notes, sep="\n")

@@ -15,7 +15,15 @@ from audit.verify.trusted_checkpoint import TrustedCheckpointStore, default_dire
 from audit.verify.verifier import STEPS, LedgerSource, Level, Report, Verifier
 from audit.verify.workers import DaskCluster, LocalWorkerPool
 from cli.client import target_options
-from cli.output import ExitCode, Output, console, output_options, progress_bar
+from cli.output import (
+    ExitCode,
+    Output,
+    console,
+    output_options,
+    print_labelled,
+    print_wrapped,
+    progress_bar,
+)
 from cli.proof_files import GenesisOption, read_genesis
 from ledger.checkpoints import Checkpoint
 from ledger.genesis import GenesisFile
@@ -142,8 +150,8 @@ def _run_verifier(
 
 
 def _print_report(target: str, report: Report, level: Level) -> None:
-    console.print(f"ledger      {report.ledger_id.hex()}", markup=False)
-    console.print(f"fingerprint {report.fingerprint}  (compare it by telephone)", markup=False)
+    print_labelled("ledger      ", report.ledger_id.hex())
+    print_labelled("fingerprint ", f"{report.fingerprint}  (compare it by telephone)")
     skip_reason = "not available from this source; requires a data directory"
     if not report.is_valid:
         skip_reason = "not reached"
@@ -152,7 +160,7 @@ def _print_report(target: str, report: Report, level: Level) -> None:
     for number, name in enumerate(STEPS, start=1):
         summary = report.steps.get(name)
         state = "ok  " if summary is not None and report.is_valid else "    "
-        console.print(f"{number}  {name:13} {state}{summary or skip_reason}", markup=False)
+        print_labelled(f"{number}  {name:13} {state}", summary or skip_reason)
     for finding in report.findings:
         explanation = finding.explanation
         console.print(f"\nFOUND {finding.code} at {finding.location}", markup=False)
@@ -160,10 +168,9 @@ def _print_report(target: str, report: Report, level: Level) -> None:
         console.print(f"  what to do: {explanation.remedy}", markup=False)
     if report.is_valid and report.certified is not None:
         older = ", but older than the trusted checkpoint" if report.is_older else ""
-        console.print(
+        print_wrapped(
             f"\nvalid{older}: height {report.height}, {report.records} records, certified to "
-            f"height {report.certified.height} by {', '.join(report.signers)}",
-            markup=False,
+            f"height {report.certified.height} by {', '.join(report.signers)}"
         )
     else:
         count = len(report.findings)

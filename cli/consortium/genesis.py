@@ -181,10 +181,11 @@ def sign(
     output_path: Path | None,
     output: Output,
 ) -> None:
-    """Check the fingerprint of GENESIS_PATH and sign it with this department's record key.
+    """Check a genesis file's fingerprint, and sign the file.
 
-    For a successor ledger, only a department without a node can sign with this command. It stores a
-    copy next to the key directory, and refuses to sign any other successor of the same ledger.
+    The signature is made with this department's record key. For a successor ledger, only a
+    department without a node can sign with this command. It stores a copy next to the key
+    directory, and refuses to sign any other successor of the same ledger.
 
     \b
     concordat consortium sign genesis.json --keys /var/lib/concordat/keys \\
@@ -339,7 +340,7 @@ def _write_signed(output_path: Path, files: Sequence[GenesisFile]) -> GenesisFil
 @click.argument("genesis_path", type=ExistingFile)
 @output_options
 def show(genesis_path: Path, output: Output) -> None:
-    """Show a genesis file's fingerprint, departments, voters and signers."""
+    """Show a genesis file's fingerprint, members and signers."""
     file = _parse_file(parse_genesis_file, genesis_path.read_bytes(), str(genesis_path))
     try:
         file.check_signatures()

@@ -17,8 +17,10 @@ from cli.output import (
     output_options,
     print_fields,
     print_table,
+    print_wrapped,
 )
 from cli.write_options import Writer, governance_command, write_command
+from common.click_help import SectionedGroup
 from common.click_types import ExistingFile
 from common.text_files import read_text_file
 from ledger.timestamps import format_time
@@ -26,9 +28,29 @@ from ledger.timestamps import format_time
 ReasonOption = click.option("--reason", required=True, help="The reason; visible to all members.")
 
 
-@click.group()
+@click.group(
+    cls=SectionedGroup,
+    sections={
+        "Departments": (
+            "admit-department",
+            "suspend-department",
+            "resume-department",
+            "retire-department",
+            "remove-co-approver",
+        ),
+        "Nodes and keys": (
+            "admit-node",
+            "replace-node",
+            "retire-node",
+            "change-voters",
+            "revoke-key",
+        ),
+        "Rules": ("change-setting", "adopt-document", "upgrade-rules"),
+        "Identity providers": ("add-issuer", "remove-issuer"),
+    },
+)
 def propose() -> None:
-    """Propose a change, and cast this department's ballot in favour.
+    """Propose a change, and vote in favour of it.
 
     These commands, `vote`, `withdraw`, `add-key`, `recover-key` and `revoke-key` require a token
     with the role `delegate`. All except `recover-key` also accept --keys, in which case the role
@@ -67,7 +89,10 @@ def _print_proposal_status(client: Client, proposal_id: str) -> None:
 @ReasonOption
 @governance_command
 def admit_department(writer: Writer, enrolment: Path, reason: str) -> None:
-    """Admit a department, using its ENROLMENT file from `concordat-node init --join`."""
+    """Admit a department.
+
+    `concordat-node init --join` creates its ENROLMENT file.
+    """
     _propose(writer, reason, "admit-department", enrolment=_read_json(enrolment))
 
 
@@ -106,7 +131,10 @@ def retire_department(writer: Writer, department: str, reason: str) -> None:
 @ReasonOption
 @governance_command
 def admit_node(writer: Writer, enrolment: Path, reason: str) -> None:
-    """Admit a member's additional node as a learner, using its ENROLMENT file."""
+    """Admit a member's additional node as a learner.
+
+    ENROLMENT is the node's enrolment file.
+    """
     _propose(writer, reason, "admit-node", enrolment=_read_json(enrolment))
 
 
@@ -115,7 +143,10 @@ def admit_node(writer: Writer, enrolment: Path, reason: str) -> None:
 @ReasonOption
 @governance_command
 def retire_node(writer: Writer, node: str, reason: str) -> None:
-    """Permanently retire NODE (an id, an id prefix, or a department with one node)."""
+    """Permanently retire a node.
+
+    NODE is an id, an id prefix, or a department with one node.
+    """
     _propose(writer, reason, "retire-node", node_id=_resolve_node_id(writer.client, node))
     error_console.print(
         "note: other nodes do not take over this node's counts towards limits on rows, bytes and "
@@ -130,7 +161,9 @@ def retire_node(writer: Writer, node: str, reason: str) -> None:
 @ReasonOption
 @governance_command
 def replace_node(writer: Writer, node: str, enrolment: Path, votes: bool, reason: str) -> None:
-    """Retire NODE and admit its replacement, using the new node's ENROLMENT file.
+    """Retire NODE and admit its replacement.
+
+    ENROLMENT is the new node's enrolment file.
 
     \b
     concordat consortium propose replace-node health health-new.json --votes \\
@@ -181,7 +214,10 @@ def change_voters(
 @ReasonOption
 @governance_command
 def propose_revoke_key(writer: Writer, key: str, reason: str) -> None:
-    """Revoke any department's record KEY (or key prefix), even its last one."""
+    """Revoke any department's record key, even its last one.
+
+    KEY is a key or its prefix.
+    """
     _propose(writer, reason, "revoke-key", key=_resolve_key(writer.client, key))
 
 
@@ -202,7 +238,10 @@ def change_setting(writer: Writer, name: str, value: int, reason: str) -> None:
 @ReasonOption
 @governance_command
 def adopt_document(writer: Writer, kind: str, publisher: str, document: str, reason: str) -> None:
-    """Adopt the calendar or vocabulary that PUBLISHER published with the digest DOCUMENT."""
+    """Adopt a published calendar or vocabulary.
+
+    DOCUMENT is the digest of a document that PUBLISHER published.
+    """
     arguments = {"kind": kind, "publisher": publisher, "document": document}
     _propose(writer, reason, "adopt-document", **arguments)
 
@@ -213,11 +252,11 @@ def adopt_document(writer: Writer, kind: str, publisher: str, document: str, rea
 @ReasonOption
 @governance_command
 def upgrade_rules(writer: Writer, number: int, cancel: bool, reason: str) -> None:
-    """Upgrade to rules version NUMBER, which must be the current version plus one.
+    """Upgrade to the next version of the rules.
 
-    The upgrade takes effect after the notice period (the setting `rules-notice-ms`), once enough
-    voters run software that supports it. Nodes that do not support it then stop until they are
-    updated.
+    NUMBER must be the current version plus one. The upgrade takes effect after the notice period
+    (the setting `rules-notice-ms`), once enough voters run software that supports it. Nodes that do
+    not support it then stop until they are updated.
     """
     _propose(writer, reason, "upgrade-rules", number=number, cancel=cancel)
 
@@ -227,11 +266,11 @@ def upgrade_rules(writer: Writer, number: int, cancel: bool, reason: str) -> Non
 @ReasonOption
 @governance_command
 def add_issuer(writer: Writer, file: Path, reason: str) -> None:
-    """Trust the OpenID Connect provider in the JSON FILE, or replace its description.
+    """Trust an OpenID Connect provider, or update it.
 
-    Data subjects sign in there to see who accessed their data. FILE contains `url`, `person_claim`
-    and `portals` (a list of `department` and `client_id`). Nodes fetch the provider's keys
-    themselves.
+    FILE is its description in JSON. Data subjects sign in there to see who accessed their data.
+    FILE contains `url`, `person_claim` and `portals` (a list of `department` and `client_id`).
+    Nodes fetch the provider's keys themselves.
     """
     _propose(writer, reason, "add-issuer", issuer=_read_json(file))
 
@@ -256,7 +295,10 @@ def remove_co_approver(writer: Writer, dataset_name: str, department: str, reaso
 @ReasonOption
 @governance_command
 def remove_issuer(writer: Writer, issuer: str, reason: str) -> None:
-    """Stop trusting the OpenID Connect provider with the URL ISSUER."""
+    """Stop trusting an OpenID Connect provider.
+
+    ISSUER is its URL.
+    """
     _propose(writer, reason, "remove-issuer", url=issuer)
 
 
@@ -265,7 +307,10 @@ def remove_issuer(writer: Writer, issuer: str, reason: str) -> None:
 @click.argument("file", type=click.File("rb"))
 @write_command
 def publish_document(writer: Writer, kind: str, file: Any) -> None:
-    """Publish a calendar or vocabulary from the JSON FILE. It takes effect after a vote."""
+    """Publish a calendar or vocabulary for a vote.
+
+    FILE contains it in JSON. It takes effect after the vote.
+    """
     try:
         content = json.load(file)
     except ValueError as error:
@@ -305,7 +350,10 @@ def withdraw(writer: Writer, proposal: str) -> None:
 @click.option("--host", help="The department whose node holds the key and hosts this department.")
 @governance_command
 def add_key(writer: Writer, key_file: Path, host: str | None) -> None:
-    """Add the record key in KEY_FILE, created by `concordat-node record-key new`."""
+    """Add a record key for this department.
+
+    `concordat-node record-key new` creates KEY_FILE.
+    """
     writer.post("/v1/keys", _read_json(key_file) | ({"host": host} if host else {}))
 
 
@@ -313,9 +361,9 @@ def add_key(writer: Writer, key_file: Path, host: str | None) -> None:
 @click.argument("key_file", type=ExistingFile)
 @write_command
 def recover_key(writer: Writer, key_file: Path) -> None:
-    """Replace all of a department's record keys with the one in KEY_FILE.
+    """Replace all of a department's record keys.
 
-    A department whose keys are lost or stolen creates the file with
+    KEY_FILE contains the new key. A department whose keys are lost or stolen creates the file with
     `concordat-node record-key new --recover`, or with `concordat-node enrol --recover` if it has no
     node. Any member can submit it.
     """
@@ -327,9 +375,10 @@ def recover_key(writer: Writer, key_file: Path) -> None:
 @ReasonOption
 @governance_command
 def revoke_key(writer: Writer, key: str, reason: str) -> None:
-    """Revoke this department's record KEY (or key prefix). The last key cannot be revoked.
+    """Revoke one of this department's record keys.
 
-    Revoking the key held by the department's host ends the hosting.
+    KEY is a key or its prefix. The last key cannot be revoked. Revoking the key held by the
+    department's host ends the hosting.
     """
     writer.post(f"/v1/keys/{_resolve_key(writer.client, key)}/revoke", {"reason": reason})
 
@@ -342,7 +391,10 @@ def revoke_key(writer: Writer, key: str, reason: str) -> None:
 def status(
     url: str, token: str | None, proposal: str | None, include_closed: bool, output: Output
 ) -> None:
-    """Show departments, nodes, voters and open proposals, or one PROPOSAL with its ballots."""
+    """Show departments, nodes, voters and open proposals.
+
+    With PROPOSAL, show that proposal and its ballots.
+    """
     client = connect(url, token)
     if proposal is not None:
         details = client.get(f"/v1/proposals/{_resolve_proposal_id(client, proposal)}")
@@ -396,19 +448,19 @@ def _print_consortium(consortium: dict[str, Any]) -> None:
     voter_count = len(consortium["voters"])
     incoming_count, target_count = len(consortium["incoming"]), len(consortium["target_voters"])
     if consortium["incoming"]:
-        console.print(f"voters: {voter_count}, changing to {incoming_count}: both sets must agree")
+        print_wrapped(f"voters: {voter_count}, changing to {incoming_count}: both sets must agree")
     elif consortium["voters"] != consortium["target_voters"]:
-        console.print(f"voters: {voter_count}; a change to {target_count} is approved and pending")
+        print_wrapped(f"voters: {voter_count}; a change to {target_count} is approved and pending")
     else:
-        console.print(f"voters: {voter_count}")
-    console.print(describe_fault_tolerance(voter_count, consortium["settings"]["byzantine-voters"]))
+        print_wrapped(f"voters: {voter_count}")
+    print_wrapped(describe_fault_tolerance(voter_count, consortium["settings"]["byzantine-voters"]))
     if upgrade := consortium["next_rules"]:
         nodes = [node for entry in consortium["departments"] for node in entry["nodes"]]
         ready_count = sum(
             node["node_id"] in consortium["voters"] and node["rules"] >= upgrade["number"]
             for node in nodes
         )
-        console.print(
+        print_wrapped(
             f"rules version: {consortium['settings']['rules']}; version {upgrade['number']} is "
             f"approved and takes effect on {format_time(upgrade['earliest_ms'])} at the "
             f"earliest; {ready_count} of {voter_count} voters support it"

@@ -26,6 +26,7 @@ from audit.reports.metrics import METRICS, QUALITY_LABELS
 from audit.reports.reconciliation import DISCREPANCIES
 from audit.reports.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
+from common.click_help import CommandWithLists
 from contracts.refusals import REFUSALS, Explanation
 from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
@@ -122,6 +123,10 @@ def describe_program(program: str) -> str:
 
 def _describe_command(name: str, command: click.Command) -> str:
     description = _help_paragraphs(command.help or "") + _help_paragraphs(command.epilog or "")
+    if isinstance(command, CommandWithLists):
+        for heading, meanings in command.lists.items():
+            rows = [(code(name), meaning) for name, meaning in meanings.items()]
+            description.append(table((heading, "Meaning"), rows))
     if isinstance(command, click.Group):
         return "\n\n".join((f"{'###' if ' ' in name else '##'} `{name}`", *description))
     options = {param.opts[-1]: param for param in command.params if isinstance(param, click.Option)}

@@ -1,6 +1,7 @@
 """A local cluster of node processes: bootstrap, start, kill, restart and clean-up."""
 
 import random
+import shlex
 import signal
 import socket
 import subprocess
@@ -39,6 +40,15 @@ class DemoFailed(Exception):
 def build_command(name: str, *arguments: str) -> list[str]:
     """Build the command line for an executable of this Python environment."""
     return [str(Path(sys.executable).parent / name), *arguments]
+
+
+def format_program(name: str) -> str:
+    """Return an executable's path for pasting into a shell: relative, if it is in the project."""
+    path = Path(build_command(name)[0])
+    directory = path.parent.resolve()
+    if directory.is_relative_to(Path.cwd()):
+        path = directory.relative_to(Path.cwd()) / name
+    return shlex.quote(str(path))
 
 
 def run(command: list[str], *, text: str = "") -> str:

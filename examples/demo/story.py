@@ -16,7 +16,7 @@ from typing import Any
 
 from cli.output import CommandError
 from demo import sources
-from demo.cluster import Cluster, DemoFailed, build_command
+from demo.cluster import Cluster, DemoFailed, build_command, format_program
 from demo.datasets import DATASETS
 from demo.summary import Summary, echo, print_summary
 
@@ -616,7 +616,7 @@ def _print_instructions(story: Story) -> None:
         f"{housing.tokens['app']}' -H 'Content-Type: application/json' -d '{json.dumps(body)}'"
     )
     echo(
-        f"  {build_command('concordat')[0]} audit verify {housing.url} --genesis {cluster.genesis} "
+        f"  {format_program('concordat')} audit verify {housing.url} --genesis {cluster.genesis} "
         f"--token {housing.tokens['auditor']}"
     )
     pids = " ".join(map(str, cluster.pids()))

@@ -4,8 +4,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from cli.output import console, print_table
-from demo.cluster import build_command
+from cli.output import console, print_labelled, print_table
+from demo.cluster import format_program
 
 
 @dataclass(slots=True)
@@ -52,25 +52,21 @@ def print_summary(summary: Summary) -> None:
     )
     times = sorted(summary.latencies_s)
     report = summary.audit_report
-    echo(
-        f"time from request to data  median {_quantile_ms(times, 0.5):.0f} ms, "
-        f"p99 {_quantile_ms(times, 0.99):.0f} ms ({len(times)} exchanges, each certified first)"
-    )
-    echo(
-        f"leader failover            the {summary.killed} node was killed; writes paused "
-        f"{summary.failover_s:.2f} s; no acknowledged write was lost"
-    )
-    echo("audit                      five ledgers, nine steps each; all are valid and consistent")
-    echo(f"one modified byte          {summary.tampered}")
-    echo(
-        f"latest block               height {report['height']}, {report['records']} records, root "
-        f"{report['root'][:16]}…"
-    )
-    echo(f"signed by                  {', '.join(report['signed_by'])}")
-    echo(
-        "\nnext: start three departments and request data yourself: "
-        f"{build_command('concordat-node')[0]} dev /tmp/play"
-    )
+    results = {
+        "time from request to data": f"median {_quantile_ms(times, 0.5):.0f} ms, "
+        f"p99 {_quantile_ms(times, 0.99):.0f} ms ({len(times)} exchanges, each certified first)",
+        "leader failover": f"the {summary.killed} node was killed; writes paused "
+        f"{summary.failover_s:.2f} s; no acknowledged write was lost",
+        "audit": "five ledgers, nine steps each; all are valid and consistent",
+        "one modified byte": summary.tampered,
+        "latest block": f"height {report['height']}, {report['records']} records, "
+        f"root {report['root'][:16]}…",
+        "signed by": ", ".join(report["signed_by"]),
+    }
+    for label, text in results.items():
+        print_labelled(f"{label:27}", text)
+    echo("\nnext: start three departments and request data yourself:")
+    echo(f"  {format_program('concordat-node')} dev /tmp/play")
 
 
 def _quantile_ms(times: list[float], fraction: float) -> float:

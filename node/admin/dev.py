@@ -557,8 +557,7 @@ def _print_service_examples(api_url: str, desk_url: str, app_token: str) -> None
 def _print_examples(program: str, urls: dict[str, str], grant_id: str, genesis: str) -> None:
     """Print commands to try. `program` and `genesis` are paths, quoted for the shell."""
     desk_url, app_token = urls["service-desk"], dev_token("service-desk", "app")
-    purpose = "--purpose dpv:ResearchAndDevelopment"
-    justification = f"{purpose} --legal-basis dpv:PublicInterest"
+    justification = "--purpose 'Research and development' --legal-basis 'Public interest'"
 
     def command(arguments: str, department: str) -> str:
         token = dev_token(department, "steward")
@@ -576,8 +575,8 @@ def _print_examples(program: str, urls: dict[str, str], grant_id: str, genesis: 
         "verify the whole ledger, as an auditor": f"{program} audit verify {desk_url} --genesis "
         f"{genesis} --token {dev_token('service-desk', 'auditor')}",
         "use another purpose: denied, and logged on the ledger": command(
-            f"exchange get {grant_id[:16]} --purpose dpv:Marketing --case A-2 --where "
-            "id_number=SYN-0001",
+            f"exchange get {grant_id[:16]} --purpose 'Scientific research' --case A-2 "
+            "--where id_number=SYN-0001",
             "service-desk",
         ),
         "find an exchange by its case": command("exchange find A-1", "service-desk"),

@@ -12,6 +12,7 @@ import sys
 
 import click
 
+from common.click_help import SectionedGroup
 from node.admin.commands import (
     backup,
     clock,
@@ -47,7 +48,24 @@ COMMANDS = (
 )
 
 
-@click.group(commands=COMMANDS)
+@click.group(
+    cls=SectionedGroup,
+    commands=COMMANDS,
+    sections={
+        "For application developers": ("dev",),
+        "For operators: set up": ("init", "enrol", "host", "check", "public-keys"),
+        "For operators: run": ("run", "doctor", "maintenance", "confirm-time"),
+        "For operators: manage access": ("token", "record-key", "resolve-pseudonym"),
+        "For operators: back up and recover": (
+            "backup",
+            "backup-key",
+            "restore",
+            "restore-vault",
+            "replace-identity",
+            "recover-ledger",
+        ),
+    },
+)
 @click.version_option(package_name="concordat-ledger")
 def main() -> None:
     """Set up and run this department's Concordat node."""

@@ -27,11 +27,12 @@ if TYPE_CHECKING:
 @click.option("--verify", is_flag=True, help="Verify an existing FILE with the recovery key.")
 @handle_errors
 def backup(config_path: Path, file: Path, verify: bool) -> None:
-    """Write a backup to FILE, encrypted for the recovery key and authenticated.
+    """Write an encrypted backup to FILE.
 
-    It contains the configuration, tokens, source credentials, the vault and the vault's secret. It
-    contains neither signing keys nor the ledger, which every member has. The node may keep running.
-    An existing backup is replaced atomically.
+    It is encrypted for the recovery key, and authenticated. It contains the configuration, tokens,
+    source credentials, the vault and the vault's secret. It contains neither signing keys nor the
+    ledger, which every member has. The node may keep running. An existing backup is replaced
+    atomically.
 
     \b
     concordat-node backup /mnt/backups/housing.backup
@@ -56,11 +57,11 @@ def backup(config_path: Path, file: Path, verify: bool) -> None:
 @config_option
 @handle_errors
 def backup_key(config_path: Path) -> None:
-    """Set the key that encrypts and authenticates future backups.
+    """Set the key that protects future backups.
 
-    Prompts for the recovery key, or another key from `age-keygen`, which is then needed to verify
-    and restore the backups. That key is not stored. `init` has already done this for the recovery
-    key that it showed.
+    Backups are encrypted and authenticated. Prompts for the recovery key, or another key from
+    `age-keygen`, which is then needed to verify and restore the backups. That key is not stored.
+    `init` has already done this for the recovery key that it showed.
     """
     config = load_config(config_path)
     key = BackupKey.derive(read_recovery_key())
@@ -78,11 +79,12 @@ def backup_key(config_path: Path) -> None:
 def restore(
     file: Path, directory: Path, rpc_address: str | None, outside: bool, pkcs11: str | None
 ) -> None:
-    """Replace a lost node by restoring the backup FILE into DIRECTORY.
+    """Replace a lost node from a backup.
 
-    Prompts for the recovery key. The node gets new signing keys, so the other departments have to
-    admit it; the command prints the proposal that another member has to submit. For the backup of a
-    hosted department, it prints how to authorize the host again.
+    The backup FILE is restored into DIRECTORY. Prompts for the recovery key. The node gets new
+    signing keys, so the other departments have to admit it; the command prints the proposal that
+    another member has to submit. For the backup of a hosted department, it prints how to authorize
+    the host again.
     """
     from node.admin.backup import restore as restore_node
 
@@ -125,7 +127,7 @@ def _print_rehosting_steps(hosted: Config) -> None:
 @click.argument("file", type=ExistingFile)
 @handle_errors
 def restore_vault(config_path: Path, file: Path) -> None:
-    """Restore a lost vault, or its lost secret, from the backup FILE.
+    """Restore a lost vault or its secret from a backup.
 
     Stop the node first. Prompts for the recovery key. If the node's keys are lost too, run
     `concordat-node replace-identity --force` afterwards; it keeps the secret.

@@ -25,7 +25,7 @@ consents expire early, and retained data is destroyed. This cannot be undone.
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @handle_errors
 def confirm_time(config_path: Path, yes: bool) -> None:
-    """Confirm that this machine's clock is right, so that a node on hold resumes.
+    """Confirm that the clock is right, to resume from a hold.
 
     A node goes on hold if its clock is more than 36 hours ahead of the last time that it trusts,
     as after a long shutdown. The node may be running or stopped, and needs no quorum. If the clock

@@ -1,7 +1,6 @@
 """`doctor` and `check`: run a node's health checks."""
 
 import json
-import shutil
 import sys
 from dataclasses import asdict
 from pathlib import Path
@@ -15,7 +14,7 @@ from node.admin.commands.options import config_option, format_option
 @config_option
 @format_option
 def doctor(config_path: Path, output_format: str) -> None:
-    """Diagnose this node, and suggest a remedy for each problem.
+    """Diagnose this node, and suggest remedies.
 
     Works even if the node is stopped or hung. Run it as root or as the node's user, because it
     reads the node's files and a sample from each source. Exits with 0 if the node is healthy, and 1
@@ -32,15 +31,17 @@ def doctor(config_path: Path, output_format: str) -> None:
 @config_option
 @format_option
 def check(config_path: Path, output_format: str) -> None:
-    """Validate the configuration, files and sources before a start or reload.
+    """Validate the configuration, files and sources.
 
-    Reads a sample from each source, and reports each published field that the source cannot serve.
-    Exits with 1 if a check failed. Use `doctor` to also check the running node.
+    Run it before a start or a reload. Reads a sample from each source, and reports each published
+    field that the source cannot serve. Exits with 1 if a check failed. Use `doctor` to also check
+    the running node.
     """
     _report_and_exit(config_path, output_format, live=False)
 
 
 def _report_and_exit(config_path: Path, output_format: str, *, live: bool) -> None:
+    from common.terminal import get_width
     from node.admin.doctor import run_checks
     from node.admin.doctor.report import format_report
     from node.health.checks import is_healthy
@@ -51,6 +52,5 @@ def _report_and_exit(config_path: Path, output_format: str, *, live: bool) -> No
         report = {"healthy": healthy, "checks": [asdict(check) for check in checks]}
         click.echo(json.dumps(report, indent=2, ensure_ascii=False))
     else:
-        width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
-        click.echo(format_report(checks, width=width))
+        click.echo(format_report(checks, width=get_width()))
     sys.exit(not healthy)

@@ -62,7 +62,9 @@ def init(
     genesis_path: Path | None,
     pkcs11: str | None,
 ) -> None:
-    """Create a node's keys, configuration and enrolment file in DIRECTORY.
+    """Create a node's keys, configuration and enrolment file.
+
+    They are written to DIRECTORY.
 
     \b
     concordat-node init /var/lib/concordat --department housing \\
@@ -132,7 +134,7 @@ def enrol(
     recover: bool,
     pkcs11: str | None,
 ) -> None:
-    """Enrol a department that will be hosted on another department's node.
+    """Enrol a department that another node will host.
 
     Creates in DIRECTORY the record key with which the department votes. The host never has this
     key.
@@ -187,11 +189,11 @@ def enrol(
 @config_option
 @handle_errors
 def host(enrolment: Path, directory: Path, config_path: Path) -> None:
-    """Create the DIRECTORY of a department that this node will host.
+    """Set up a department that this node will host.
 
-    ENROLMENT is the file that the department created with `concordat-node enrol`. The directory
-    gets keys, a `node.toml` for the department's sources, and the file with which the department
-    authorizes this node to sign on its behalf.
+    Its files are created in DIRECTORY. ENROLMENT is the file that the department created with
+    `concordat-node enrol`. The directory gets keys, a `node.toml` for the department's sources, and
+    the file with which the department authorizes this node to sign on its behalf.
 
     \b
     concordat-node host transport.enrolment.json \\

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from common.click_help import SectionedGroup
 from ledger.checkpoints import origin
 from ledger.notes import ED25519_TYPE, verifier_key
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
@@ -29,22 +30,27 @@ from node.system.files import write_atomically
 @config_option
 @handle_errors
 def public_keys(config_path: Path) -> None:
-    """Show this node's public keys, including the log key that witnesses need."""
+    """Show this node's public keys.
+
+    They include the log key that witnesses need.
+    """
+    from common.terminal import format_labelled, get_width
+
     config = load_config(config_path)
     identity = load_identity(config.path(config.node.keys))
-    for name, value in key_fingerprints(identity).items():
-        click.echo(f"{name:22} {value}")
-    for signer in identity.token_signers:
-        click.echo(f"{'in a token':22} {signer.uri}")
+    keys = list(key_fingerprints(identity).items())
+    keys += [("in a token", signer.uri) for signer in identity.token_signers]
     if config.path(config.node.genesis).is_file():
         genesis = load_genesis(config.path(config.node.genesis))
         log_key = verifier_key(origin(genesis.ledger_id), ED25519_TYPE, identity.publication_key)
-        click.echo(f"{'log':22} {log_key}")
+        keys.append(("log", log_key))
+    for name, value in keys:
+        click.echo(format_labelled(f"{name:22} ", value, get_width()))
 
 
-@click.group("record-key")
+@click.group("record-key", cls=SectionedGroup)
 def record_key() -> None:
-    """Rotate the key with which this node signs its department's records.
+    """Rotate the key that signs this department's records.
 
     Run `record-key new` and `concordat consortium add-key`. Stop the node, run `record-key use` and
     start it again. Then revoke the old key with `concordat consortium revoke-key`. Until then, both
@@ -67,11 +73,11 @@ def record_key() -> None:
 def record_key_new(
     config_path: Path, holder: str, recover: bool, hosted_department: str | None, pkcs11: str | None
 ) -> None:
-    """Generate the next key, and write record-key.json for `concordat consortium add-key`.
+    """Generate the next key.
 
-    If the department's keys are lost or stolen, add --recover. Another member then submits the file
-    with `concordat consortium recover-key`, and the new key replaces all of the department's other
-    keys.
+    It writes record-key.json for `concordat consortium add-key`. If the department's keys are lost
+    or stolen, add --recover. Another member then submits the file with `concordat consortium
+    recover-key`, and the new key replaces all of the department's other keys.
 
     \b
     concordat-node record-key new --holder "the registry"

@@ -15,10 +15,10 @@ from node.credentials.identity import load_identity
 @config_option
 @handle_errors
 def resolve_pseudonym(pseudonym: str, config_path: Path) -> None:
-    """Show the user behind a PSEUDONYM, such as person-1f0c62b79a3d.
+    """Show the user behind a pseudonym.
 
-    `concordat grant history` identifies console users by pseudonym. Only their own department can
-    resolve it.
+    A PSEUDONYM looks like person-1f0c62b79a3d. `concordat grant history` identifies console users
+    by pseudonym. Only their own department can resolve it.
     """
     from node.console.pseudonyms import Pseudonyms
 

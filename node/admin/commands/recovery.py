@@ -40,7 +40,7 @@ def replace_identity(
     new_recovery_key: bool,
     pkcs11: str | None,
 ) -> None:
-    """Replace a node whose disk is lost, or whose key must never be used again.
+    """Replace a node whose disk is lost or whose key is unsafe.
 
     Stop the node first. The command moves the old keys and store aside, creates new keys, an empty
     store and an enrolment, and prints the proposal that another member has to submit. The vault's
@@ -90,11 +90,12 @@ def recover_ledger(
     source: str | None,
     token: str | None,
 ) -> None:
-    """Start a successor ledger after a majority of the voters is permanently lost.
+    """Start a successor ledger after losing most voters.
 
-    Stop the node first. Without FILES, the command drafts and signs the successor's genesis. At the
-    other departments it signs FILES and merges their signatures. Once more than half of the
-    departments have signed, it migrates the node to the new ledger. Each run prints the next step.
+    Use it only if a majority of the voters is permanently lost. Stop the node first. Without FILES,
+    the command drafts and signs the successor's genesis. At the other departments it signs FILES
+    and merges their signatures. Once more than half of the departments have signed, it migrates the
+    node to the new ledger. Each run prints the next step.
 
     \b
     concordat-node recover-ledger --suspend tourism --suspend transport

@@ -27,11 +27,12 @@ from node.system import logs
 )
 @handle_errors
 def run(config_path: Path, log_level: Any) -> None:
-    """Run the node until SIGTERM or SIGINT. SIGHUP reloads the configuration.
+    """Run the node.
 
-    A reload covers `[http]` (except `listen` and switching TLS on or off), `[peers]`, `[sources]`,
-    the tokens, and the TLS certificate and key. Changed settings that need a restart are logged. If
-    any file is invalid, nothing is reloaded and the `reload-failed` alarm gives the reason.
+    SIGTERM or SIGINT stops it, and SIGHUP reloads the configuration. A reload covers `[http]`
+    (except `listen` and switching TLS on or off), `[peers]`, `[sources]`, the tokens, and the TLS
+    certificate and key. Changed settings that need a restart are logged. If any file is invalid,
+    nothing is reloaded and the `reload-failed` alarm gives the reason.
 
     \b
     concordat-node run --config /var/lib/concordat/node.toml --log-level info
@@ -65,7 +66,7 @@ def _ready_callback(config: Config) -> Callable[[Any], None]:
 @click.option("--timeout-seconds", "timeout", default=60, show_default=True, help="Maximum wait.")
 @handle_errors
 def maintenance(state: str, config_path: Path, timeout: int) -> None:
-    """Drain this node before stopping it, or return it to service.
+    """Drain this node before a stop, or return it to service.
 
     With `on`, the node transfers leadership, and GET /readyz returns 503 so that a load balancer
     stops routing to it. The command returns once no exchange is in progress; then stop the node. It
@@ -108,11 +109,11 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
 )
 @handle_errors
 def dev(directory: Path | None, http_listen: str) -> None:
-    """Run a development consortium of three departments with sample data.
+    """Run three departments with sample data.
 
-    All three run in one process, each on its own port. The command prints example commands to try.
-    The tokens are fixed and easy to guess, so do not expose the ports beyond this machine. SIGHUP
-    reloads all three, as with `run`.
+    This consortium is for development only. All three run in one process, each on its own port. The
+    command prints example commands to try. The tokens are fixed and easy to guess, so do not expose
+    the ports beyond this machine. SIGHUP reloads all three, as with `run`.
     """
     import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms
 

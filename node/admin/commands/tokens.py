@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from common.click_help import SectionedGroup
 from contracts.calendars import DAY_MS
 from ledger.timestamps import format_rfc3339, format_time
 from node.admin.commands.options import config_option, format_option, handle_errors
@@ -17,9 +18,9 @@ from node.roles import ROLES
 from node.runtime.clock_guard import describe_hold, read_saved_clock
 
 
-@click.group()
+@click.group(cls=SectionedGroup)
 def token() -> None:
-    """Manage the bearer tokens of this node's applications and users."""
+    """Manage the bearer tokens of applications and users."""
 
 
 @token.command("add")
@@ -89,11 +90,12 @@ def token_add(
 @handle_errors
 def token_list(config_path: Path, output_format: str) -> None:
     """List the tokens. Their secrets are not stored and cannot be shown."""
+    from common.terminal import print_table
+
     config = load_config(config_path)
-    rows = []
-    for entry in TokenStore(config.path(config.node.tokens)).all():
-        expires = format_time(entry.expires_at_ms)
-        rows.append(
+    entries = TokenStore(config.path(config.node.tokens)).all()
+    if output_format == "json":
+        items = [
             {
                 "name": entry.name,
                 "role": entry.role,
@@ -101,14 +103,21 @@ def token_list(config_path: Path, output_format: str) -> None:
                 "datasets": list(entry.datasets),
                 "application": entry.application,
             }
+            for entry in entries
+        ]
+        click.echo(json.dumps(items, indent=2, ensure_ascii=False))
+        return
+    rows = [
+        (
+            entry.name,
+            entry.role,
+            format_time(entry.expires_at_ms),
+            ", ".join(entry.datasets) or "all",
+            entry.application or "",
         )
-        if output_format == "table":
-            scope = ", ".join(entry.datasets) or "all"
-            if entry.application is not None:
-                scope += f"  application: {entry.application}"
-            click.echo(f"{entry.name:24} {entry.role:9} until {expires}  datasets: {scope}")
-    if output_format == "json":
-        click.echo(json.dumps(rows, indent=2, ensure_ascii=False))
+        for entry in entries
+    ]
+    print_table("tokens", ("name", "role", "expires", "datasets", "application"), rows)
 
 
 @token.command("revoke")

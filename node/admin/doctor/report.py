@@ -1,8 +1,8 @@
 """Formats the results of health checks for a terminal."""
 
 from collections.abc import Sequence
-from textwrap import TextWrapper
 
+from common.terminal import WIDTH_MAX, format_labelled
 from node.health.checks import (
     STATES,
     HealthCheck,
@@ -15,12 +15,8 @@ _INDIRECT_CAUSES = ("disk-latency", "peer-disks", "proxy")
 """Checks whose mere warning can explain the failure of others."""
 
 
-def format_report(checks: Sequence[HealthCheck], *, width: int = 0) -> str:
-    """Format the checks for a terminal: causes before their effects, and then by severity.
-
-    Args:
-        width: Terminal width in characters, or 0 to disable wrapping.
-    """
+def format_report(checks: Sequence[HealthCheck], *, width: int = WIDTH_MAX) -> str:
+    """Format the checks for a terminal: causes before their effects, and then by severity."""
     failed = sum(check.state == "failed" for check in checks)
     lines = [f"NOT HEALTHY: {failed} of {len(checks)} checks failed" if failed else "healthy", ""]
 
@@ -28,12 +24,7 @@ def format_report(checks: Sequence[HealthCheck], *, width: int = 0) -> str:
         text = "".join(char if char.isprintable() else " " for char in text)  # untrusted input
         prefix = f"{state:8} {name:14} "
         has_sql = text.endswith(";")  # a line break inside a quoted name would change it
-        if width > 2 * len(prefix) and not has_sql:
-            wrap = TextWrapper(width, break_long_words=False, break_on_hyphens=False)
-            wrap.initial_indent, wrap.subsequent_indent = prefix, " " * len(prefix)
-            lines.extend(wrap.wrap(text))
-        else:
-            lines.append(prefix + text)
+        lines.append(prefix + text if has_sql else format_labelled(prefix, text, width))
 
     def sort_key(check: HealthCheck) -> tuple[bool, int, bool]:
         is_cause = check.name in _INDIRECT_CAUSES and check.state != "ok"

@@ -12,6 +12,7 @@ from pydantic import AwareDatetime, BaseModel
 
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import format_row_filter
+from contracts.vocabularies import term_title
 from ledger.timestamps import to_datetime
 from node.handlers import my_data
 from node.handlers.disconnects import cancel_on_disconnect
@@ -127,7 +128,8 @@ def _build_usage(
 def _describe_export(notice: GrantNotice) -> str:
     is_limited = notice.row_filter and not notice.amended
     rows = f" (rows where {format_row_filter(notice.conditions)})" if is_limited else ""
-    return f"Copied {notice.dataset_title}{rows}: {notice.description or notice.purpose}"
+    purpose = notice.description or term_title(notice.purpose)
+    return f"Copied {notice.dataset_title}{rows}: {purpose}"
 
 
 @router.get("/usagePeriod")

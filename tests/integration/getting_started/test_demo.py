@@ -94,6 +94,9 @@ def test_demo_matches_readme_and_stores_no_personal_data(folder: Path) -> None:
         os.kill(int(pid), signal.SIGTERM)
     assert_matches_readme(done, folder)
     assert_no_personal_data(Path(kept[2]))
+    suggested = re.search(r"^  (\S+) dev /tmp/play$", done.stdout, re.MULTILINE)
+    assert suggested is not None and Path(suggested[1]).is_file()
+    assert str(Path.cwd()) not in suggested[1]
 
 
 def assert_no_personal_data(folder: Path) -> None:

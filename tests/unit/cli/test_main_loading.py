@@ -66,7 +66,7 @@ def test_audit_help_lists_every_command_in_a_section_without_importing_it() -> N
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
     assert sorted(re.findall(r"^  ([a-z]+)  ", done.stdout, re.MULTILINE)) == sorted(audit.commands)
-    assert "\nEvidence:\n  prove " in done.stdout and "3  could not run" in done.stdout
+    assert " evidence:\n  prove " in done.stdout and "3  could not run" in done.stdout
     assert done.stdout.endswith("[]\n")
 
 

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import click
 import pytest
 from click.testing import CliRunner
-from rich.console import Console
 
 from cli import output
 from cli.lazy_group import ErrorHandlingGroup
@@ -73,28 +72,17 @@ def test_csv_formula_injection_is_prevented(capsys: pytest.CaptureFixture[str]) 
     assert rows == [[f"'{text}", "-1"] for text in texts[:6]] + [["a=b", "-1"], ["", "-1"]]
 
 
-def test_ids_are_not_truncated_on_narrow_terminal(
+def test_fields_and_notes_fit_columns_but_csv_stays_whole(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    screen = Console(force_terminal=True, color_system=None, soft_wrap=True, width=80)
-    monkeypatch.setattr(output, "console", screen)
-    short, whole = "0123456789abcdef", "0123456789abcdef" * 4
-    texts = (
-        "tax-office/companies",
-        "a long text of several words",
-        "another text",
-        "purpose",
-        "standing",
-    )
-    print_table("grants", ["grant", "dataset", *"bcde", "also"], [[short, *texts, f"{short}…"]])
-    lines = capsys.readouterr().out.splitlines()
-    assert any(f" {short} │ {texts[0]} " in line and f" {short}… " in line for line in lines)
-    assert all(len(line) <= 80 for line in lines) and "hidden columns: c, d, e." in lines[-1]
-    print_table("texts", "abcde", [texts])
-    print_table("data", "abcde", [[*texts[:2], *["990101199003070011"] * 3]], has_ids=False)
-    assert "hidden columns" not in capsys.readouterr().out
-    print_fields("grant", {"grant_id": whole, "a rather long name": 1})
-    assert f"grant_id: {whole}\n" in capsys.readouterr().out
+    monkeypatch.setenv("COLUMNS", "80")
+    whole, text = "0123456789abcdef" * 4, "several words " * 20
+    print_fields("grant", {"grant_id": whole, "a rather long name": text})
+    Output().rows(text, ["rows_at_most"], [[10]], notes=[text])
+    shown = capsys.readouterr().out
+    assert whole in shown and max(map(len, shown.splitlines())) <= 80
+    Output("csv").rows("", ["text"], [[text]])
+    assert text in capsys.readouterr().out
 
 
 def test_windows_line_endings_are_not_escaped(

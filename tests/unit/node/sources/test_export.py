@@ -326,6 +326,12 @@ def test_a_byte_order_mark_in_the_first_value_is_kept() -> None:
     assert "\ufeffAda".encode() in export(FakeSource(snapshot=snapshot), [NAME], "csv")
 
 
+def test_csv_keeps_values_that_a_spreadsheet_would_run_or_alter() -> None:
+    content = b"=1+1\na;=1+1\n-1\n007\n"
+    snapshot = CsvSnapshot([content], {"name": SnapshotColumn()})
+    assert export(FakeSource(snapshot=snapshot), [NAME], "csv") == b"name\n" + content
+
+
 def test_cancelling_stops_the_source() -> None:
     cancelled = threading.Event()
     with pytest.raises(ExportCancelled):

@@ -1,0 +1,75 @@
+"""Purposes and legal bases: people read and type them in words, and the API takes terms."""
+
+import re
+from collections.abc import Iterable
+from difflib import get_close_matches
+from typing import Literal
+
+from cli.client import Client
+from cli.output import CommandError
+from contracts.vocabularies import term_title
+
+_VOCABULARY_LISTS = {"purpose": "purposes", "legal basis": "legal_bases"}
+
+
+def resolve_term(client: Client, kind: Literal["purpose", "legal basis"], text: str) -> str:
+    """Return the term of the current vocabulary that `text` names in words or in a translation.
+
+    A term such as dpv:ServiceProvision is returned as it is, for the node to validate.
+
+    Raises:
+        CommandError: No term has these words, or several have.
+    """
+    if _is_term(text):
+        return text
+    vocabulary = client.get("/v1/vocabulary")
+    terms: list[str] = vocabulary[_VOCABULARY_LISTS[kind]]
+    matches = []
+    for term in terms:
+        titles = [term_title(term), *vocabulary["translations"].get(term, {}).values()]
+        if _normalize(text) in map(_normalize, titles):
+            matches.append(term)
+    if len(matches) == 1:
+        return matches[0]
+    code = f"unknown-{kind.replace(' ', '-')}"
+    if matches:
+        remedy = f"Give the term instead: {' or '.join(matches)}."
+        raise CommandError(f'"{text}" names more than one {kind}', remedy, code=code)
+    titles = sorted(map(term_title, terms))
+    if similar := get_close_matches(text.capitalize(), titles):
+        remedy = f"Did you mean {_quote(similar, ' or ')}?"
+    else:
+        remedy = f"Choose one of {_quote(titles, ', ')}."
+    raise CommandError(f'"{text}" is not a {kind} in the current vocabulary', remedy, code=code)
+
+
+def resolve_exchange_purpose(client: Client, grant_id: str, text: str) -> str:
+    """Like `resolve_term`, but prefer the grant's purpose, which may have left the vocabulary."""
+    if _is_term(text):
+        return text
+    granted: str = client.get(f"/v1/grants/{grant_id}")["purpose"]
+    if _normalize(text) == _normalize(term_title(granted)):
+        return granted
+    try:
+        return resolve_term(client, "purpose", text)
+    except CommandError as error:
+        if error.code not in ("unknown-purpose", "wrong-role"):  # applications cannot list terms
+            raise
+        raise CommandError(
+            f'the grant is for "{term_title(granted)}", not "{text}"',
+            "Use the grant's purpose, or request a grant for the other purpose.",
+            code="purpose-mismatch",
+        ) from None
+
+
+def _is_term(text: str) -> bool:
+    return re.fullmatch(r"[a-z0-9-]+:\S+", text) is not None
+
+
+def _normalize(title: str) -> str:
+    """Ignore case, spaces and punctuation."""
+    return "".join(filter(str.isalnum, title.casefold()))
+
+
+def _quote(titles: Iterable[str], separator: str) -> str:
+    return separator.join(f'"{title}"' for title in titles)
