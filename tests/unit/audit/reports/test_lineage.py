@@ -275,8 +275,7 @@ def test_heatmap_counts_exchanges_between_departments(
         standing = sum(sharing.is_active(each) for each in ids)
         exchanges = sum(sharing.grants[each]["exchanges"] for each in ids)
         said = f"{len(ids)} grants, {standing} in force, {exchanges} exchanges"
-        purposes = ", ".join(sorted({sharing.grants[each]["purpose"] for each in ids}))
-        assert f"{provider} to {consumer}: {said}, for {purposes}" in told
+        assert f"{provider} to {consumer}: {said}, for Service provision" in told
     assert len(told) == len(pairs) + 1
     words = [element.text or "" for element in root.iter("{http://www.w3.org/2000/svg}text")]
     assert {"<Sharing> & more", "45", *(name for pair in pairs for name in pair)} <= set(words)
@@ -296,6 +295,10 @@ def test_graph_commands_read_mirror(network: SampleLedger, tmp_path: Path) -> No
         return list(answer["rows"])
 
     assert len(rows("reach", RESIDENTS, "--field", "name")) == 5
+    assert "dpv:ServiceProvision" in [row["purpose"] for row in rows("reach", RESIDENTS)]
+    shown = run(main, ["audit", "graph", "reach", RESIDENTS, *of], env={"COLUMNS": "60"}).output
+    assert "Service provision" in shown and "dpv:" not in shown
+    assert max(map(len, shown.splitlines())) <= 60
     assert len(rows("revocation", network.grants["housing"].hex())) == 3
     assert [row["how"] for row in rows("leak", "tourism")] == [
         "derived",
