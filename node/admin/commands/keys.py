@@ -39,7 +39,7 @@ def public_keys(config_path: Path) -> None:
     config = load_config(config_path)
     identity = load_identity(config.path(config.node.keys))
     keys = list(key_fingerprints(identity).items())
-    keys += [("in a token", signer.uri) for signer in identity.token_signers]
+    keys += [("in a token", str(signer.uri)) for signer in identity.token_signers]
     if config.path(config.node.genesis).is_file():
         genesis = load_genesis(config.path(config.node.genesis))
         log_key = verifier_key(origin(genesis.ledger_id), ED25519_TYPE, identity.publication_key)
