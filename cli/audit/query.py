@@ -18,6 +18,7 @@ from audit.reports.time_zones import get_day_start_ms
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.audit.period_options import BoundType, resolve_bound, time_zone_option
 from cli.output import CommandError, Output, output_options
+from common.click_help import CommandWithLists
 from ledger.timestamps import format_rfc3339
 
 PARAMETER_DEFAULTS = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
@@ -62,16 +63,9 @@ def _interruptible(database: Database) -> Iterator[None]:
             signal.signal(signal_number, handler)
 
 
-def _format_epilog(title: str, entries: Mapping[str, str]) -> str:
-    """Format a help epilog that lists names and their descriptions, one per line."""
-    width = max(map(len, entries))
-    return f"\b\n{title}:\n" + "\n".join(f"  {key:{width}}  {entries[key]}" for key in entries)
-
-
 @click.command(
-    epilog=_format_epilog(
-        "Named queries", {name: query.description for name, query in NAMED_QUERIES.items()}
-    )
+    cls=CommandWithLists,
+    lists={"Named queries": {name: query.description for name, query in NAMED_QUERIES.items()}},
 )
 @click.argument("name", type=click.Choice(tuple(NAMED_QUERIES)), metavar="NAME")
 @click.option(
@@ -170,10 +164,11 @@ def _describe_period(period: Mapping[str, int], zone: tzinfo, verified_ms: int) 
 
 
 @click.command(
-    epilog="\n\n".join(
-        _format_epilog(f"Table {name}", {column: meaning for column, _, meaning in columns})
+    cls=CommandWithLists,
+    lists={
+        f"Table {name}": {column: meaning for column, _, meaning in columns}
         for name, columns in SCHEMA.items()
-    )
+    },
 )
 @click.argument("statement", metavar="QUERY")
 @mirror_option
