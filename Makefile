@@ -116,8 +116,8 @@ docs: $(STAMP) ## Regenerate the reference pages and build the site in site/ (CH
 	PYTHONPATH=tests:client:examples $(BIN)/python -m docs.generate $(if $(CHECK),--check)
 	$(BIN)/mkdocs build --strict
 
-screenshots: $(STAMP) ## Regenerate the screenshots in docs/images from a simulated city
-	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.screenshots
+screenshots: $(STAMP) ## Regenerate the screenshots in docs/images, in 15 minutes; PARTS=console or town
+	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.screenshots $(PARTS)
 
 messages: $(STAMP) ## Extract translatable messages into common/locale
 	$(BIN)/python -m node.console.message_extraction

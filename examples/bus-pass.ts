@@ -54,15 +54,15 @@ async function call<Result>(path: string, body?: object, idempotencyKey?: string
 
 /** Decides one application, and returns a line with the decision and its receipt. */
 async function decide(applicant: string, purpose: string): Promise<string> {
-  const key = `bus-pass-${applicant}`; // a repeat within ten minutes reuses the exchange
   const body = {
     grant_id: grantId,
     purpose,
-    case: key,
+    case: `bus-pass-${applicant}`,
     query: { where: { id_number: applicant } },
     fields: ["registered"],
   };
-  const result = await call<ExchangeResult>("/exchanges", body, key);
+  // Only retries share a key. Reusing it later would replay the old response after a correction.
+  const result = await call<ExchangeResult>("/exchanges", body, crypto.randomUUID());
   const decision =
     result.rows.length === 0
       ? "is unknown to the registry: no pass"

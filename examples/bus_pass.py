@@ -16,14 +16,14 @@ from concordat_client import Client, ConcordatError
 
 def decide(client: Client, grant_id: str, applicant: str) -> str:
     """Decide one application, and return a line with the decision and its receipt."""
-    case = f"bus-pass-{applicant}"
+    # Every decision reads the register. An idempotency key that is derived from the applicant
+    # would replay an earlier response, even after a correction.
     result = client.exchange(
         grant_id,
         purpose=client.get_grant(grant_id)["purpose"],
-        case=case,
+        case=f"bus-pass-{applicant}",
         query={"where": {"id_number": applicant}},
         fields=["registered"],
-        idempotency_key=case,  # a repeat within ten minutes reuses the exchange and its receipt
     )
     registered = [row["registered"] for row in result]
     if not registered:

@@ -2,6 +2,7 @@
 
     app.py          the routes: start here
     sharing.py      requests data from other departments under grants
+    facts.py        reads an applicant's data, and reads it again before a decision
     services.py     the public services that residents apply for, and their eligibility rules
     journeys.py     books one journey with several operators
     health.py       the health code, which depends on emergency grants, and its verification

@@ -13,7 +13,6 @@ the URL at which phones reach `/entrance`; DEFAULT_LANGUAGE; and SECRET and DESK
 describes.
 """
 
-import asyncio
 import json
 import os
 import secrets
@@ -22,7 +21,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import date, timedelta
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from urllib.parse import quote, urlencode
 
 import httpx2
@@ -36,9 +35,10 @@ from fastapi.templating import Jinja2Templates
 
 from city import health, journeys, services
 from city.auth import OFFICIAL, create_session_cookie, read_session_cookie
+from city.facts import Fact, count_certificates, get_values, has_changed, read_facts
 from city.i18n import LANGUAGES, Translator, select_language
 from city.identity import issue_code
-from city.sharing import NoGrant, Sharing, first_row
+from city.sharing import NoGrant, Sharing
 from city.store import Store
 
 APP_DIR = Path(__file__).parent
@@ -100,6 +100,7 @@ def render(request: Request, template: str, status: int = 200, **context: Any) -
         "official": OFFICIAL,
         "departments": services.DEPARTMENTS | journeys.OPERATORS,
         "services": services.SERVICES,
+        "fields": services.FIELDS,
         "my_data": MY_DATA_URL,
     }
     return templates.TemplateResponse(request, template, common | context, status, HEADERS)
@@ -130,6 +131,7 @@ def require_official(person: Annotated[str, Depends(require_user)]) -> None:
 
 Person = Annotated[str, Depends(require_user)]
 FormField = Annotated[str, Form()]
+Seen = Annotated[list[str], Form(default_factory=list)]
 
 
 @app.exception_handler(SignInRequired)
@@ -253,6 +255,7 @@ async def set_language(tag: str, page: str = "") -> Response:
 
 
 # Public services: the applicant confirms a prefilled form, and published rules decide.
+# `facts.py` explains why every step reads the registers.
 
 
 def get_service(name: str) -> services.Service:
@@ -262,143 +265,170 @@ def get_service(name: str) -> services.Service:
     return services.SERVICES[name]
 
 
-def get_application(request: Request, number: str, person: str) -> dict[str, Any]:
-    """Return an application if the user is its applicant or an official, or respond with 404."""
-    for application in request.app.state.store.find("applications", number=number):
-        if person in (application["person"], OFFICIAL):
-            return dict(application)
+def get_application(request: Request, **where: str) -> dict[str, Any]:
+    """Return the application that matches all conditions, or respond with 404."""
+    for application in request.app.state.store.find("applications", **where):
+        return dict(application)
     raise HTTPException(404)
 
 
-def count_certificates(facts: list[dict[str, Any]]) -> int:
-    """Count the paper documents that a form replaces: one for each register with an entry."""
-    return len({fact["dataset"] for fact in facts if fact["value"] is not None})
+async def read_current_facts(request: Request, application: dict[str, Any]) -> list[Fact]:
+    """Read the applicant's data, with the application's number as the case number."""
+    name = application["service"]
+    sharing, service = request.app.state.sharing[name], services.SERVICES[name]
+    return await read_facts(sharing, service, application["person"], application["number"])
+
+
+def get_today() -> date:
+    """Return the local date."""
+    return date.today()  # noqa: DTZ011
 
 
 @app.get("/services/{name}")
 async def show_service(request: Request, person: Person, name: str) -> Response:
     """Show which fields each department will provide, before any data is requested."""
     service, sharing = get_service(name), request.app.state.sharing[name]
+    for application in request.app.state.store.find("applications", person=person, service=name):
+        if application["status"] in ("pending", "granted"):
+            return redirect(f"/applications/{application['number']}?existing=true")
     grants = [await sharing.get_grant(dataset) for dataset in service.datasets]
-    return render(
-        request, "service.html", name=name, service=service, grants=grants, fields=services.FIELDS
-    )
+    return render(request, "service.html", name=name, service=service, grants=grants)
 
 
 @app.post("/services/{name}")
 async def apply(request: Request, person: Person, name: str) -> Response:
-    """Create a draft application, prefilled with data from the departments."""
-    service, sharing = get_service(name), request.app.state.sharing[name]
-    number = f"A-{secrets.token_hex(4).upper()}"
-    where, start_s = {"id_number": person}, time.monotonic()
-    results = await asyncio.gather(
-        *(
-            sharing.query(dataset_name, case=number, where=where)
-            for dataset_name in service.datasets
-        )
-    )
-    facts = [
-        {
-            "field": field,
-            "value": first_row(result).get(field),
-            "department": dataset.partition("/")[0],
-            "dataset": dataset,
-            "leaf_index": result.leaf_index,
-        }
-        for dataset, result in zip(service.datasets, results, strict=True)
-        for field in services.FIELDS
-        if field in result.fields
-    ]
-    if not facts:
-        raise NoGrant(f"no form field is granted for {name}")
-    request.app.state.store.insert(
-        "applications",
-        number=number,
-        person=person,
-        service=name,
-        status="draft",
-        created_ms=time.time_ns() // 1_000_000,
-        facts=facts,
-        outcome={"seconds": round(time.monotonic() - start_s, 2)},
-    )
-    return redirect(f"/applications/{number}")
+    """Start an application, or return to the one that the person already has."""
+    get_service(name)
+    new_number = f"A-{secrets.token_hex(4).upper()}"
+    number = request.app.state.store.open_application(new_number, person, name)
+    query = "" if number == new_number else "?existing=true"
+    return redirect(f"/applications/{number}{query}")
 
 
 @app.get("/applications/{number}")
 async def show_application(request: Request, person: Person, number: str) -> Response:
     """Show the prefilled form, or the decision once it has been submitted."""
-    application = get_application(request, number, person)
-    service = services.SERVICES[application["service"]]
-    page = "form.html" if application["status"] == "draft" else "decision.html"
-    return render(request, page, application=application, service=service, fields=services.FIELDS)
+    application = get_application(request, number=number, person=person)
+    if application["status"] != "draft":
+        return render(request, "decision.html", application=application)
+    if "consent" in request.query_params:  # reading now would ask a person who declined again
+        return redirect(f"/services/{application['service']}?{request.url.query}")
+    facts = await read_current_facts(request, application)
+    return render(request, "form.html", application=application, facts=facts)
 
 
-@app.get("/applications/{number}/wrong/{field}")
-async def report_wrong_field(request: Request, person: Person, number: str, field: str) -> Response:
+@app.get("/applications/{number}/wrong")
+async def report_wrong_field(
+    request: Request, person: Person, number: str, dataset: str, field: str
+) -> Response:
     """Redirect to the form in "My data" that asks a field's holder to correct it."""
-    for fact in get_application(request, number, person)["facts"]:
-        if fact["field"] == field and MY_DATA_URL:
-            query = {
-                "kind": "rectification",
-                "dataset": fact["dataset"],
-                "field": field,
-                "return_to": request.url_for("show_application", number=number),
-                "lang": get_translator(request).tag,
-            }
-            return redirect(f"{MY_DATA_URL}/requests/new?{urlencode(query)}")
-    raise HTTPException(404)
+    service = get_service(get_application(request, number=number, person=person)["service"])
+    if not MY_DATA_URL or dataset not in service.datasets:
+        raise HTTPException(404)
+    query = {
+        "kind": "rectification",
+        "dataset": dataset,
+        "field": field,
+        "return_to": request.url_for("show_application", number=number),
+        "lang": get_translator(request).tag,
+    }
+    return redirect(f"{MY_DATA_URL}/requests/new?{urlencode(query)}")
 
 
 @app.post("/applications/{number}")
 async def submit_application(
-    request: Request, person: Person, number: str, correction: FormField = ""
+    request: Request, person: Person, number: str, seen: Seen, correction: FormField = ""
 ) -> Response:
     """Submit a draft. The rules decide it, unless a `correction` requires manual review."""
-    application = get_application(request, number, person)
-    if application["status"] == "draft":
-        service = services.SERVICES[application["service"]]
-        facts = {fact["field"]: fact["value"] for fact in application["facts"]}
-        status, rules = service.decide(facts)
-        if correction:
-            status = "pending"
-        outcome = application["outcome"] | {
-            "rules": rules,
-            "correction": correction[:500],
-            "departments": sorted({fact["department"] for fact in application["facts"]}),
-            "leaf_index": max(fact["leaf_index"] for fact in application["facts"]),
-        }
-        retained = application["facts"] if status == "pending" else []  # data minimization
+    application = get_application(request, number=number, person=person)
+    if application["status"] != "draft":
+        return redirect(f"/applications/{number}")
+    facts = await read_current_facts(request, application)
+    if has_changed(facts, seen):
+        context = {"facts": facts, "seen": seen, "correction": correction}
+        return render(request, "form.html", 409, application=application, **context)
+    status, rules = get_service(application["service"]).decide(get_values(facts))
+    request.app.state.store.update(
+        "applications",
+        number,
+        if_status="draft",
+        status="pending" if correction else status,
+        outcome=describe_decision(facts, rules) | {"correction": correction[:500]},
         # An applicant who disputes the data may have to bring documents after all.
-        certificates = 0 if correction else count_certificates(application["facts"])
-        request.app.state.store.update(
-            "applications",
-            number,
-            status=status,
-            outcome=outcome,
-            facts=retained,
-            certificates=certificates,
-        )
+        certificates=0 if correction else count_certificates(facts),
+    )
     return redirect(f"/applications/{number}")
+
+
+def describe_decision(facts: list[Fact], rules: list[bool | None]) -> dict[str, Any]:
+    """Return what is kept of a decision: its grounds and its receipt, but none of the values."""
+    return {
+        "day": str(get_today()),
+        "rules": rules,
+        "departments": sorted({fact.department for fact in facts}),
+        "leaf_index": max(fact.leaf_index for fact in facts),
+    }
+
+
+# The review desk: officials decide what the rules cannot, also on current data.
+
+
+async def read_facts_for_review(request: Request, application: dict[str, Any]) -> list[Fact]:
+    """Read the applicant's data, or return no facts if a consent or a grant has ended."""
+    try:
+        return await read_current_facts(request, application)
+    except (ConsentRequired, NoGrant):
+        return []
 
 
 @app.get("/desk", dependencies=[Depends(require_official)])
 async def show_desk(request: Request) -> Response:
-    """List the applications that need manual review."""
+    """List the applications that need manual review. This reads no register."""
     pending = request.app.state.store.find("applications", status="pending")
-    return render(request, "desk.html", pending=pending, fields=services.FIELDS)
+    return render(request, "desk.html", pending=pending)
+
+
+@app.get("/desk/{number}", dependencies=[Depends(require_official)])
+async def review_application(request: Request, number: str) -> Response:
+    """Show a pending application with the applicant's current data."""
+    application = get_application(request, number=number)
+    if application["status"] != "pending":
+        return render_not_pending(request)
+    facts = await read_facts_for_review(request, application)
+    return render(request, "review.html", application=application, facts=facts)
 
 
 @app.post("/desk/{number}", dependencies=[Depends(require_official)])
 async def decide_application(
-    request: Request, number: str, status: FormField, reason: FormField = ""
+    request: Request,
+    number: str,
+    seen: Seen,
+    status: Annotated[Literal["granted", "refused"], Form()],
+    reason: FormField = "",
 ) -> Response:
     """Record an official's decision, with a reason that is shown to the applicant."""
-    application = get_application(request, number, OFFICIAL)
-    if application["status"] == "pending" and status in ("granted", "refused"):
-        outcome = application["outcome"] | {"reason": reason[:500]}
-        store = request.app.state.store
-        store.update("applications", number, status=status, outcome=outcome, facts=[])
+    application = get_application(request, number=number)
+    if application["status"] != "pending":
+        return render_not_pending(request)
+    facts = await read_facts_for_review(request, application)
+    if has_changed(facts, seen) or (status == "granted" and not facts):
+        context = {"facts": facts, "seen": seen, "reason": reason}
+        return render(request, "review.html", 409, application=application, **context)
+    outcome = application["outcome"] | {"reason": reason[:500]}
+    if facts:
+        _, rules = get_service(application["service"]).decide(get_values(facts))
+        outcome |= describe_decision(facts, rules)
+    store = request.app.state.store
+    store.update("applications", number, if_status="pending", status=status, outcome=outcome)
+    if get_application(request, number=number)["status"] != status:  # a colleague was faster
+        return render_not_pending(request)
     return redirect("/desk")
+
+
+def render_not_pending(request: Request) -> Response:
+    """Tell an official that there is nothing left to decide."""
+    problem = "This application is not waiting for a decision. It may have been decided already."
+    return render(request, "problem.html", 409, problem=problem)
 
 
 @app.get("/statistics", dependencies=[Depends(require_official)])
@@ -421,7 +451,7 @@ def get_journey(request: Request, number: str, person: str) -> dict[str, Any]:
 @app.get("/journeys")
 async def show_journey_form(request: Request, person: Person) -> Response:
     """Show the form for planning a journey."""
-    tomorrow = date.today() + timedelta(days=1)  # noqa: DTZ011 - a local day
+    tomorrow = get_today() + timedelta(days=1)
     return render(
         request,
         "journey-form.html",
@@ -443,59 +473,74 @@ async def plan_journey(
     phone: Annotated[str, Form(max_length=30, pattern=PRINTABLE)] = "",
     plate: Annotated[str, Form(max_length=12, pattern=PRINTABLE)] = "",
 ) -> Response:
-    """Create a journey from the operators' offers, with its number as the case number."""
-    sharing = request.app.state.sharing[journeys.APPLICATION]
+    """Create a draft journey, which holds only what the traveller has entered."""
     number = f"J-{secrets.token_hex(4).upper()}"
-    where = {"id_number": person}
-    resident = await sharing.query("civil-affairs/residents", case=number, where=where)
-    journey = {
-        "journey": number,
-        "traveller": person,
-        "name": first_row(resident).get("name"),
-        "phone": phone,
-        "day": str(day),
-        "nights": nights,
-        "people": adults + children,
-        "children": children,
-        "plate": plate or None,
-    }
-    selected = [name for name in journeys.PARTS if name in parts]
-    offers = await journeys.fetch_offers(sharing, journey, selected)
     request.app.state.store.insert(
-        "journeys", **journey, parts=selected, plan=offers, idempotency_key=secrets.token_hex(16)
+        "journeys",
+        journey=number,
+        status="draft",
+        traveller=person,
+        phone=phone,
+        day=str(day),
+        nights=nights,
+        people=adults + children,
+        children=children,
+        plate=plate or None,
+        parts=[name for name in journeys.PARTS if name in parts],
+        idempotency_key=secrets.token_hex(16),
     )
     return redirect(f"/journeys/{number}")
 
 
-@app.get("/journeys/{number}")
-async def show_journey(request: Request, person: Person, number: str) -> Response:
-    """Show the itinerary, and which fields each operator can see."""
-    journey = get_journey(request, number, person)
+async def render_journey(request: Request, journey: dict[str, Any], status: int = 200) -> Response:
+    """Render the itinerary, and which fields each operator can see."""
     visible_fields = await journeys.get_visible_fields(request.app.state.journey_grants, DEPARTMENT)
-    prices = [journeys.total_price(journey, offer) for offer in journey["plan"]]
     return render(
         request,
         "journey.html",
+        status,
         journey=journey,
-        prices=prices,
+        has_changed=status == 409,
+        form_value=journeys.to_form_value(journey),
+        prices=[journeys.total_price(journey, offer) for offer in journey["plan"]],
         visible_fields=visible_fields,
         fields=journeys.FIELDS,
         parts=journeys.PARTS,
     )
 
 
-@app.post("/journeys/{number}")
-async def book_journey(request: Request, person: Person, number: str) -> Response:
-    """Book the journey with all its operators."""
+@app.get("/journeys/{number}")
+async def show_journey(request: Request, person: Person, number: str) -> Response:
+    """Show a journey. A draft is shown with the current name and offers."""
     journey = get_journey(request, number, person)
-    if not any("booked" in offer for offer in journey["plan"]):
-        state = request.app.state
+    if journey["status"] == "draft":
+        sharing = request.app.state.sharing[journeys.APPLICATION]
+        journey = await journeys.fetch_quote(sharing, journey)
+    return await render_journey(request, journey)
+
+
+@app.post("/journeys/{number}")
+async def book_journey(
+    request: Request, person: Person, number: str, seen: FormField = ""
+) -> Response:
+    """Order the journey if its name and prices are unchanged, and book it with all operators."""
+    state = request.app.state
+    store, sharing = state.store, state.sharing[journeys.APPLICATION]
+    journey = get_journey(request, number, person)
+    if journey["status"] == "draft":
+        quote = await journeys.fetch_quote(sharing, journey)
+        if journeys.to_form_value(quote) != seen or not quote["plan"]:
+            return await render_journey(request, quote, 409)
+        # The order is fixed first, so that every attempt to book sends the same details.
+        order = {"status": "ordered", "name": quote["name"], "plan": quote["plan"]}
+        store.update("journeys", number, if_status="draft", **order)
+        journey = get_journey(request, number, person)
+    if journey["status"] == "ordered":
         details = {name: journey[name] for name in ("journey", *journeys.FIELDS)}
         for operator in {offer["operator"] for offer in journey["plan"]} - {journeys.HOTEL}:
-            state.store.insert("bookings", operator=operator, **details)
-        sharing = state.sharing[journeys.APPLICATION]
+            store.insert("bookings", operator=operator, **details)
         booked = await journeys.book(sharing, state.http, os.environ["OPERATORS"], journey)
-        state.store.update("journeys", number, plan=booked)
+        store.update("journeys", number, if_status="ordered", status="booked", plan=booked)
     return redirect(f"/journeys/{number}")
 
 

@@ -57,6 +57,11 @@ class Translator:
             return str(value)
 
 
+def translate_into_all(text: str) -> dict[str, str]:
+    """Return a message in every language, by tag."""
+    return {tag: Translator(tag)(text) for tag in LANGUAGES}
+
+
 def select_language(cookie: str | None, accept_language: str) -> str:
     """Select a language from the cookie, the city's default, or the Accept-Language header."""
     if cookie in LANGUAGES:

@@ -9,7 +9,7 @@ from typing import Any
 import httpx2
 from concordat_client import AsyncClient, ConcordatError
 
-from city.sharing import NoGrant, Sharing
+from city.sharing import NoGrant, Sharing, first_row
 
 APPLICATION = "journey-planner"
 
@@ -97,6 +97,20 @@ async def fetch_offers(
 
     results = await asyncio.gather(*map(fetch, parts_by_operator))
     return sorted(chain(*results), key=lambda offer: list(PARTS).index(offer["part"]))
+
+
+async def fetch_quote(sharing: Sharing, draft: dict[str, Any]) -> dict[str, Any]:
+    """Return a draft with the traveller's current name and, as its plan, the current offers."""
+    where = {"id_number": draft["traveller"]}
+    resident = await sharing.query("civil-affairs/residents", case=draft["journey"], where=where)
+    offers = await fetch_offers(sharing, draft, draft["parts"])
+    return draft | {"name": first_row(resident).get("name"), "plan": offers}
+
+
+def to_form_value(quote: dict[str, Any]) -> str:
+    """Return what a traveller agrees to, for the hidden field `seen` that `facts.py` describes."""
+    prices = {offer["part"]: offer["price"] for offer in quote["plan"]}
+    return repr((quote["name"], prices))
 
 
 def total_price(journey: dict[str, Any], offer: dict[str, Any]) -> int:

@@ -1,5 +1,8 @@
 """SQLite storage for the portal's applications and journeys.
 
+An application is a `draft`, then possibly `pending`, and finally `granted` or `refused`. It holds
+no data from the registers. A journey is a `draft`, then `ordered`, and finally `booked`.
+
 The `bookings` table has a copy of each booked journey for each operator that reads it. It is
 published as the dataset `journeys`, and a row filter limits each operator's grant to its own rows.
 """
@@ -13,11 +16,14 @@ from typing import Any
 _SCHEMA = """
 PRAGMA journal_mode = WAL;
 CREATE TABLE IF NOT EXISTS applications (
-    number TEXT PRIMARY KEY, person TEXT, service TEXT, status TEXT, created_ms INTEGER,
-    facts TEXT, outcome TEXT, certificates INTEGER DEFAULT 0);
+    number TEXT PRIMARY KEY, person TEXT, service TEXT, status TEXT,
+    outcome TEXT DEFAULT '{}', certificates INTEGER DEFAULT 0);
+CREATE UNIQUE INDEX IF NOT EXISTS one_benefit_per_person ON applications (person, service)
+    WHERE status != 'refused';
 CREATE TABLE IF NOT EXISTS journeys (
     journey TEXT PRIMARY KEY, traveller TEXT, name TEXT, phone TEXT, day TEXT, nights INTEGER,
-    people INTEGER, children INTEGER, plate TEXT, parts TEXT, plan TEXT, idempotency_key TEXT);
+    people INTEGER, children INTEGER, plate TEXT, parts TEXT, idempotency_key TEXT, status TEXT,
+    plan TEXT DEFAULT '[]');
 CREATE TABLE IF NOT EXISTS bookings (
     journey TEXT, operator TEXT, traveller TEXT, name TEXT, phone TEXT, day TEXT, nights INTEGER,
     people INTEGER, children INTEGER, plate TEXT,
@@ -25,6 +31,13 @@ CREATE TABLE IF NOT EXISTS bookings (
 CREATE INDEX IF NOT EXISTS by_person ON applications (person);
 CREATE INDEX IF NOT EXISTS by_status ON applications (status);
 CREATE INDEX IF NOT EXISTS by_traveller ON journeys (traveller);
+"""
+
+# The update changes nothing, but makes RETURNING yield the existing row.
+_OPEN_APPLICATION = """
+INSERT INTO applications (number, person, service, status) VALUES (?, ?, ?, 'draft')
+ON CONFLICT (person, service) WHERE status != 'refused' DO UPDATE SET status = status
+RETURNING number
 """
 
 _SELECT_STATISTICS = """
@@ -36,7 +49,7 @@ FROM submitted
 """
 
 _PRIMARY_KEYS = {"applications": "number", "journeys": "journey"}
-_JSON_COLUMNS = ("facts", "outcome", "parts", "plan")
+_JSON_COLUMNS = ("outcome", "parts", "plan")
 
 
 @dataclass(frozen=True)
@@ -73,11 +86,24 @@ class Store:
         statement = f"INSERT INTO {table} ({names}) VALUES ({placeholders})"  # noqa: S608 - our names
         self._database.execute(statement, _serialize(values))
 
-    def update(self, table: str, key: str, **values: Any) -> None:
-        """Update the row with this primary key."""
+    def open_application(self, number: str, person: str, service: str) -> str:
+        """Create a draft, unless the person has an application that was not refused.
+
+        Returns:
+            The number of the new draft or of the existing application.
+        """
+        [row] = self._database.execute(_OPEN_APPLICATION, (number, person, service))
+        return str(row["number"])
+
+    def update(self, table: str, key: str, *, if_status: str, **values: Any) -> None:
+        """Update the row with this primary key, provided that it still has the status `if_status`.
+
+        Of several concurrent requests that change a row's status, only the first has any effect.
+        """
         names = ", ".join(f"{name} = ?" for name in values)
-        statement = f"UPDATE {table} SET {names} WHERE {_PRIMARY_KEYS[table]} = ?"  # noqa: S608
-        self._database.execute(statement, [*_serialize(values), key])
+        condition = f"{_PRIMARY_KEYS[table]} = ? AND status = ?"
+        statement = f"UPDATE {table} SET {names} WHERE {condition}"  # noqa: S608 - our names
+        self._database.execute(statement, [*_serialize(values), key, if_status])
 
     def find(self, table: str, **where: Any) -> list[dict[str, Any]]:
         """Return the 100 most recent rows that match all conditions."""

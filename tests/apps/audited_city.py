@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 import time
+from collections import Counter
 from contextlib import chdir, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -37,7 +38,9 @@ class City:
         console_exchanges: The number of exchanges that the console showed at the end of the day.
         evening_mirror: A mirror from before the grants below.
         person: A resident who has applied for a service.
-        services: The service of each of her applications, and "journey" for each journey.
+        services: The service of each of her applications and of each review of one, and "journey"
+            for each journey.
+        reviews: The number of applications that officials have decided, by service.
         grants: The ids of the Health Commission's grants "unused", "too wide" and "revoked". It has
             looked up `person` once under each of the last two.
         exchange_id: The lookup under "too wide".
@@ -49,8 +52,16 @@ class City:
     evening_mirror: Path
     person: str
     services: list[str]
+    reviews: Counter[str]
     grants: dict[str, str]
     exchange_id: str
+
+    def count_reads(self, name: str) -> int:
+        """Return how often each source of a service, of "journey" or of an operator was read.
+
+        Residents and officials cause one read when they open a form, and one when they submit it.
+        """
+        return 2 * (self.day.served[name] + self.reviews[name])
 
 
 def live_one_day(town: Town, seconds: float) -> City:
@@ -67,9 +78,12 @@ def live_one_day(town: Town, seconds: float) -> City:
     )
     with closing(Store(town[PORTAL].folder / "app.db")) as store:
         person = store.find("applications", service="rent-allowance")[0]["person"]
+        reviewed = [store.find("applications", number=number)[0] for number in day.reviewed]
         services = [each["service"] for each in store.find("applications", person=person)]
+        services += [each["service"] for each in reviewed if each["person"] == person]
         services += ["journey" for _ in store.find("journeys", traveller=person)]
-    return City(town, day, shown, mirror, person, services, *_add_grants(town, person))
+    reviews = Counter(each["service"] for each in reviewed)
+    return City(town, day, shown, mirror, person, services, reviews, *_add_grants(town, person))
 
 
 def _get_usage(town: Town) -> list[dict[str, Any]]:

@@ -14,6 +14,7 @@ from city.store import Statistics
 from city.town.bootstrap import Town
 from city.town.members import BOOKING_SYSTEMS, PORTAL
 
+from apps.audited_city import City
 from audit.reports.metrics import Totals
 from node.usage.reader import Selection, UsageStatsReader
 from node.usage.updater import DATABASE_FILE
@@ -23,18 +24,15 @@ WAIT_S = 120
 Value = TypeVar("Value")
 
 
-def count_requests(served: Counter[str]) -> Counter[str]:
-    """Return the served requests by application, except for the health code.
-
-    Args:
-        served: The counters of the simulated day.
-    """
+def count_requests(city: City) -> Counter[str]:
+    """Return the served requests by application, except for the health code."""
+    served, reads = city.day.served, city.count_reads
     lookups = Counter(
         {
-            f"{PORTAL}/rent-allowance": 3 * served["rent-allowance"],
-            f"{PORTAL}/student-card": 2 * served["student-card"],
-            f"{PORTAL}/bus-pass": served["bus-pass"],
-            f"{PORTAL}/journey-planner": served["journey"],
+            f"{PORTAL}/rent-allowance": 3 * reads("rent-allowance"),
+            f"{PORTAL}/student-card": 2 * reads("student-card"),
+            f"{PORTAL}/bus-pass": reads("bus-pass"),
+            f"{PORTAL}/journey-planner": reads("journey"),
             "housing/social-housing": 1,
             "health/demo-app": 2,
         }
@@ -43,7 +41,7 @@ def count_requests(served: Counter[str]) -> Counter[str]:
     others = Counter(
         {f"{name}/{system[0]}": served[name] for name, system in BOOKING_SYSTEMS.items()}
     )
-    others[f"{PORTAL}/journey-planner"] = sum(served[name] for name in OPERATORS) + served[HOTEL]
+    others[f"{PORTAL}/journey-planner"] = sum(map(reads, OPERATORS)) + served[HOTEL]
     return lookups + others
 
 

@@ -23,7 +23,7 @@ from city.i18n import CHINESE
 from city.journeys import HOTEL, HOTEL_SERVICE, OPERATORS, PARTS
 from city.services import DEPARTMENTS, FIELDS, SERVICES, Facts
 from city.town.bootstrap import DESK_PASSWORD, START_TIMEOUT_S, VISITOR, Town, run_command
-from city.town.members import PORTAL, required_grants
+from city.town.members import APPLICATIONS, FIELD_TITLES, OFFERS, PORTAL, REGISTERS, required_grants
 from city.town.registers import days_ago, generate_people
 from city.town.simulation import SimulatedDay
 from demo.cluster import free_ports
@@ -98,16 +98,16 @@ def run_audit_query(city: City, query: str) -> list[dict[str, Any]]:
 @on_city
 def test_auditor_reproduces_usage_counts_from_ledger_alone(city: City) -> None:
     day, shown = city.day, city.console_exchanges
-    served = day.served
+    served, reads = day.served, city.count_reads
     assert day.failures == {} and served["sold out"] == 0
     assert served["rent-allowance"] and served["journey"] and served["code"]
     assert served["no code"] >= 3, "the offices' permission has ended"
     counts = run_audit_query(city, EXCHANGES)
     assert shown == sum(each["exchanges"] for each in counts), "the console shows the same"
     found = {(each["consumer"], each["dataset"]): each["exchanges"] for each in counts}
-    rents, students, journeys = served["rent-allowance"], served["student-card"], served["journey"]
+    rents, students, journeys = map(reads, ("rent-allowance", "student-card", "journey"))
     portal = {
-        "civil-affairs/residents": rents + students + served["bus-pass"] + journeys,
+        "civil-affairs/residents": rents + students + reads("bus-pass") + journeys,
         "housing/tenancies": rents,
         "tax-office/incomes": rents,
         "education/students": students,
@@ -119,7 +119,7 @@ def test_auditor_reproduces_usage_counts_from_ledger_alone(city: City) -> None:
         asked = found.pop(("city-services", f"{operator}/offers"), 0)
         read = (operator, "city-services/journeys")
         booked = found.pop(("city-services", HOTEL_SERVICE) if operator == HOTEL else read, 0)
-        assert asked == booked == served[operator], operator
+        assert (asked, booked) == (reads(operator), served[operator]), operator
     for dataset in ("health/tests", "transport/exposures"):
         asked = found.pop(("city-services", dataset))
         assert served["code"] <= asked <= served["code"] + served["no code"]
@@ -146,7 +146,7 @@ def test_portal_statistics_match_what_the_residents_did(city: City) -> None:
 @on_city
 def test_key_figures_match_what_the_city_did(city: City, auditor: Auditor) -> None:
     town, day = city.town, city.day
-    served = count_requests(day.served)
+    served = count_requests(city)
     health_code = f"{PORTAL}/health-code"
 
     def is_complete(totals: dict[str, Totals]) -> bool:
@@ -160,7 +160,7 @@ def test_key_figures_match_what_the_city_did(city: City, auditor: Auditor) -> No
         wait_for(lambda: read_page("/console/overview"), lambda text: "Requests served" in text)
         totals = wait_for(lambda: read_totals(town), is_complete)
         page = f"/console/overview/applications/{PORTAL}/rent-allowance?period=week"
-        shown, rents = read_page(page), 3 * day.served["rent-allowance"]
+        shown, rents = read_page(page), 3 * city.count_reads("rent-allowance")
         assert f"Requests served {rents} " in shown and "Success rate 100% " in shown
     assert totals[health_code].served <= 2 * (day.served["code"] + day.served["no code"])
 
@@ -193,13 +193,13 @@ def test_guide_lists_readers_with_their_laws(
     found: Counter[tuple[str, str]] = Counter()
     for row in auditor.rows(readers):
         found[row["consumer"], row["legal_reference"]] += row["exchanges"]
-    served = city.day.served
+    reads = city.count_reads
     assert found == Counter(
         {
-            (PORTAL, "Transport Ordinance §4"): served["bus-pass"],
-            (PORTAL, "Housing Act §12"): served["rent-allowance"],
-            (PORTAL, "Education Act §31"): served["student-card"],
-            (PORTAL, "contract with the traveller"): served["journey"],
+            (PORTAL, "Transport Ordinance §4"): reads("bus-pass"),
+            (PORTAL, "Housing Act §12"): reads("rent-allowance"),
+            (PORTAL, "Education Act §31"): reads("student-card"),
+            (PORTAL, "contract with the traveller"): reads("journey"),
             ("health", HEALTH_LAW): 2,
         }
     )
@@ -217,11 +217,9 @@ def test_guide_lists_accesses_to_one_person(city: City, auditor: Auditor) -> Non
     assert done.exit_code == (0 if result["is_complete"] else 4), done.output
     assert result["failures"] == [] and all(each["answered"] for each in result["providers"])
     expected = Counter({("health", RESIDENTS): 2})
-    if city.person == VISITOR:
-        expected["housing", "tax-office/incomes"] = 1
-    for name in city.services:
+    for name in city.services:  # each reads to show a form, and again to decide
         datasets = SERVICES[name].datasets if name in SERVICES else [RESIDENTS]
-        expected.update((PORTAL, dataset) for dataset in datasets)
+        expected.update((PORTAL, dataset) for dataset in 2 * [*datasets])
     registers = {dataset for service in SERVICES.values() for dataset in service.datasets}
     rows = [row for row in result["rows"] if row["dataset"] in registers]
     assert Counter((row["consumer"], row["dataset"]) for row in rows) == expected
@@ -236,8 +234,8 @@ def test_guide_finds_unused_and_over_broad_grants(city: City, auditor: Auditor) 
         row["grant_id"]
         for row in auditor.rows(unused)
         if not idle & {row["consumer"], row["dataset"].partition("/")[0]}
-        and row["description"] != "Leisure pass"  # no simulated resident applies for it
-        and (row["description"] != "Student travel card" or city.day.served["student-card"])
+        and row["purpose"] != "Leisure pass"  # no simulated resident applies for it
+        and (row["purpose"] != "Student travel card" or city.day.served["student-card"])
     ] == [city.grants["unused"]]
 
     openings, over_broad = page_section("Which grants are too broad?", guide="auditing.md")
@@ -340,10 +338,11 @@ def test_overview_shows_failing_service_until_it_recovers(city: City) -> None:
         resident.post("/sign-in", data={"card": VISITOR}, follow_redirects=True)
         wait_for_status("No service is failing")
         moved = source.rename(source.with_suffix(".moved"))
-        assert resident.post("/services/rent-allowance").status_code == 503
+        form = resident.post("/services/rent-allowance").headers["Location"]
+        assert resident.get(form).status_code == 503
         wait_for_status("One service is failing Tenancies")
         moved.rename(source)
-        wait_for(lambda: resident.post("/services/rent-allowance"), lambda page: not page.is_error)
+        wait_for(lambda: resident.get(form), lambda page: not page.is_error)
         wait_for_status("No service is failing")
         asyncio.run(city.day.declare_emergency(600))
         wait_for_status("2 emergency grants are in force")
@@ -408,6 +407,9 @@ def test_bus_pass_requires_age_65(years: int, decision: str) -> None:
 
 def test_every_application_string_has_chinese_translation() -> None:
     texts = {*FIELDS.values(), *DEPARTMENTS.values(), *OPERATORS.values()}
+    texts |= {*APPLICATIONS.values(), *FIELD_TITLES.values()}
+    for register in (*REGISTERS.values(), OFFERS):
+        texts |= {register.title, *(meaning for _, meaning in register.fields.values())}
     texts |= {part.title for part in PARTS.values()}
     for service in SERVICES.values():
         texts |= {service.title, service.summary, *service.datasets.values()}

@@ -10,6 +10,7 @@ import pytest
 from city.app import app
 from city.services import SERVICES
 from city.store import Statistics, Store
+from city.town.simulation import list_seen
 from fastapi.testclient import TestClient
 
 from apps.city_figures import read_portal_statistics
@@ -55,7 +56,8 @@ def create_draft(portal: TestClient, person: str, service: str) -> str:
 def apply(portal: TestClient, person: str, service: str, correction: str = "") -> str:
     """Submit an application, and return its path."""
     path = create_draft(portal, person, service)
-    portal.post(path, data={"correction": correction}).raise_for_status()
+    form = {"correction": correction, "seen": list_seen(portal.get(path))}
+    portal.post(path, data=form).raise_for_status()
     return path
 
 
@@ -73,10 +75,15 @@ def test_form_that_is_submitted_twice_counts_once(portal: TestClient) -> None:
     assert_counts(portal, applications=1, people=1, certificates=3)
 
 
-def test_repeated_application_adds_no_person_or_certificate(portal: TestClient) -> None:
-    apply(portal, TENANT, "rent-allowance")
-    apply(portal, TENANT, "rent-allowance")
-    assert_counts(portal, applications=2, people=1, certificates=3)
+def test_application_for_a_granted_benefit_does_not_count(portal: TestClient) -> None:
+    assert apply(portal, TENANT, "rent-allowance") == apply(portal, TENANT, "rent-allowance")
+    assert_counts(portal, applications=1, people=1, certificates=3)
+
+
+def test_application_after_a_refusal_adds_no_person_or_certificate(portal: TestClient) -> None:
+    apply(portal, TENANT, "bus-pass")
+    apply(portal, TENANT, "bus-pass")
+    assert_counts(portal, applications=2, people=1, certificates=1)
 
 
 def test_another_service_adds_its_certificates_even_if_refused(portal: TestClient) -> None:

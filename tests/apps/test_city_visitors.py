@@ -22,7 +22,7 @@ from city.town.__main__ import format_instructions
 from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.members import PORTAL
 from city.town.registers import generate_people
-from city.town.simulation import SimulatedDay
+from city.town.simulation import SimulatedDay, list_seen
 from concordat_client import Client, ConcordatError
 
 from node.roles import READER_ROLES
@@ -76,6 +76,11 @@ def signed_in(town: Town, card: str) -> Iterator[httpx2.Client]:
         yield browser
 
 
+def submit(browser: httpx2.Client, page: httpx2.Response, **values: str) -> httpx2.Response:
+    """Submit the form that confirms the values on a page."""
+    return browser.post(page.url.path, data={"seen": list_seen(page), **values})
+
+
 def post_as_steward(town: Town, department: str, path: str, body: Any = None) -> Any:
     """Perform an action that a visitor can take in a department's console."""
     return town[department].client("steward").post(path, body)
@@ -125,9 +130,9 @@ def test_every_printed_token_signs_in_to_a_chinese_console(town: Town) -> None:
 def test_chinese_city_shows_no_english(town: Town) -> None:
     with signed_in(town, VISITOR) as browser:
         paths = ("/", "/journeys", "/health-code", "/entrance", "/services/rent-allowance")
-        form = browser.post("/services/rent-allowance")
+        form = browser.post("/services/bus-pass")
         plan = browser.post("/journeys", data=JOURNEY)
-        pages = [form, browser.post(form.url.path), plan, *map(browser.get, paths)]
+        pages = [form, submit(browser, form), plan, *map(browser.get, paths)]
         pages += [
             browser.get(town.tax_register),
             browser.get(f"{town[PORTAL].url}/my-data?lang=zh-Hans"),
@@ -146,7 +151,7 @@ def test_operator_reads_only_its_own_customers(town: Town) -> None:
         browser.post("/journeys", data=unbooked).raise_for_status()
         for part, plate in (("ticket", "SYN 177"), ("parking", "SYN 199")):
             plan = browser.post("/journeys", data=JOURNEY | {"parts": part, "plate": plate})
-            assert 'class="ticket"' in browser.post(plan.url.path).text
+            assert 'class="ticket"' in submit(browser, plan).text
     with Client(town["south-gate"].url, town["south-gate"].tokens["car-desk"]) as operator:
         [grant] = operator.list_grants(consumer="south-gate", status="approved")
         read = partial(operator.exchange, grant["grant_id"], purpose=grant["purpose"], case="X-1")
@@ -164,10 +169,13 @@ def test_booking_again_reserves_no_second_room(town: Town) -> None:
         signed_in(town, VISITOR) as browser,
         closing(Store(town[PORTAL].folder / "app.db")) as store,
     ):
-        path = browser.post("/journeys", data=JOURNEY).url.path
+        plan = browser.post("/journeys", data=JOURNEY)
+        path = plan.url.path
+        [number] = re.findall(r"CV-\d+", submit(browser, plan).text)
         [journey] = store.find("journeys", journey=path.rpartition("/")[2])
-        [number] = re.findall(r"CV-\d+", browser.post(path).text)
-        store.update("journeys", journey["journey"], plan=journey["plan"])  # as after a crash
+        unbooked = [offer | {"booked": None} for offer in journey["plan"]]
+        crashed = {"status": "ordered", "plan": unbooked}
+        store.update("journeys", journey["journey"], if_status="booked", **crashed)
         assert number not in browser.get(path).text
         assert number in browser.post(path).text
 
@@ -181,10 +189,10 @@ class TestRunningCity:
         with signed_in(town, VISITOR) as resident, signed_in(town, "SYN-000010") as neighbour:
             form = resident.post("/services/rent-allowance")
             reported = {}
-            for path in re.findall(r'class="wrong" href="(.+?)"', form.text):
+            for path in re.findall(r'class="wrong" href="(.+?)"', html.unescape(form.text)):
                 target = httpx2.URL(resident.get(path, follow_redirects=False).headers["Location"])
                 reported[target.params["field"]] = target.params["dataset"]
-                assert target.params["return_to"] == str(form.url)
+                assert target.params["return_to"] == f"{town.app}{form.url.path}"
                 assert neighbour.get(path).status_code == 404
         assert len(reported) == form.text.count("<dt>")
         assert reported["income"] == "tax-office/incomes"
@@ -196,13 +204,14 @@ class TestRunningCity:
         with signed_in(town, VISITOR) as resident, signed_in(town, DESK_PASSWORD) as desk:
             resident.get(f"/language/{language}")
             desk.get(f"/language/{language}")
-            path = resident.post("/services/rent-allowance").url.path
-            for page in (resident.post(path, data={"correction": "I moved."}), desk.get("/desk")):
+            form = resident.post("/services/rent-allowance")
+            decision = submit(resident, form, correction="I moved.")
+            review = desk.get(form.url.path.replace("applications", "desk"))
+            for page in (decision, desk.get("/desk"), review):
                 assert page.status_code == 200 and "I moved." in page.text
-            for status in ("refused", "granted"):  # the second decision comes too late
-                form = {"status": status, "reason": "{no}"}
-                desk.post(path.replace("applications", "desk"), data=form).raise_for_status()
-            assert "verdict refused" in resident.get(path).text
+            assert submit(desk, review, status="refused", reason="{no}").status_code == 200
+            assert submit(desk, review, status="granted", reason="Too late.").status_code == 409
+            assert "verdict refused" in resident.get(form.url.path).text
 
     def test_unusual_input_causes_no_server_error(self, town: Town) -> None:
         identity = {
@@ -217,6 +226,7 @@ class TestRunningCity:
                 responses = [
                     *forms,
                     *(browser.post(form.url.path) for form in forms),
+                    *(submit(browser, form) for form in forms),
                     browser.get("/language/中文"),
                     browser.get("/identity", params=identity, follow_redirects=False),
                     browser.post("/health-code"),
@@ -239,11 +249,11 @@ class TestRunningCity:
         revoke_grants(town, PORTAL)
         with signed_in(town, VISITOR) as browser:
             browser.get("/language/en")
-            for part in ("bicycle", "room"):
-                plan = browser.post("/journeys", data=JOURNEY | {"parts": part})
-                if part == "room":
-                    revoke_grants(town, "cloud-hotel")
-                assert "has not granted access" in browser.post(plan.url.path).text
+            plan = browser.post("/journeys", data=JOURNEY | {"parts": "bicycle"})
+            assert "has not granted access" in submit(browser, plan).text
+            plan = browser.post("/journeys", data=JOURNEY)
+            revoke_grants(town, "cloud-hotel")
+            assert "nothing was booked" in submit(browser, plan).text
         revoke_grants(town, "housing")
         post_as_steward(town, "health", "/v1/datasets/tests/withdraw", {"reason": "By a visitor."})
         day = SimulatedDay(town.app, DESK_PASSWORD, RESIDENTS, town.steward)

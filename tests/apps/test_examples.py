@@ -1,4 +1,4 @@
-"""The examples in building-an-application.md work and return the same data under one receipt."""
+"""The examples in building-an-application.md work, and read the register for every decision."""
 
 import json
 import os
@@ -48,7 +48,7 @@ def check(done: subprocess.CompletedProcess[str]) -> list[str]:
 def test_python_example_decides_applications(node: DevConsortium, project: Path) -> None:
     program = (sys.executable, project / "examples" / "bus_pass.py")
     first = check(run(node, project, (*program, *APPLICANTS)))
-    assert check(run(node, project, (*program, *APPLICANTS))) == first, "one exchange, one receipt"
+    assert check(run(node, project, (*program, *APPLICANTS))) != first, "no response is replayed"
 
 
 def get_guide_snippet(heading: str, node: DevConsortium) -> str:
@@ -95,6 +95,7 @@ def test_typescript_example_decides_applications(
     assert compiled.returncode == 0, compiled.stdout
     (tmp_path / "package.json").write_text('{"type": "module"}')
     program = ("node", tmp_path / "bus-pass.js")
-    check(run(node, project, (*program, *APPLICANTS)))
+    first = check(run(node, project, (*program, *APPLICANTS)))
+    assert check(run(node, project, (*program, *APPLICANTS))) != first, "no response is replayed"
     wrong = run(DevConsortium(node.url, "cct_no", node.grant_id, node.genesis), project, program)
     assert wrong.returncode == 1 and "Ask the node's operator for a token." in wrong.stderr

@@ -299,7 +299,7 @@ MAIN_PAGES = (
     PageState("verify", "/verify", ""),
     PageState("sign-in", "/console", ""),
 )
-"""Each page in its most common state. `docs/images` has a screenshot of each."""
+"""Each page in its most common state. `docs/images` has screenshots of them."""
 
 OTHER_STATES = (
     PageState("request in force", "/console/requests/{active}"),

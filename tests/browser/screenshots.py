@@ -1,13 +1,15 @@
 """Takes screenshots of a running city. `make screenshots` updates those in `docs/images`.
 
-To capture every page state at each screen size for review:
+    python -m browser.screenshots [console] [town] [--minutes N] [--output DIRECTORY]
 
-    python -m browser.screenshots DIRECTORY
+`console` captures the five departments of the demo, and `town` the example city after a simulated
+day. To capture every page state at each screen size for review:
+
+    python -m browser.screenshots review --output DIRECTORY
 """
 
 import asyncio
 import signal
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import product
@@ -15,6 +17,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
+import click
 from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
@@ -22,15 +25,22 @@ from city.town.simulation import SimulatedDay
 from browser.helpers import chromium
 from browser.page_states import MAIN_PAGES, OTHER_STATES, PageState, RunningCity, run_city
 from browser.palette import quantize
+from browser.portal import sign_in_until_complete
 from node.console.i18n import LANGUAGES
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser
+    from playwright.sync_api import Browser, Page
 
 IMAGES_DIR = Path(__file__).resolve().parents[2] / "docs" / "images"
 
+UNPUBLISHED = {"sign-in"}
+"""The main pages that no document shows."""
 
-def capture(city: RunningCity, state: PageState, language: str = "en") -> None:
+TRAVELLER = "SYN-000010"
+"""Books the journey, so that the visitor's access log stays short."""
+
+
+def capture(city: RunningCity, state: PageState, directory: Path, language: str = "en") -> None:
     """Capture a page's first screen as `NAME.png`, or `NAME.LANGUAGE.png` if not in English."""
     is_dashboard = state.path.startswith("/console/overview")
     width, height = (1440, 900) if is_dashboard else (1280, 840)
@@ -38,7 +48,7 @@ def capture(city: RunningCity, state: PageState, language: str = "en") -> None:
     city.open(page, state, language)
     page.wait_for_load_state("networkidle")  # seals are filled once their proofs are verified
     name = state.name if language == "en" else f"{state.name}.{language}"
-    (IMAGES_DIR / f"{name}.png").write_bytes(quantize(page.screenshot()))
+    (directory / f"{name}.png").write_bytes(quantize(page.screenshot()))
     page.context.close()
 
 
@@ -56,93 +66,119 @@ def capture_variants(city: RunningCity, state: PageState, directory: Path) -> No
 
 
 @contextmanager
-def run_town(directory: Path) -> Iterator[Town]:
-    """Simulate a day in the example city and then declare an epidemic."""
+def run_town(directory: Path, minutes: float) -> Iterator[tuple[Town, SimulatedDay]]:
+    """Start the example city, and simulate a whole day."""
     directory.chmod(0o711)  # lets the PostgreSQL user in
-    town, residents = Town(directory, 12, index_interval_ms=30_000), generate_people(300)
+    town = Town(directory, 12, index_interval_ms=30_000)
+    residents = generate_people(max(100, round(200 * minutes)))
     try:
         town.launch(residents, print)
         day = SimulatedDay(town.app, DESK_PASSWORD, residents, town.steward)
-        asyncio.run(day.run(90, print))
-        asyncio.run(day.declare_emergency(600))
-        yield town
+        asyncio.run(day.run(60 * minutes, print))
+        yield town, day
     finally:
         town.close()
 
 
-def capture_town(browser: "Browser", town: Town) -> None:
-    """Capture the example city's dashboards, right after its busy day, and its application."""
+def capture_dashboards(browser: "Browser", town: Town, directory: Path) -> None:
+    """Capture the example city's dashboards, with their default period."""
     city = RunningCity(town, browser, {})
-    overview = PageState("town-overview", "/console/overview?period=hour")
     for language in LANGUAGES:
-        capture(city, overview, language)
-    register = "/console/overview/datasets/civil-affairs/residents?period=hour"
-    capture(city, PageState("town-dataset", register))
-    capture(city, PageState("town-alerts", "/console/alerts"))
-    capture_app(browser, town.app)
+        capture(city, PageState("town-overview", "/console/overview"), directory, language)
+    register = "/console/overview/datasets/civil-affairs/residents"
+    capture(city, PageState("town-dataset", register), directory)
+    capture(city, PageState("town-alerts", "/console/alerts"), directory)
 
 
-def capture_app(browser: "Browser", url: str) -> None:
-    """Capture the application at phone size."""
-    page = browser.new_page(base_url=url, viewport={"width": 390, "height": 780})
+def capture_portal(browser: "Browser", town: Town, directory: Path) -> None:
+    """Capture the portal at phone size, during an epidemic."""
+    page = browser.new_page(base_url=town.app, viewport={"width": 390, "height": 780})
+
+    def submit() -> None:
+        with page.expect_navigation():
+            page.click(".first")
 
     def save(name: str) -> None:
-        page.wait_for_load_state()
-        (IMAGES_DIR / f"town-{name}.png").write_bytes(quantize(page.screenshot()))
+        (directory / f"town-{name}.png").write_bytes(quantize(page.screenshot()))
 
-    page.goto("/")
-    page.fill("#card", VISITOR)
-    page.click(".first")
-    page.goto("/services/rent-allowance")
-    page.click(".first")
-    save("form")
+    page.request.post("/sign-in", form={"card": TRAVELLER})
     page.goto("/journeys")
     page.fill("#phone", "555 0100")
-    page.click(".first")
-    page.click(".first")
+    submit()
+    submit()
     page.locator(".slips").scroll_into_view_if_needed()
     save("journey")
+
+    # Six accesses: the Housing Bureau's at start-up, three for the form and two for the code.
+    page.request.post("/sign-in", form={"card": VISITOR})
+    page.goto("/services/rent-allowance")
+    submit()
+    save("form")
     page.goto("/health-code")
-    page.click(".first")
+    submit()
     save("code")
-    page.click("main a[href*='/entrance']")
+    with page.expect_navigation():
+        page.click("main a[href*='/entrance']")
     save("entrance")
-    while True:  # until a usage index includes this resident
-        page.goto("/")
-        page.get_by_text("See who used my data").click()
-        page.locator("main .button").first.click()
-        page.get_by_text("Sign out").wait_for()
-        if page.locator(".uses").count():
-            break
-        page.context.clear_cookies(name="concordat-my-data")  # stay signed in at the city's portal
-        page.wait_for_timeout(15_000)
-        page.goto("/health-code")
-        page.click(".first")  # an index is due only once the ledger has a later block
-    page.locator('[data-state="valid"]').first.wait_for()
+    open_access_log(page, town, accesses=6)
     save("my-data")
     page.close()
 
 
-def main() -> None:
-    # so that the nodes are stopped on SIGTERM
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with (
-        chromium() as browser,
-        TemporaryDirectory() as directory,
-        run_city(Path(directory), browser) as city,
-    ):
-        if len(sys.argv) > 1:
+def open_access_log(page: "Page", town: Town, accesses: int) -> None:
+    """Open My data once usage indexes cover this many accesses, and its verification is done."""
+
+    def sign_in() -> None:
+        town.check_housing_eligibility(TRAVELLER)  # an index is due only after a later block
+        page.wait_for_timeout(10_000)
+        page.context.clear_cookies(name="concordat-my-data")  # stay signed in at the city's portal
+        page.goto("/")
+        page.get_by_text("See who used my data").click()
+        page.locator("main a[href^='/my-data/sign-in']").click()
+
+    while page.locator(".uses > li").count() < accesses:
+        sign_in_until_complete(page, sign_in)
+
+
+def capture_console(directory: Path, *, is_review: bool) -> None:
+    """Capture the main pages of five departments, or every page state for a review."""
+    with chromium() as browser, TemporaryDirectory() as data, run_city(Path(data), browser) as city:
+        if is_review:
             for state in MAIN_PAGES + OTHER_STATES:
-                capture_variants(city, state, Path(sys.argv[1]))
+                capture_variants(city, state, directory)
             return
         for state in MAIN_PAGES:
-            capture(city, state)
-    with (
-        TemporaryDirectory() as directory,
-        run_town(Path(directory)) as town,
-        chromium() as browser,
-    ):
-        capture_town(browser, town)
+            if state.name not in UNPUBLISHED:
+                capture(city, state, directory)
+
+
+def capture_town(directory: Path, minutes: float) -> None:
+    """Capture the example city at the end of its day, and then during another epidemic."""
+    # Playwright's event loop must not be running while the simulation's is.
+    with TemporaryDirectory() as data, run_town(Path(data), minutes) as (town, day):
+        with chromium() as browser:
+            capture_dashboards(browser, town, directory)
+        asyncio.run(day.declare_emergency(600))
+        with chromium() as browser:
+            capture_portal(browser, town, directory)
+
+
+@click.command()
+@click.argument("parts", nargs=-1, type=click.Choice(["console", "town", "review"]))
+@click.option("--minutes", default=12.0, help="Duration of the day. A chart has a point a minute.")
+@click.option("--output", type=click.Path(file_okay=False, path_type=Path), default=IMAGES_DIR)
+def main(parts: tuple[str, ...], minutes: float, output: Path) -> None:
+    """Take the screenshots of the console and of the town, or only those of PARTS."""
+    if "review" in parts and output == IMAGES_DIR:
+        raise click.UsageError("A review has hundreds of images. Pass --output DIRECTORY.")
+    # so that the nodes are stopped on SIGTERM
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    output.mkdir(parents=True, exist_ok=True)
+    for part in parts or ("console", "town"):
+        if part == "town":
+            capture_town(output, minutes)
+        else:
+            capture_console(output, is_review=part == "review")
 
 
 if __name__ == "__main__":

@@ -1,17 +1,12 @@
 """One wrong income, from the prefilled form to the confirmations of its recipients, on a phone."""
 
-import shutil
-import tempfile
 import time
-from collections.abc import Iterator
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 from city.i18n import Translator
 from city.town.bootstrap import ROLES, VISITOR, Town
-from city.town.members import DEPARTMENTS_MIN, HOSTED_DEPARTMENTS, NODES, PORTAL, REGISTERS
-from city.town.registers import generate_people
+from city.town.members import HOSTED_DEPARTMENTS, NODES, PORTAL, REGISTERS
 from faults.load import wait_for
 
 from browser.helpers import (
@@ -19,7 +14,6 @@ from browser.helpers import (
     expect,
     find_accessibility_violations,
     find_untranslated,
-    needs_browser,
 )
 from browser.portal import reload_until
 
@@ -31,20 +25,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 RECIPIENTS = (PORTAL, "housing")
 CLAIM, REPLY = "12,345", "12,345 (2026/17)"
 USER_CONTENT = f"A city's departments {REGISTERS} {NODES} {HOSTED_DEPARTMENTS} {ROLES}"
-
-
-@pytest.fixture(scope="module")
-def town() -> Iterator[Town]:
-    """The smallest city, in a directory that the PostgreSQL user can access."""
-    needs_browser()
-    folder = Path(tempfile.mkdtemp(prefix="city-test-"))
-    town = Town(folder, DEPARTMENTS_MIN, index_interval_ms=10_000)
-    try:
-        town.launch(generate_people(100), print)
-        yield town
-    finally:
-        town.close()
-        shutil.rmtree(folder)
 
 
 def open_phone(browser: "Browser", language: str, url: str) -> "Page":

@@ -19,13 +19,12 @@ from demo.sources import Postgres, is_postgres_available
 
 import cli.main
 import node.admin.commands
-from city.i18n import LANGUAGES, Translator
+from city.i18n import LANGUAGES, Translator, translate_into_all
 from city.journeys import HOTEL
 from city.store import Store
 from city.town import hotel
 from city.town.issuer import build_add_issuer_action, generate_key, write_certificate
 from city.town.members import (
-    APPLICATIONS,
     BOOKING_SYSTEMS,
     NODES,
     OFFERS,
@@ -38,6 +37,7 @@ from city.town.members import (
     SOCIAL_HOUSING,
     GrantSpec,
     build_vocabulary,
+    get_purpose,
     get_title,
     required_grants,
     select_hosted_departments,
@@ -65,7 +65,10 @@ DESK_PASSWORD = "desk"  # noqa: S105
 """The password with which officials sign in to the portal. It protects only synthetic data."""
 
 VISITOR = "SYN-000009"
-"""A resident who is eligible for the rent allowance and the bus pass."""
+"""A resident who is eligible for the rent allowance and the bus pass.
+
+The simulation never acts as this resident, so that a visitor can still apply for both.
+"""
 
 START_TIMEOUT_S = 120.0
 """Start-up timeout. It is generous because the city starts all its processes at once."""
@@ -223,7 +226,7 @@ class Town(Cluster):
         return run_command(name, *arguments)
 
     def _get_title_options(self, title: str) -> list[str]:
-        return self._to_title_options({tag: Translator(tag)(title) for tag in LANGUAGES})
+        return self._to_title_options(translate_into_all(title))
 
     def _to_title_options(self, titles: dict[str, str]) -> list[str]:
         """Convert titles by language tag to `--title` and `--translation` options."""
@@ -491,8 +494,7 @@ class Town(Cluster):
             "provider": provider,
             "dataset": dataset,
             "fields": list(spec.fields),
-            "purpose": "dpv:RequestedServiceProvision",
-            "description": self.translator(APPLICATIONS[spec.application]),
+            "purpose": get_purpose(spec.application),
             "legal_basis": spec.legal_basis,
             "legal_reference": self.translator(spec.legal_reference),
             "modes": [spec.mode],

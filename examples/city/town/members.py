@@ -1,10 +1,11 @@
 """The city's departments and operators, their registers, and the grants that they need."""
 
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any
 
 from city import health, journeys, services
-from city.i18n import LANGUAGES, Translator
+from city.i18n import Translator, translate_into_all
 from city.journeys import HOTEL, HOTEL_SERVICE
 
 PORTAL = "city-services"
@@ -191,7 +192,16 @@ APPLICATIONS = {name: service.title for name, service in services.SERVICES.items
     "telemarketing": "Telephone marketing",
     "address-changes": "Change of address at the counter",
 }
-"""What each application is for. This is the description of its grants."""
+"""What each application is for. This is also the title of the purpose of its grants."""
+
+
+def get_purpose(application: str) -> str:
+    """Return the vocabulary term for an application's purpose, such as "city:LeisurePass".
+
+    A term has a title in every language, whereas a grant's description has only one.
+    """
+    return "city:" + APPLICATIONS[application].title().replace(" ", "")
+
 
 PORTAL_APPLICATIONS = (*services.SERVICES, journeys.APPLICATION, health.APPLICATION)
 
@@ -283,22 +293,31 @@ PUBLIC_POLICY = '@id("public-data") permit(principal, action, resource);'
 
 
 def build_vocabulary(current: dict[str, Any], members: set[str], _: Translator) -> dict[str, Any]:
-    """Return the current vocabulary plus the title of each application."""
+    """Return the current vocabulary plus the title and the purpose of each application."""
     specs = (*required_grants(members), QUESTIONABLE_REQUEST)
     pairs = {(spec.consumer, spec.application) for spec in specs}
     pairs |= {(PORTAL, name) for name in PORTAL_APPLICATIONS}
+    purposes: list[dict[str, Any]] = [{"name": name} for name in current["purposes"]]
+    purposes += [
+        {
+            "name": get_purpose(name),
+            "broader": "dpv:RequestedServiceProvision",
+            "translations": translate_into_all(title),
+        }
+        for name, title in APPLICATIONS.items()
+    ]
     return {
         "title": _("Vocabulary of the city"),
         "applications": [
             {
                 "department": department,
                 "name": name,
-                "translations": {tag: Translator(tag)(APPLICATIONS[name]) for tag in LANGUAGES},
+                "translations": translate_into_all(APPLICATIONS[name]),
             }
             for department, name in sorted(pairs)
             if department in members
         ],
-        "purposes": [{"name": name} for name in current["purposes"]],
+        "purposes": sorted(purposes, key=itemgetter("name")),
         "legal_bases": [{"name": name} for name in current["legal_bases"]],
     }
 

@@ -5,6 +5,7 @@ checks the current state before it acts, and counts errors instead of raising th
 """
 
 import asyncio
+import html
 import random
 import re
 import ssl
@@ -21,7 +22,8 @@ from concordat_client import AsyncClient, ConcordatError, GrantRequest
 from city.health import APPLICATION, FIELDS
 from city.i18n import Translator
 from city.journeys import PARTS
-from city.town.members import APPLICATIONS, PORTAL
+from city.town.bootstrap import VISITOR
+from city.town.members import PORTAL, get_purpose
 from city.town.registers import Person
 
 HOURLY_PERCENT = dict(enumerate((4, 6, 9, 10, 9, 7, 6, 6, 7, 8, 7, 6, 6, 4, 3, 2), start=7))
@@ -46,7 +48,8 @@ TRIPS = (
 
 _STATUS = re.compile(r'verdict (\w+)"')
 _CODE = re.compile(r"<code>([\w-]+)</code>")
-_PENDING = re.compile(r'action="(/desk/[\w-]+)"')
+_PENDING = re.compile(r'href="(/desk/[\w-]+)"')
+_SEEN = re.compile(r'name="seen" value="(.*?)"')
 
 _TLS = ssl.create_default_context()
 """Shared, because creating a TLS context takes longer than a resident's whole session."""
@@ -59,6 +62,7 @@ class SimulatedDay:
 
     Attributes:
         served: Counts by service, operator and outcome.
+        reviewed: The numbers of the applications that the officials have decided.
         latencies_s: The time from each application to its decision.
         code_times_s: The monotonic time at which each health code was shown.
         emergencies: The emergency grant's ID for each dataset.
@@ -84,9 +88,12 @@ class SimulatedDay:
         self._translator = Translator(language)
         self.served: Counter[str] = Counter()
         self.applicants: defaultdict[str, set[Person]] = defaultdict(set)  # by service
+        self.reviewed: list[str] = []
         self.latencies_s: list[float] = []
         self.code_times_s: list[float] = []
-        self._app, self._desk, self._people, self._steward = app, desk, people, steward
+        self._app, self._desk, self._steward = app, desk, steward
+        self._people = [person for person in people if person.id_number != VISITOR]
+        self._busy: defaultdict[Person, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._rng = random.Random(date.today().toordinal())  # noqa: S311, DTZ011 - made-up people
         self.emergencies: dict[str, str] = {}
         self.failures: Counter[str] = Counter()
@@ -160,7 +167,7 @@ class SimulatedDay:
         person = self._rng.choice(self._people)
         try:
             with self._counting_failures():
-                async with self._browser(person.id_number) as browser:
+                async with self._busy[person], self._browser(person.id_number) as browser:
                     await activity(browser, person)
         finally:
             self._slots.release()
@@ -190,7 +197,10 @@ class SimulatedDay:
             service = "rent-allowance" if person.rent and person.age < 65 else "bus-pass"
         start_s = time.monotonic()
         form = await _post_form(browser, f"/services/{service}")
-        decision = await _post_form(browser, form.url.path)
+        if _STATUS.search(form.text):
+            self.served["already applied"] += 1
+            return
+        decision = await _confirm(browser, form)
         self.latencies_s.append(time.monotonic() - start_s)
         self.served[service] += 1
         self.applicants[service].add(person)
@@ -204,7 +214,7 @@ class SimulatedDay:
         travellers = {"nights": "2", "adults": "2", "phone": "555 0100", "plate": plate}
         self.served.update({PARTS[name].operator for name in parts})
         plan = await _post_form(browser, "/journeys", day=str(day), parts=parts, **travellers)
-        booked = await _post_form(browser, plan.url.path)
+        booked = await _confirm(browser, plan)
         self.served["journey" if 'class="ticket"' in booked.text else "sold out"] += 1
 
     async def _show_code(self, browser: httpx2.AsyncClient, _: Person) -> None:
@@ -217,15 +227,19 @@ class SimulatedDay:
             self.served["no code"] += 1
 
     async def process_pending(self) -> None:
-        """Approve pending applications, but leave the three newest for visitors to decide."""
+        """Decide pending applications, but leave the three newest for visitors."""
         _ = self._translator
         with self._counting_failures():
             async with self._browser(self._desk) as browser:
                 pending = _PENDING.findall((await browser.get("/desk")).text)
                 for path in pending[3:]:
-                    await _post_form(
-                        browser, path, status="granted", reason=_("Reviewed and approved.")
-                    )
+                    review = (await browser.get(path)).raise_for_status()
+                    if 'value="granted"' in review.text:
+                        status, reason = "granted", _("Reviewed and approved.")
+                    else:
+                        status, reason = "refused", _("Your data is no longer available to us.")
+                    await _confirm(browser, review, status=status, reason=reason)
+                    self.reviewed.append(path.removeprefix("/desk/"))
 
     # The epidemic: two departments grant temporary access, and review it afterwards.
 
@@ -238,8 +252,7 @@ class SimulatedDay:
                 "provider": provider,
                 "dataset": name,
                 "fields": fields,
-                "purpose": "dpv:PublicBenefit",
-                "description": _(APPLICATIONS[APPLICATION]),
+                "purpose": get_purpose(APPLICATION),
                 "legal_basis": "dpv:VitalInterest",
                 "legal_reference": _("Infection Control Act §3"),
                 "applications": [APPLICATION],
@@ -292,6 +305,18 @@ async def _post_form(
     """Submit a form and return the response. Raises `HTTPError`, also for an error status."""
     response = await browser.post(path, data=values)
     return response.raise_for_status()
+
+
+def list_seen(page: httpx2.Response) -> tuple[str, ...]:
+    """Return the values of a page's hidden fields named `seen`."""
+    return tuple(html.unescape(value) for value in _SEEN.findall(page.text))
+
+
+async def _confirm(
+    browser: httpx2.AsyncClient, page: httpx2.Response, **values: str
+) -> httpx2.Response:
+    """Submit the form that confirms the values on a page."""
+    return await _post_form(browser, page.url.path, seen=list_seen(page), **values)
 
 
 async def _sleep_until(deadline_s: float) -> None:
