@@ -160,9 +160,14 @@ async def _handle_no_grant(request: Request, _: Exception) -> Response:
 
 @app.exception_handler(ConsentRequired)
 async def _handle_consent_required(request: Request, error: ConsentRequired) -> Response:
-    """Send the user to "My data" to agree or decline, and from there back to the same page."""
+    """Send the user to "My data" to agree or decline, and from there to the service's page.
+
+    The form itself would ask a user who has declined again.
+    """
+    drafts = request.app.state.store.find("applications", number=request.path_params.get("number"))
+    path = f"/services/{drafts[0]['service']}" if drafts else "/"
     try:
-        url = error.consent_url(return_to=str(request.url.replace(query="")))
+        url = error.consent_url(return_to=str(request.url.replace(path=path, query="")))
     except ConsentRequired:  # the members have voted to remove the sign-in for "My data"
         problem = "This service needs your consent, which cannot be given online at present."
         return render(request, "problem.html", 503, problem=problem, code=error.code)
@@ -311,8 +316,6 @@ async def show_application(request: Request, person: Person, number: str) -> Res
     application = get_application(request, number=number, person=person)
     if application["status"] != "draft":
         return render(request, "decision.html", application=application)
-    if "consent" in request.query_params:  # reading now would ask a person who declined again
-        return redirect(f"/services/{application['service']}?{request.url.query}")
     facts = await read_current_facts(request, application)
     return render(request, "form.html", application=application, facts=facts)
 
@@ -361,12 +364,11 @@ async def submit_application(
 
 
 def describe_decision(facts: list[Fact], rules: list[bool | None]) -> dict[str, Any]:
-    """Return what is kept of a decision: its grounds and its receipt, but none of the values."""
+    """Return what is kept of a decision: its grounds and its sources, but none of the values."""
     return {
         "day": str(get_today()),
         "rules": rules,
         "departments": sorted({fact.department for fact in facts}),
-        "leaf_index": max(fact.leaf_index for fact in facts),
     }
 
 

@@ -25,13 +25,11 @@ class Fact:
     Attributes:
         value: None if the register has no entry for the person.
         dataset: The register, as `publisher/name`.
-        leaf_index: The position of the receipt on the ledger.
     """
 
     field: str
     value: Any
     dataset: str
-    leaf_index: int
 
     @property
     def department(self) -> str:
@@ -56,7 +54,7 @@ async def read_facts(sharing: Sharing, service: Service, person: str, case: str)
         *(sharing.query(dataset, case=case, where=where) for dataset in service.datasets)
     )
     facts = [
-        Fact(field, first_row(result).get(field), dataset, result.leaf_index)
+        Fact(field, first_row(result).get(field), dataset)
         for dataset, result in zip(service.datasets, results, strict=True)
         for field in FIELDS
         if field in result.fields

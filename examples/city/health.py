@@ -68,13 +68,11 @@ class HealthCode:
         colour: "green", "amber" or "red".
         since: The ISO date of the positive test or the exposure, or empty for a green code.
         until_ms: When the emergency grants expire.
-        leaf_index: The position on the ledger of the latest receipt for this code.
     """
 
     colour: str
     since: str
     until_ms: int
-    leaf_index: int
 
     def to_statement(self, person: str, now_s: float) -> Statement:
         """Return the statement that the QR code holds."""
@@ -96,7 +94,7 @@ async def compute_code(sharing: Sharing, person: str, case: str) -> HealthCode:
     exposed = [str(item["exposed_on"]) for item in exposures]
     colour = "red" if infected else "amber" if exposed else "green"
     since = max(infected or exposed or [""])
-    return HealthCode(colour, since, until_ms, max(tests.leaf_index, exposures.leaf_index))
+    return HealthCode(colour, since, until_ms)
 
 
 async def list_emergencies(sharing: Sharing) -> list[Grant]:

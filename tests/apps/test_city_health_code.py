@@ -22,7 +22,7 @@ def portal(monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
     """The portal without a node. Everyone's code is amber."""
 
     async def compute_code(*_: object) -> health.HealthCode:
-        return health.HealthCode("amber", "2030-05-03", int(time.time() + 3_600) * 1_000, 7)
+        return health.HealthCode("amber", "2030-05-03", int(time.time() + 3_600) * 1_000)
 
     monkeypatch.setattr(health, "compute_code", compute_code)
     monkeypatch.setattr(app.state, "sharing", {health.APPLICATION: None}, raising=False)
@@ -63,7 +63,7 @@ def test_entrance_rejects_an_expired_code(portal: TestClient) -> None:
 
 @pytest.mark.parametrize(("until_s", "expires_s"), [(9_000, 1_120), (1_030, 1_030)])
 def test_code_lasts_two_minutes_or_until_the_emergency_ends(until_s: int, expires_s: int) -> None:
-    statement = health.HealthCode("green", "", until_s * 1_000, 7).to_statement(CARD, 1_000)
+    statement = health.HealthCode("green", "", until_s * 1_000).to_statement(CARD, 1_000)
     assert health.verify_statement(statement.sign(), expires_s - 1) == statement
     with pytest.raises(health.ExpiredStatement):
         health.verify_statement(statement.sign(), expires_s)

@@ -31,7 +31,7 @@ class FakeSharing:
 
     async def query(self, dataset: str, *, case: str, where: dict[str, str]) -> MagicMock:
         row, people = REGISTERS[dataset]
-        result = MagicMock(fields=tuple(row), leaf_index=7)
+        result = MagicMock(fields=tuple(row))
         result.__iter__.return_value = [row] if where["id_number"] in people else []
         return result
 

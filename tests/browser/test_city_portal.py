@@ -12,7 +12,7 @@ import pytest
 from city.town.bootstrap import DESK_PASSWORD, Town
 from city.town.members import PORTAL
 
-from browser.helpers import expect, find_accessibility_violations
+from browser.helpers import confirm, expect, find_accessibility_violations
 from browser.portal import reload_until
 
 if TYPE_CHECKING:
@@ -92,14 +92,16 @@ def open_form(page: "Page", service: str = "leisure-pass") -> None:
 def give_consent(page: "Page") -> None:
     open_form(page)
     page.locator("button[value=agree]").click()
-    page.wait_for_url("**/services/leisure-pass?consent=given")
+    expect(page.get_by_role("status")).to_contain_text("Thank you for your consent")
 
 
 def withdraw_consent(page: "Page", town: Town) -> None:
     tab = page.context.new_page()
     tab.goto(f"{town[PORTAL].url}/my-data/sign-in")
+    tab.locator("form[action*='/withdraw'] button").click()
+    tab.locator("button[name=confirmed]").wait_for()
     with tab.expect_navigation():
-        tab.locator("form[action*='/withdraw'] button").click()
+        confirm(tab)
     reload_until(tab, f"{town[PORTAL].url}/my-data", "[data-status=withdrawn]")
     tab.close()
 

@@ -20,7 +20,7 @@ from demo.sources import Postgres, is_postgres_available
 import cli.main
 import node.admin.commands
 from city.i18n import LANGUAGES, Translator, translate_into_all
-from city.journeys import HOTEL
+from city.journeys import HOTEL, HOTEL_SERVICE
 from city.store import Store
 from city.town import hotel
 from city.town.issuer import build_add_issuer_action, generate_key, write_certificate
@@ -456,6 +456,7 @@ class Town(Cluster):
     def _publish_hotel_api(self, url: str) -> None:
         """Publish the hotel's API from its OpenAPI description, as its steward would."""
         member = self[HOTEL]
+        steward = ("--url", member.url, "--token", member.tokens["steward"])
         description = member.folder / "reservations.json"
         description.write_text(json.dumps(hotel.describe(self.translator)), encoding="utf-8")
         run_command(
@@ -464,8 +465,18 @@ class Town(Cluster):
             *("--service-url", url, "--identifier", "traveller"),
             *("--classification", "personal", "--sharing", "conditional"),
             *("--config", str(member.folder / "node.toml")),
-            *("--url", member.url, "--token", member.tokens["steward"]),
+            *steward,
         )
+        # An OpenAPI description has one language, so the other titles are added afterwards.
+        _, path = self.translator, member.folder / "offer.json"
+        run_command("concordat", "dataset", "show", HOTEL_SERVICE, f"--save-offer={path}", *steward)
+        offer = json.loads(path.read_text(encoding="utf-8"))
+        offer["description_translations"] = _.get_translations(hotel.app.description)
+        for field in offer["fields"]:
+            title = hotel.FIELD_TITLES[field["name"]]
+            field |= {"title": _(title), "translations": _.get_translations(title)}
+            field |= {"meaning": _(title), "meaning_translations": _.get_translations(title)}
+        member.client("steward").write("PUT", f"/v1/datasets/{offer['name']}", offer)
 
     def _create_grants(self) -> None:
         """Request and approve all grants, and leave one questionable request pending."""
