@@ -19,13 +19,12 @@ from demo.sources import Postgres, is_postgres_available
 
 import cli.main
 import node.admin.commands
-from city.i18n import LANGUAGES, Translator
-from city.journeys import HOTEL
+from city.i18n import LANGUAGES, Translator, translate_into_all
+from city.journeys import HOTEL, HOTEL_SERVICE
 from city.store import Store
 from city.town import hotel
 from city.town.issuer import build_add_issuer_action, generate_key, write_certificate
 from city.town.members import (
-    APPLICATIONS,
     BOOKING_SYSTEMS,
     NODES,
     OFFERS,
@@ -38,6 +37,7 @@ from city.town.members import (
     SOCIAL_HOUSING,
     GrantSpec,
     build_vocabulary,
+    get_purpose,
     get_title,
     required_grants,
     select_hosted_departments,
@@ -65,7 +65,10 @@ DESK_PASSWORD = "desk"  # noqa: S105
 """The password with which officials sign in to the portal. It protects only synthetic data."""
 
 VISITOR = "SYN-000009"
-"""A resident who is eligible for the rent allowance and the bus pass."""
+"""A resident who is eligible for the rent allowance and the bus pass.
+
+The simulation never acts as this resident, so that a visitor can still apply for both.
+"""
 
 START_TIMEOUT_S = 120.0
 """Start-up timeout. It is generous because the city starts all its processes at once."""
@@ -223,7 +226,7 @@ class Town(Cluster):
         return run_command(name, *arguments)
 
     def _get_title_options(self, title: str) -> list[str]:
-        return self._to_title_options({tag: Translator(tag)(title) for tag in LANGUAGES})
+        return self._to_title_options(translate_into_all(title))
 
     def _to_title_options(self, titles: dict[str, str]) -> list[str]:
         """Convert titles by language tag to `--title` and `--translation` options."""
@@ -453,6 +456,7 @@ class Town(Cluster):
     def _publish_hotel_api(self, url: str) -> None:
         """Publish the hotel's API from its OpenAPI description, as its steward would."""
         member = self[HOTEL]
+        steward = ("--url", member.url, "--token", member.tokens["steward"])
         description = member.folder / "reservations.json"
         description.write_text(json.dumps(hotel.describe(self.translator)), encoding="utf-8")
         run_command(
@@ -461,8 +465,18 @@ class Town(Cluster):
             *("--service-url", url, "--identifier", "traveller"),
             *("--classification", "personal", "--sharing", "conditional"),
             *("--config", str(member.folder / "node.toml")),
-            *("--url", member.url, "--token", member.tokens["steward"]),
+            *steward,
         )
+        # An OpenAPI description has one language, so the other titles are added afterwards.
+        _, path = self.translator, member.folder / "offer.json"
+        run_command("concordat", "dataset", "show", HOTEL_SERVICE, f"--save-offer={path}", *steward)
+        offer = json.loads(path.read_text(encoding="utf-8"))
+        offer["description_translations"] = _.get_translations(hotel.app.description)
+        for field in offer["fields"]:
+            title = hotel.FIELD_TITLES[field["name"]]
+            field |= {"title": _(title), "translations": _.get_translations(title)}
+            field |= {"meaning": _(title), "meaning_translations": _.get_translations(title)}
+        member.client("steward").write("PUT", f"/v1/datasets/{offer['name']}", offer)
 
     def _create_grants(self) -> None:
         """Request and approve all grants, and leave one questionable request pending."""
@@ -491,8 +505,7 @@ class Town(Cluster):
             "provider": provider,
             "dataset": dataset,
             "fields": list(spec.fields),
-            "purpose": "dpv:RequestedServiceProvision",
-            "description": self.translator(APPLICATIONS[spec.application]),
+            "purpose": get_purpose(spec.application),
             "legal_basis": spec.legal_basis,
             "legal_reference": self.translator(spec.legal_reference),
             "modes": [spec.mode],
