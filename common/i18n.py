@@ -89,13 +89,6 @@ class Language:
         """Return a term's title in a vocabulary, or else its name in words: "Service provision"."""
         return self.select(dict(terms.translations).get(name, ()), self(term_title(name)))
 
-    def format_purpose(self, description: str, terms: Terms) -> str:
-        """Return a purpose in free text, translated if it is an application's title."""
-        for application in terms.applications:
-            if description in dict(application.translations).values():
-                return self.select(application.translations, description)
-        return description
-
     def format_applications(self, department: str, names: Iterable[str], terms: Terms) -> str:
         """List a department's applications by their titles in a vocabulary, or else by name."""
         titles = {(each.department, each.name): each.translations for each in terms.applications}

@@ -430,9 +430,6 @@ class Console:
             nest_quotes=nest_quotes,
             number=translator.format_number,
             operation_name=get_operation_name,
-            purpose_text=lambda description: translator.format_purpose(
-                description, get_current_terms(self._department.node.view())
-            ),
             quoted=translator.quote,
             remedy=_problem_remedy,
             term=lambda name: translator.format_term(

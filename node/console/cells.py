@@ -83,7 +83,7 @@ class CellBuilder:
         terms = sorted(past_terms or {request.purpose})
         text = _(", ").join(_.format_term(term, self._terms) for term in terms)
         if request.description and past_terms <= {request.purpose}:
-            text += _(": ") + _.quote(_.format_purpose(request.description, self._terms))
+            text += _(": ") + _.quote(request.description)
         return Cell(text, url=grant_url(self._ctx, grant.grant_id.hex()))
 
     def _link(self, text: str, path: str) -> Cell:

@@ -121,10 +121,8 @@ def grant_purpose(view: StateView, translator: Translator, grant_id: str) -> str
     grant = get_grant(view, bytes.fromhex(grant_id))
     if grant is None:
         return ""
-    request, terms = grant.request, get_current_terms(view)
-    if request.description:
-        return translator.format_purpose(request.description, terms)
-    return translator.format_term(request.purpose, terms)
+    request = grant.request
+    return request.description or translator.format_term(request.purpose, get_current_terms(view))
 
 
 def dataset_title(view: StateView, dataset_id: str, translator: Translator) -> str:
