@@ -791,6 +791,23 @@ def get_next_action(view: View, grant: Grant, *, time_ms: int) -> NextAction | N
     )
 
 
+def serves_my_data(view: View, grant: Grant) -> bool:
+    """Return True if a grant's exchanges are people's visits to My data, not data requests.
+
+    A portal requests lookups and never amends them. Any other grant on an access log is counted
+    like an ordinary one, so that searches and exports cannot be hidden under that name.
+    """
+    request = grant.request
+    dataset = get_dataset(view, request.provider, request.dataset)
+    return (
+        dataset is not None
+        and dataset.is_access_log
+        and request.modes == ("lookup",)
+        and grant.version <= 1
+        and grant.emergency is None
+    )
+
+
 def has_ended(view: View, grant: Grant, *, time_ms: int) -> bool:
     """Return True if a grant is closed or expired, or has lost its dataset or a party."""
     request = grant.request

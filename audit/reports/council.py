@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import tzinfo
-from math import inf
+from itertools import zip_longest
 from operator import itemgetter
 from typing import Any
 
@@ -283,18 +283,24 @@ def fetch_totals(mirror: Mirror, period: Mapping[str, int]) -> Totals:
 def list_highlights(sections: Mapping[str, Sequence[Record]]) -> list[list[Record]]:
     """Return the exports, emergencies, searches and bulk lookups, each with the gravest first."""
     readers = _merge_grants(sections["readers"])
-    # An unknown amount may be the largest.
-    readers.sort(key=lambda record: -(record["rows_at_most"] or inf))
+    readers.sort(key=lambda record: -(record["rows_at_most"] or 0))
     emergencies = sorted(
         sections["emergencies"],
         key=lambda record: (record["outcome"] not in IRREGULAR_OUTCOMES, -record["exchanges"]),
     )
     return [
-        [record for record in readers if record["mode"] == "export"],
+        _alternate_with_uncounted([record for record in readers if record["mode"] == "export"]),
         [record | {"mode": "emergency"} for record in emergencies],
-        [record for record in readers if record["mode"] == "search"],
+        _alternate_with_uncounted([record for record in readers if record["mode"] == "search"]),
         [record for record in readers if _is_bulk_lookup(record)],
     ]
+
+
+def _alternate_with_uncounted(readers: Sequence[Record]) -> list[Record]:
+    """Reorder rows so that neither the largest amounts nor unknown ones can crowd out the other."""
+    counted = [record for record in readers if record["rows_at_most"]]
+    uncounted = [record for record in readers if not record["rows_at_most"]]
+    return [record for pair in zip_longest(counted, uncounted) for record in pair if record]
 
 
 def _merge_grants(readers: Iterable[Record]) -> list[Record]:

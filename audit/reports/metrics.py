@@ -28,7 +28,7 @@ Unit = Literal["count", "ratio", "ms", "days"]
 class Totals:
     """What happened to some requests in some period. Each is served, denied or failed.
 
-    Visits to My data are not requests (`contracts.catalogue.Dataset.is_access_log`).
+    Visits to My data are not requests (`contracts.grants.serves_my_data`).
 
     Attributes:
         served: Requests with a receipt that was not voided, except writes that did not complete.

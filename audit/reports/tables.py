@@ -13,7 +13,7 @@ import msgspec
 from audit.ledger_reader import ITEM_TYPES, read_item
 from contracts.admin_events import AdminEvent
 from contracts.calendars import get_calendar
-from contracts.catalogue import Dataset, get_dataset, parse_dataset
+from contracts.catalogue import Dataset, parse_dataset
 from contracts.consortium import parse_member
 from contracts.emergencies import EmergencyStart
 from contracts.exchanges import (
@@ -34,6 +34,7 @@ from contracts.grants import (
     get_next_action,
     intersect_approval,
     parse_grant,
+    serves_my_data,
 )
 from contracts.inquiries import InquiryState, parse_inquiry
 from contracts.periods import get_next_cutoff_ms, get_provider_periods
@@ -429,12 +430,11 @@ class TableWriter:
                 grant = parse_grant(value)
                 request = grant.request
                 reported = (request.provider, request.dataset) in self._external_datasets
-                source = get_dataset(state, request.provider, request.dataset)
                 self._rows["grants"].append(
                     (
                         *_grant_row(grant),
                         reported,
-                        source is not None and source.is_access_log,
+                        serves_my_data(state, grant),
                         *_next_action_columns(state, grant, self._tables.time_ms),
                     )
                 )

@@ -162,7 +162,8 @@ class ConsentPortal:
         if any(each not in recorded and each.verified_ms > since_ms for each in consents):
             raise ExchangeRefused("unknown-outcome", "a consent may be about to be recorded")
         other_portals = get_portal_departments(self._node.view()) - {self._author.department}
-        return bool(remaining) or not other_portals
+        has_withdrawn = any(entry.status != "withdrawing" for entry in remaining)
+        return has_withdrawn or not other_portals
 
     async def _require_copy(self, consent_id: bytes) -> None:
         """Fetch a consent of this portal if necessary. Only a copy shows who may withdraw it."""

@@ -37,7 +37,7 @@ from audit.reports.usage_stats import (
 from audit.verify.segment_reader import with_attachment
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.catalogue import get_dataset
-from contracts.grants import Grant, get_grant
+from contracts.grants import Grant, get_grant, serves_my_data
 from contracts.state import grant_events_list
 from ledger.blocks import BlockHeader, find_block_time, parse_block_header, reread_leaf
 from ledger.records import Record, parse_leaf, record_of_leaf
@@ -323,7 +323,7 @@ def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None
     request = grant.request
     dataset = get_dataset(view, request.provider, request.dataset)
     is_confirmed = grant.emergency is not None and grant.emergency.confirmed is not None
-    is_my_data = dataset is not None and dataset.is_access_log
+    is_my_data = serves_my_data(view, grant)
     in_key_figures = grant.emergency is None and not is_my_data
     has_external_delivery = dataset is not None and dataset.offer.delivery == "external"
     return (

@@ -6,7 +6,7 @@ from typing import Any
 from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_member
-from contracts.grants import Grant, find_grant_usability_refusal
+from contracts.grants import Grant, find_grant_usability_refusal, serves_my_data
 from contracts.services import get_operation_name
 from contracts.state import View
 from node.console.cells import CellBuilder
@@ -160,7 +160,7 @@ def _select_usable(view: View, grants: Iterable[Grant], now_ms: int) -> list[Gra
     return [
         grant
         for grant in grants
-        if not get_grant_dataset(view, grant).is_access_log
+        if not serves_my_data(view, grant)
         and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None
     ]
 

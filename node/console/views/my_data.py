@@ -87,7 +87,7 @@ def _render_access_log(
         consents=consents.entries,
         consent_gaps=consents.gaps,
         violations=consents.find_violations(access_log.entries),
-        has_declined="declined" in ctx.query and consents.has_none_for(ctx.query["declined"]),
+        declined_grant=consents.find_declined(ctx.query.get("declined", "")),
         rows=_mark_differences([row for row in rows if row.access.kind == "exchange"]),
         notices=_describe_notices(ctx, access_log.notices),
         providers=access_log.providers,

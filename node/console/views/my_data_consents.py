@@ -89,13 +89,14 @@ class ConsentsSection(NamedTuple):
     entries: list[tuple[ConsentEntry, TermsView]]
     gaps: DocumentGaps
 
-    def has_none_for(self, grant_id: str) -> bool:
-        """Return True if all of the person's consents to a grant are known to have ended."""
-        return not self.gaps.is_recovering and all(
+    def find_declined(self, grant_id: str) -> str:
+        """Return a well-formed grant id if all her consents to it have ended, and otherwise ""."""
+        has_none = not self.gaps.is_recovering and all(
             entry.status in ("withdrawn", "expired", "replaced")
             for entry, _ in self.entries
             if entry.terms.grant_id.hex() == grant_id
         )
+        return grant_id if has_none and re.fullmatch("[0-9a-f]{64}", grant_id) else ""
 
     def find_violations(self, accesses: Sequence[AccessLogEntry]) -> dict[int, int]:
         """Return the Unix time of the withdrawal that an access violates, by the access's index."""

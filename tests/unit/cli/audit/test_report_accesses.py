@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 from lxml import html
 from python_calamine import CalamineWorkbook
 from support.council_ledger import (
+    ACCESS_LOG,
     GUESTS,
     PATIENTS,
     RESIDENTS,
@@ -108,8 +109,8 @@ def test_first_page_lists_exports_searches_and_emergencies(page: html.HtmlElemen
     assert read_figures(page) == ["12", "4", "4", "4", "1"]
     rows = [(row[0], row[1], row[2].split()[0], *row[4:]) for row in read_rows(page, "highlights")]
     assert rows == [
-        ("Export", "Culture and Tourism Bureau", "Patients", "2", "Not counted"),
         ("Export", "Housing Bureau", "Patients", "1", "up to 5,000 rows"),
+        ("Export", "Culture and Tourism Bureau", "Patients", "2", "Not counted"),
         ("Export", "Housing Bureau", "Residents", "1", "up to 500 rows"),
         ("Emergency Not justified", "Transport Bureau", "Residents", "2", "up to 20 rows"),
         ("Search by conditions", "Housing Bureau", "Guests", "1", "up to 1,000 identified people"),
@@ -132,6 +133,15 @@ def test_first_page_adds_up_exports_under_several_grants(tmp_path: Path) -> None
     ledger.branch.certify(ledger.branch.consortium.departments)
     page = write_report(mirror_branch(ledger.branch, tmp_path), tmp_path, *AUTUMN)
     assert [row[4:] for row in read_rows(page, "highlights")] == [["3", "up to 1,010 rows"]]
+
+
+def test_export_is_not_hidden_under_the_name_of_an_access_log(tmp_path: Path) -> None:
+    ledger = CouncilLedger()
+    ledger.publish(ACCESS_LOG, "person part")
+    ledger.serve("health", ledger.allow("tourism", ACCESS_LOG, "export"), "export", [500_000])
+    ledger.branch.certify(ledger.branch.consortium.departments)
+    page = write_report(mirror_branch(ledger.branch, tmp_path), tmp_path, *AUTUMN)
+    assert [row[4:] for row in read_rows(page, "highlights")] == [["1", "up to 500,000 rows"]]
 
 
 def test_first_page_is_bounded_and_keeps_each_kind(
