@@ -65,12 +65,12 @@ class Section:
     def workbook_columns(self) -> list[str]:
         """The printed and the further columns. The workbook has numbers in place of phrases."""
         columns = f"{self.printed.replace('+', ' ')} {self.further}".split()
-        return [name for column in columns for name in _PHRASES.get(column, (column,))]
+        return [name for column in columns for name in _COMPUTED_COLUMNS.get(column, (column,))]
 
 
-_PHRASES = {
+_COMPUTED_COLUMNS = {
     "amount": ("rows_at_most", "people_at_most"),
-    "voids": ("voided",),
+    "voided_note": ("voided",),
     "circumstance": ("emergency", "largest_at_most"),
 }
 """Printed columns that put other columns into words."""
@@ -84,7 +84,9 @@ _NO_EXCHANGES = N_("The ledger has no receipt for an exchange in this period.")
 
 _WHY = "purpose+description legal_basis+legal_reference"
 
-HIGHLIGHT_COLUMNS = "mode+circumstance consumer dataset purpose+legal_basis exchanges+voids amount"
+HIGHLIGHT_COLUMNS = (
+    "mode+circumstance consumer dataset purpose+legal_basis exchanges+voided_note amount"
+)
 """The printed columns of the exports, searches and emergencies on the first page."""
 
 SECTIONS = {
@@ -110,7 +112,7 @@ SECTIONS = {
             "exchange."
         ),
         _NO_EXCHANGES,
-        f"mode+circumstance consumer dataset {_WHY} exchanges+voids amount",
+        f"mode+circumstance consumer dataset {_WHY} exchanges+voided_note amount",
         "granted_fields reported first_ms last_ms grant_id version",
         marks="*",
         select="""FROM result ORDER BY mode <> 'export', NOT emergency, mode <> 'search',
@@ -124,7 +126,7 @@ SECTIONS = {
         ),
         N_("No emergency was declared, used or reviewed in this period."),
         f"requested_ms consumer dataset {_WHY} situation exchanges+used_modes outcome+findings",
-        "amount voids started_by confirmed_by review_due_ms reviewed_by reviewed_ms grant_id",
+        "amount voided_note started_by confirmed_by review_due_ms reviewed_by reviewed_ms grant_id",
         marks="*",
     ),
     "unused": Section(
@@ -283,7 +285,7 @@ def fetch_totals(mirror: Mirror, period: Mapping[str, int]) -> Totals:
 def list_highlights(sections: Mapping[str, Sequence[Record]]) -> list[list[Record]]:
     """Return the exports, emergencies, searches and bulk lookups, each with the gravest first."""
     readers = _merge_grants(sections["readers"])
-    readers.sort(key=lambda record: -(record["rows_at_most"] or 0))
+    readers.sort(key=lambda record: -_get_amount(record))
     emergencies = sorted(
         sections["emergencies"],
         key=lambda record: (record["outcome"] not in IRREGULAR_OUTCOMES, -record["exchanges"]),
@@ -296,10 +298,15 @@ def list_highlights(sections: Mapping[str, Sequence[Record]]) -> list[list[Recor
     ]
 
 
+def _get_amount(reader: Record) -> int:
+    """Return the upper bound on the rows or people that were read, or 0 if none was counted."""
+    return int(reader["rows_at_most"] or reader["people_at_most"] or 0)
+
+
 def _alternate_with_uncounted(readers: Sequence[Record]) -> list[Record]:
     """Reorder rows so that neither the largest amounts nor unknown ones can crowd out the other."""
-    counted = [record for record in readers if record["rows_at_most"]]
-    uncounted = [record for record in readers if not record["rows_at_most"]]
+    counted = [record for record in readers if _get_amount(record)]
+    uncounted = [record for record in readers if not _get_amount(record)]
     return [record for pair in zip_longest(counted, uncounted) for record in pair if record]
 
 
@@ -364,13 +371,13 @@ class RecordFormatter:
         }
 
     def format(self, record: Record, column: str) -> Value:
-        """Return a column of a record, or one of `_PHRASES`, as people read it."""
+        """Return a column of a record, or one of `_COMPUTED_COLUMNS`, as people read it."""
         _ = self._translate
         if column == "amount":
             return self._describe_amount(record)
         if column == "circumstance":
             return self._describe_circumstance(record)
-        if column == "voids":
+        if column == "voided_note":
             return (
                 _("%(count)s voided", count=format(record["voided"], ","))
                 if record["voided"]

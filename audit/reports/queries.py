@@ -324,7 +324,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         f"""SELECT time_ms, 'exchange' AS request_type, o.consumer, dataset, code AS reason,
                    -- Forged counts could overflow a 64-bit integer.
                    least(sum(count), 9223372036854775807)::BIGINT AS attempts,
-                   if(code IN {tuple(sorted(DENIED_CODES))}, 'denied', 'failed') AS outcome,
+                   if(code IN {_DENIED_CODES}, 'denied', 'failed') AS outcome,
                    grant_id, {_WHY}
             FROM outcomes o LEFT JOIN grants v USING (grant_id)
             WHERE kind = 'denial' AND {IN_PERIOD} AND my_data IS NOT true GROUP BY ALL

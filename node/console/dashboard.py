@@ -39,7 +39,7 @@ STEPS_MS = (MINUTE_MS, 5 * MINUTE_MS, HOUR_MS)
 """The lengths of a series' intervals below one day."""
 
 IDLE_MS_MAX = 30 * DAY_MS
-"""After so long without a request, such as after a trial, sharing is taken to begin anew."""
+"""Requests before a longer gap, such as a trial, do not affect default periods and comparisons."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -279,7 +279,7 @@ def _open_about(page: "Page") -> None:
 
 def _open_first_entry(page: "Page") -> None:
     _sign_in(page)
-    page.locator(".uses a").first.click()
+    page.locator(".accesses a").first.click()
     page.locator("a[href*='access=']").wait_for()
 
 

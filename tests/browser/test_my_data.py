@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 NEIGHBOUR = sources.generate_people()[101]
 WHY = "allocation of social housing"
-ROWS = ".uses tbody tr"
+ROWS = ".accesses tbody tr"
 
 
 @dataclass

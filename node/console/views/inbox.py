@@ -59,12 +59,16 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
             )
             if ctx.token.covers(grant.request.dataset_name)
         ]
+        subject_requests = ctx.department.subject_requests.list_by_deadline(limit=SHOWN_MAX)
+        deadlines = [awaited.due_ms for _, awaited in incoming if awaited.due_ms]
+        deadlines += [request.deadline_ms for request in subject_requests]
         return ctx.render(
             "inbox.html",
             inquiries=select_fairly(
                 inquiries, SHOWN_MAX, owner_of=lambda item: item.event.department
             ),
-            subject_requests=ctx.department.subject_requests.list_by_deadline(limit=SHOWN_MAX),
+            subject_requests=subject_requests,
+            has_overdue=any(deadline_ms < now_ms for deadline_ms in deadlines),
             kinds=KIND_LABELS,
             notices=list_unconfirmed(ctx),
             incoming=[

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from contracts.calendars import DAY_MS
+from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.catalogue import Description
 from node.console.field_labels import get_short_label, list_meanings, load_description
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
@@ -131,9 +131,8 @@ def _mark_differences(rows: Sequence[AccessRow]) -> list[AccessRow]:
     groups: dict[tuple[object, ...], list[AccessRow]] = defaultdict(list)
     for row in rows:
         access = row.access
-        groups[access.time_ms // 60_000, access.consumer, access.provider, access.dataset].append(
-            row
-        )
+        minute = access.time_ms // MINUTE_MS
+        groups[minute, access.consumer, access.provider, access.dataset].append(row)
     marked: list[AccessRow] = []
     for group in groups.values():
         shows_fields = len({tuple(row.fields) for row in group}) > 1

@@ -215,7 +215,7 @@ async def record_decision(
     if isinstance(decision, _Agreement):
         result = await _agree(ctx.department, decision, tokens.id_token)
     else:
-        result = await _decline(ctx.department, decision.grant_id, person)
+        result = await _withdraw_all(ctx.department, decision.grant_id, person)
     return_to = decision.return_to
     if result in ("given", "declined"):
         return redirect_page(_add_result(return_to, result)) if return_to else None
@@ -244,10 +244,13 @@ async def _agree(department: DepartmentContext, agreement: _Agreement, id_token:
     return "given"
 
 
-async def _decline(
+async def _withdraw_all(
     department: DepartmentContext, grant_id: bytes, person: VerifiedSubject
 ) -> Literal["declined", "declined-here", "not-withdrawn"]:
-    """Withdraw a person's consents to a grant. "declined-here" leaves other portals' unknown."""
+    """Withdraw a person's consents to a grant.
+
+    The result is "declined-here" if a consent given at another portal may remain.
+    """
     try:
         has_none_left = await department.consents.withdraw_all(person, grant_id)
     except ExchangeRefused:
@@ -308,7 +311,7 @@ async def _withdraw(ctx: PageContext) -> PageResponse:
     )
     person = await authenticate_person(ctx.department, session.id_token)
     # She may have agreed again since the page was shown, so this is not about one consent.
-    result = await _decline(ctx.department, terms.grant_id, person)
+    result = await _withdraw_all(ctx.department, terms.grant_id, person)
     if result != "declined":
         status = 200 if result == "declined-here" else 503
         return ctx.render("my_data_consent_result.html", status=status, result=result)

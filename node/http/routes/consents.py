@@ -52,7 +52,8 @@ async def create_consent_terms(
 
 @router.post("")
 async def give_consent(department: DepartmentDep, _: Portal, payload: ConsentBody) -> ConsentView:
-    """Give a consent, and wait until it is certified. A retry has no further effect.
+    """Give a consent, and wait until it is certified. A retry has no further effect: it does not end a consent that she
+    has given since.
 
     The provider verifies the ID token and its nonce itself, so one of its nodes must be reachable.
     """
@@ -80,7 +81,8 @@ async def withdraw_consent(
     """Withdraw a consent, and wait until that is certified. The provider need not be reachable.
 
     From then on, no new exchange releases her data under the grant. One that is in progress stops
-    within `release-window-ms`. A retry has no further effect.
+    within `release-window-ms`. A retry has no further effect: it does not end a consent that she
+    has given since.
     """
     person = await authenticate_person(department, payload.id_token)
     with _as_problems():

@@ -95,7 +95,7 @@ async def find_usage(
     work = my_data.list_accesses(department, signed_in, since_ms, until_ms)
     access_log = await cancel_on_disconnect(request, work)
     usages = [
-        _build_usage(entry, entry.time_ms, entry.description or entry.purpose)
+        _build_usage(entry, entry.time_ms, entry.description or term_title(entry.purpose))
         for entry in access_log.entries
     ]
     usages += [
