@@ -248,10 +248,9 @@ class CouncilReport:
     def _list_figures(self) -> list[tuple[str, int]]:
         _ = self._translations.gettext
         return [
-            (_("Data exchanges"), self._sum("flows", "exchanges")),
-            (_("of which lookups"), self._sum("flows", "lookups")),
-            (_("of which searches"), self._sum("flows", "searches")),
-            (_("of which exports"), self._sum("flows", "exports")),
+            (_("Requests served"), self._totals.served),
+            (_("Searches"), self._sum("flows", "searches")),
+            (_("Exports"), self._sum("flows", "exports")),
             (_("Emergency grants"), len(self._records["emergencies"])),
         ]
 

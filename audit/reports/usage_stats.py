@@ -17,6 +17,7 @@
 `settled` counts the same exchanges as `acknowledged` and `voided`, but at their receipt's time.
 
 A person who appears in two receipts is counted twice, because the ledger does not identify people.
+The people in an export are not counted, only its rows.
 """
 
 from collections import Counter

@@ -129,9 +129,10 @@ class Translator(Language):
         """Format the abbreviated month name."""
         return str(format_datetime(self._to_local(time_ms), "LLL", locale=self.locale))
 
-    def format_time(self, time_ms: int) -> str:
+    def format_time(self, time_ms: int, *, with_seconds: bool = False) -> str:
         """Format the time of day."""
-        return format_time(self._to_local(time_ms), "short", locale=self.locale)
+        style = "medium" if with_seconds else "short"
+        return format_time(self._to_local(time_ms), style, locale=self.locale)
 
     def format_limits(self, limits: Limits) -> str:
         """Describe a grant's limits, or state that it has none."""

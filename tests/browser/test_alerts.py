@@ -55,8 +55,8 @@ def test_anomalous_exchange_triggers_alert_inquiry_and_reply(
         for fields in [["registered"]] * BASELINE_EXCHANGES_MIN + [["registered", "name"]]:
             client.exchange(desk.grant_id, purpose=PURPOSE, case="C-1", query=ADA, fields=fields)
     wait_for(lambda: "Unusual activity" in title(auditor), "the alert")
-    alert = auditor.get_by_role("listitem").filter(has_text="new fields from Residents: name")
-    expect(alert).to_contain_text(f"not used in its previous {BASELINE_EXCHANGES_MIN} requests")
+    alert = auditor.get_by_role("listitem").filter(has_text="had not used before")
+    expect(alert).to_contain_text("fields from Residents that it had not used before: name")
     for settings in ({}, PHONE):
         page = open_signed_in(browser, registry, "auditor", **settings)
         page.goto("/console/alerts")

@@ -231,7 +231,7 @@ def test_second_steward_sees_decision_of_first(city: City) -> None:
     alert = second.get_by_role("alert").inner_text()
     assert "has changed since the page was opened" in alert
     assert read_summary(second) == ("Service Desk: Companies In force", "name")
-    assert "Tax Office approved developer-steward" in second.locator("main").inner_text()
+    assert "Tax Office approved (developer-steward)" in second.locator("main").inner_text()
     assert second.get_by_label("Your unsent text").input_value() == "no legal basis"
     assert find_accessibility_violations(second) == []
 
@@ -310,7 +310,7 @@ def test_refusal_lists_other_grants_and_shows_full_reason(city: City) -> None:
     assert "You entered 501." in page.locator("#refuse-error").inner_text()
     assert page.locator("#refuse").input_value() == "x" * 501
     decide(page, "Refuse", "No law allows it.")
-    assert "of each row under other grants" in page.locator("caption").inner_text()
+    assert page.locator(".slip").count() == 0
     others = page.locator("section", has=page.get_by_role("heading", name="Existing access"))
     assert "district · look up by identifier" in others.inner_text()
 

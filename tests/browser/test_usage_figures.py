@@ -23,7 +23,8 @@ from support.usage_indexes import EVERY_SECOND, get_index
 
 from audit.mirror import Mirror
 from audit.reports.anomalies import DENIED_MIN
-from audit.reports.council import build_figures
+from audit.reports.council import fetch_totals
+from audit.reports.metrics import compute_figures
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES
 from browser.helpers import chromium, expect, needs_browser, open_session
 from contracts.exchanges import Denial
@@ -119,7 +120,7 @@ def check_pages(url: str, token: str, expected: Counter[str]) -> None:
 def check_report(mirror_path: Path, expected: Counter[str]) -> None:
     period = dict(zip(("from_ms", "to_ms"), ALL_TIME, strict=True))
     with Mirror.open(mirror_path) as mirror:
-        figures = build_figures(mirror, **period)
+        figures = compute_figures(fetch_totals(mirror, period))
         *_, total = mirror.database.query(NAMED_QUERIES["totals"].sql, period).rows
     assert figures["served"].value == expected["served"]
     assert figures["success_rate"].value == compute_rate(expected)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.catalogue import Description
+from contracts.grants import Emergency, get_grant
 from node.console.field_labels import get_short_label, list_meanings, load_description
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
 from node.console.subject_sessions import (
@@ -35,12 +36,15 @@ class AccessRow(NamedTuple):
     Attributes:
         number: Index in the period's entries.
         fields: Descriptions of the fields that were read.
-        shows_fields, shows_case: Whether that tells it from a row that would look the same.
+        emergency: Set if the access was made under an emergency grant.
+        shows_seconds, shows_fields, shows_case: Whether that tells it from a similar row.
     """
 
     number: int
     access: AccessLogEntry
     fields: list[str]
+    emergency: Emergency | None
+    shows_seconds: bool = False
     shows_fields: bool = False
     shows_case: bool = False
 
@@ -118,11 +122,15 @@ def _load_descriptions(
 def _describe_fields(ctx: PageContext, accesses: Sequence[AccessLogEntry]) -> list[AccessRow]:
     """Replace field names with their descriptions from the dataset. Blocks."""
     descriptions = _load_descriptions(ctx, accesses)
+    with open_snapshot(ctx.department) as view:
+        grant_ids = {access.grant_id for access in accesses}
+        grants = {each: get_grant(view, bytes.fromhex(each)) for each in grant_ids}
     rows = []
     for number, access in enumerate(accesses):
         description = descriptions[access.provider, access.dataset]
         fields = list_meanings(description, access.fields, ctx.translator)
-        rows.append(AccessRow(number, access, fields))
+        grant = grants[access.grant_id]
+        rows.append(AccessRow(number, access, fields, None if grant is None else grant.emergency))
     return rows
 
 
@@ -137,7 +145,12 @@ def _mark_differences(rows: Sequence[AccessRow]) -> list[AccessRow]:
     for group in groups.values():
         shows_fields = len({tuple(row.fields) for row in group}) > 1
         shows_case = len({row.access.case for row in group}) > 1
-        marked += (row._replace(shows_fields=shows_fields, shows_case=shows_case) for row in group)
+        for row in group:
+            marked.append(
+                row._replace(
+                    shows_seconds=len(group) > 1, shows_fields=shows_fields, shows_case=shows_case
+                )
+            )
     return sorted(marked, key=lambda row: row.number)
 
 

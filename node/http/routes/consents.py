@@ -52,8 +52,7 @@ async def create_consent_terms(
 
 @router.post("")
 async def give_consent(department: DepartmentDep, _: Portal, payload: ConsentBody) -> ConsentView:
-    """Give a consent, and wait until it is certified. A retry has no further effect: it does not end a consent that she
-    has given since.
+    """Give a consent, and wait until it is certified. A retry has no further effect.
 
     The provider verifies the ID token and its nonce itself, so one of its nodes must be reachable.
     """

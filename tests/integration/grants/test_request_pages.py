@@ -31,7 +31,7 @@ def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> Non
             path, form = f"/console/requests/{grant_id.hex()}", {"decision": "confirm", "seen": "1"}
             asked = (await visit(path, stop_at_confirmation=True, **form)).text
             assert "Give <b>Service Desk</b> emergency access to <b>Residents</b>?" in asked
-            assert "If approved" in page and "under other grants" not in page
+            assert "If approved" in page
 
             grant, dataset = (
                 f"requests/{harness.sample_grant_id.hex()}",

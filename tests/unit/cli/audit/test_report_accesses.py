@@ -105,8 +105,14 @@ def test_other_queries_count_exports_and_omit_my_data(mirror: Path) -> None:
     assert query(mirror, "readers", "--dataset", "health/access-log")[0]["exchanges"] == 5
 
 
+def test_export_states_no_number_of_people(mirror: Path) -> None:
+    """Its receipt identifies nobody, so it has the smallest bucket whatever the rows contain."""
+    exports = [row for row in query(mirror, "readers") if row["mode"] == "export"]
+    assert {row["people_at_most"] for row in exports} == {None}
+
+
 def test_first_page_lists_exports_searches_and_emergencies(page: html.HtmlElement) -> None:
-    assert read_figures(page) == ["12", "4", "4", "4", "1"]
+    assert read_figures(page) == ["11", "4", "4", "1"]
     rows = [(row[0], row[1], row[2].split()[0], *row[4:]) for row in read_rows(page, "highlights")]
     assert rows == [
         ("Export", "Housing Bureau", "Patients", "1", "up to 5,000 rows"),
@@ -205,7 +211,7 @@ def test_emergency_is_listed_in_the_period_of_its_use(mirror: Path) -> None:
 def test_time_zone_governs_the_period_and_all_times(mirror: Path, tmp_path: Path) -> None:
     assert read_figures(write_report(mirror, tmp_path, *OCTOBER))[0] == "0"
     page = write_report(mirror, tmp_path, *OCTOBER, "--time-zone", "Asia/Shanghai")
-    assert read_figures(page)[0] == "12"
+    assert read_figures(page)[0] == "11"
     assert "1 Oct 2026 to 31 Oct 2026 (time zone: Asia/Shanghai)" in page.text_content()
     assert "UTC" not in page.find(".//header").text_content()
     assert read_rows(page, "emergencies")[0][0] == "1 Oct 2026 05:30"
@@ -231,7 +237,7 @@ def test_printed_commands_reproduce_the_report(mirror: Path, tmp_path: Path, sta
 def test_default_time_zone_is_that_of_the_calendar(tmp_path: Path) -> None:
     mirror = mirror_branch(make_council_ledger("+05:30").branch, tmp_path)
     page = write_report(mirror, tmp_path, *OCTOBER)
-    assert read_figures(page)[0] == "12"
+    assert read_figures(page)[0] == "11"
     assert "--time-zone UTC+05:30" in page.find(".//footer").text_content()
     assert query(mirror, "flows", *OCTOBER) == query(mirror, "flows", "--time-zone=UTC+05:30")
 

@@ -17,7 +17,7 @@ from node.http.app import create_api
 URL_ATTRIBUTE = re.compile(r'\b(?:href|src|action|formaction|data-proof|data-list)="(.{1,40})')
 
 WORKS_UNDER_SUB_PATH = re.compile(
-    r"[#?]|\{\{ (root_path |static\(|language_url\(|download_url\(|return_to |target )"
+    r"[#?]|\{\{ (root_path |static\(|language_url\(|download_url\(|return_to |portal_url |target )"
     r"|\{\{ url \}\}/(verify|my-data)\""  # another department's console
 )
 
