@@ -96,14 +96,14 @@ nor if a gateway reported an exchange without its number of rows.
 _AMOUNTS = f"""coalesce(sum(l.exchanges), 0)::BIGINT AS exchanges,
               TRY_CAST(if(bool_and(has_rows), sum(released), NULL) AS BIGINT) AS rows_at_most,
               TRY_CAST(if(count(people) = count(*) AND bool_or(has_rows OR largest > {ROWS_MIN})
-                          AND bool_and(l.mode <> 'export'),
+                          AND bool_and(l.mode <> 'export' OR people > {ROWS_MIN} * l.exchanges),
                           nullif(sum(people), 0), NULL) AS BIGINT) AS people_at_most,
               coalesce(sum(l.voided), 0)::BIGINT AS voided"""
 """How much was released in the lines `l` of `_MEASURED_LINES`.
 
 A bound is null if it is unknown, or if forged counts overflow a 64-bit integer. Without
 rows, the smallest bucket of people says nothing: a receipt that identifies nobody states it too,
-and so does that of an export.
+such as that of an export through the nodes.
 """
 
 NAMED_QUERIES: dict[str, NamedQuery] = {
@@ -121,7 +121,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         has_period=True,
         caveat="An export copies all rows that its grant covers, or those changed since a date. "
         "rows_at_most is empty for a service, and if a gateway did not report it. people_at_most "
-        "counts identified people, once per exchange, and is empty for an export. largest_at_most "
+        "counts identified people, once per exchange, and is empty if unknown. largest_at_most "
         "is the most rows or people in one exchange. A voided exchange was not delivered, or only "
         "in part. For the fields that were requested, see field-readers.",
     ),

@@ -467,8 +467,7 @@ def test_back_button_returns_to_rejected_form(city: City, scripts: bool) -> None
     submit_decision(page, "Refuse")
     page.locator("#refuse-error").wait_for()
     page.get_by_role("link", name="Oversight").click()
-    page.get_by_role("link", name="Access log").click()
-    page.wait_for_url("**/console/access-log")
+    page.wait_for_url("**/console/alerts")
     page.go_back()
     assert read_summary(page) == ("Service Desk: Companies Awaiting a decision", "name")
 
@@ -555,7 +554,7 @@ def test_table_is_published_and_malicious_names_are_escaped(city: City) -> None:
     page.get_by_role("button", name="Sign the change").click()
     confirm(page)
     page.get_by_role("heading", name="Consumers").wait_for()
-    assert page.locator("h1").inner_text() == title
+    assert page.locator("h1").inner_text().startswith(f"{title} ")
     grant_id = city.request(description=ATTACK + "z" * 200)
     page.set_viewport_size({"width": 390, "height": 844})
     for path in ("catalogue", "catalogue/tax-office/companies", "inbox", f"requests/{grant_id}"):

@@ -71,7 +71,7 @@ async def use_data(pair: Pair, visit: ConsoleClient) -> None:
             grant_id, PURPOSE, "case", query, ("name",), "tester", application=application
         )
         (await pair.consumer.consumer.exchange(request, timeout_s=10.0)).close()
-    while "<b>3 times</b>" not in (page := await visit("/console/access-log")).text:
+    while "Requests served: 3." not in (page := await visit("/console/access-log")).text:
         assert page.status_code in (200, 503)
         await asyncio.sleep(0.1)
 

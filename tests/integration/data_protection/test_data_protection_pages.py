@@ -110,8 +110,8 @@ async def check_notice(pair: Pair, visit: ConsoleClient, request_path: str) -> N
 
 async def check_overviews(pair: Pair, visit: ConsoleClient) -> None:
     """An ended grant leaves the record of processing activities, but its legal hold is shown."""
-    assert "<b>2 grants</b>" in (await visit(f"{HOME}/processing")).text
-    assert "<b>No grant</b>" in (await visit(f"{HOME}/retention")).text
+    assert ">2 grants in force<" in (await visit(f"{HOME}/processing")).text
+    assert ">No legal hold<" in (await visit(f"{HOME}/retention")).text
     for kind in ("grant.revoke", "retention.hold"):
         await _submit(pair.provider, kind, GrantDecision(pair.grant_id, "Court order 7"), None)
     assert "Court order 7" in (await visit(f"{HOME}/retention")).text

@@ -52,7 +52,7 @@ def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> Non
             ended = DatasetWithdraw("residents", "as agreed")
             await harness.write(harness.provider, "dataset.withdraw", ended)
             page = (await visit(f"/console/{grant}")).text
-            assert ">Suspended</span>" in page and "Revoke the grant" in page
+            assert ">Ended</span>" in page and "Revoke the grant" in page
             assert (
                 "No department currently has access." in (await visit(f"/console/{dataset}")).text
             )

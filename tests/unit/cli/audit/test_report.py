@@ -58,7 +58,7 @@ def read_rows(page: html.HtmlElement, section: str) -> list[list[str]]:
 
 def test_page_has_the_figures_of_the_ledger(mirror: Path, tmp_path: Path) -> None:
     page = read_page(mirror, tmp_path / "report.html")
-    assert page.xpath("//div[@class='figures']//b/text()") == ["358", "358", "0", "0", "0"]
+    assert page.xpath("//div[@class='figures']//b/text()") == ["358", "0", "0", "0"]
     for section, column in (("flows", 2), ("readers", 5)):
         assert sum(int(row[column]) for row in read_rows(page, section)) == 358
     assert read_rows(page, "readers")[0] == [

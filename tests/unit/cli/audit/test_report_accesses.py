@@ -105,10 +105,14 @@ def test_other_queries_count_exports_and_omit_my_data(mirror: Path) -> None:
     assert query(mirror, "readers", "--dataset", "health/access-log")[0]["exchanges"] == 5
 
 
-def test_export_states_no_number_of_people(mirror: Path) -> None:
+def test_export_states_no_number_of_people(tmp_path: Path) -> None:
     """Its receipt identifies nobody, so it has the smallest bucket whatever the rows contain."""
-    exports = [row for row in query(mirror, "readers") if row["mode"] == "export"]
-    assert {row["people_at_most"] for row in exports} == {None}
+    ledger = CouncilLedger()
+    ledger.publish(RESIDENTS, "id_number name")
+    ledger.serve("civil-affairs", ledger.allow("health", RESIDENTS, "export"), "export", [200], 1)
+    ledger.branch.certify(ledger.branch.consortium.departments)
+    [row] = query(mirror_branch(ledger.branch, tmp_path), "readers")
+    assert (row["rows_at_most"], row["people_at_most"]) == (200, None)
 
 
 def test_first_page_lists_exports_searches_and_emergencies(page: html.HtmlElement) -> None:
