@@ -18,6 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 import click
+import httpx2
 from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
@@ -47,6 +48,8 @@ def capture(city: RunningCity, state: PageState, directory: Path, language: str 
     page = city.person(state, viewport={"width": width, "height": height})
     city.open(page, state, language)
     page.wait_for_load_state("networkidle")  # seals are filled once their proofs are verified
+    if is_dashboard:  # it updates itself until the statistics have caught up
+        page.locator("#status .normal").wait_for(timeout=600_000)
     name = state.name if language == "en" else f"{state.name}.{language}"
     (directory / f"{name}.png").write_bytes(quantize(page.screenshot()))
     page.context.close()
@@ -73,6 +76,10 @@ def run_town(directory: Path, minutes: float) -> Iterator[tuple[Town, SimulatedD
     residents = generate_people(max(100, round(200 * minutes)))
     try:
         town.launch(residents, print)
+        # A node counts only once its statistics have been requested, and catches up slowly.
+        office = town["civil-affairs"]
+        headers = {"Authorization": f"Bearer {office.tokens['steward']}"}
+        httpx2.get(f"{office.url}/v1/usage/summary", headers=headers, timeout=30, trust_env=False)
         day = SimulatedDay(town.app, DESK_PASSWORD, residents, town.steward)
         asyncio.run(day.run(60 * minutes, print))
         yield town, day
