@@ -90,6 +90,12 @@ def tour_portal(town: Town, crawler: Crawler) -> None:
     urls = (f"{town.app}/", f"{town[PORTAL].url}/my-data")
     inputs = {"phone": "555 0100", "correction": "I have moved.", "field": "any"}
     crawler.visit(User("resident", urls, inputs | {"card": VISITOR}))
+    # She has agreed and then declined, so she must agree again to have a consent to withdraw.
+    crawler.accepted -= {kind for kind in crawler.accepted if kind.endswith("decision=agree")}
+    grants = town[PORTAL].client("steward").pages("/v1/grants", consumer=PORTAL)
+    [grant_id] = (each["grant_id"] for each in grants if each["legal_basis"] == "dpv:Consent")
+    consent_url = f"{urls[1]}/consents/new?grant={grant_id}"
+    crawler.visit(User("resident", (urls[0], consent_url), inputs | {"card": VISITOR}))
     crawler.visit(User("desk", urls[:1], {"card": DESK_PASSWORD}))
 
 
