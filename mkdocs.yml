@@ -86,6 +86,7 @@ nav:
   - Internals:
       - Architecture: internals/architecture.md
       - Threat model: internals/threat-model.md
+      - Threat model appendix: internals/threat-model-appendix.md
       - Attacks: internals/attacks.md
       - Pitfalls: internals/pitfalls.md
       - Performance: internals/performance.md

@@ -268,10 +268,26 @@ def test_cited_tests_exist() -> None:
     defined: set[str] = set()
     for path in (ROOT / "tests").rglob("test_*.py"):
         defined |= set(re.findall(r"^def (test_\w+)\(", path.read_text(encoding="utf-8"), re.M))
-    for page in ("internals/threat-model.md", "internals/pitfalls.md"):
+    for page in ("internals/threat-model-appendix.md", "internals/pitfalls.md"):
         cited = set(re.findall(r"`(test_\w+)`", read(page)))
         assert cited, page
         assert sorted(cited - defined) == [], page
+
+
+def test_every_promise_has_tests() -> None:
+    promises = re.findall(r"^\| \*\*(P\d+)\*\* (.+?) \|", read("internals/threat-model.md"), re.M)
+    text = section(read("internals/threat-model-appendix.md"), "Tests of the promises")
+    tested = re.findall(r"^\*\*(P\d+)\. (.+?)\.?\*\*.*\n\n- `test_", text, re.M)
+    assert promises
+    assert tested == promises
+
+
+def test_every_section_of_the_threat_model_appendix_belongs_to_a_limit() -> None:
+    """The threat model has the only list of limits, and the appendix only adds their details."""
+    limits = section(read("internals/threat-model.md"), "Limits")
+    titles = re.findall(r"\[([^\]]+)\]\(threat-model-appendix\.md#", limits)
+    headings = re.findall(r"^## (.+)$", read("internals/threat-model-appendix.md"), re.M)
+    assert headings == ["Tests of the promises", *titles]
 
 
 def defined_numbers() -> list[str]:

@@ -159,8 +159,9 @@ def run_hostile(rng: RandomSource, *, steps: int, profile: str = "") -> Result:
 
     A hostile learner attacks until the end, and all invariants of an honest cluster must hold. A
     hostile voter may become leader and claim that uncommitted entries are committed
-    (`docs/internals/threat-model.md`). Unless it does, the others must make progress once it is
-    disconnected. With an even number of voters, no height ever gets two conflicting certificates.
+    (`docs/internals/threat-model-appendix.md`). Unless it does, the others must make progress once
+    it is disconnected. With an even number of voters, no height ever gets two conflicting
+    certificates.
     """
     votes = bool(rng.below(2))
     options = Options.draw_hostile(rng, votes=votes, profile=profile)
