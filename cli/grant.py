@@ -190,7 +190,8 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
     if next_action is not None:
         console.print(f"next: {format_next_action(next_action)}, for example with:")
         console.print(f"  concordat {NEXT_ACTION_COMMANDS[next_action['action']]} {short_id}")
-        if grant_id is None and _has_policy(writer.client, details):
+        is_ordinary_request = grant_id is None and details["emergency"] is None
+        if is_ordinary_request and _has_policy(writer.client, details):
             console.print(
                 f"The dataset's policy may already have decided: concordat grant show {short_id}\n"
                 "A second grant with limits is never approved automatically; a steward decides it."

@@ -8,6 +8,7 @@ from cli.client import connect, node_options, parse_dataset_name
 from cli.output import CommandError, Output, console, output_options, print_table
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
+from contracts.refusals import format_count
 from contracts.vocabularies import term_title
 from ledger.text_files import normalize_text
 
@@ -60,7 +61,7 @@ def policy_simulate(
         for item in items
     ]
     columns = ("grant", "consumer", "purpose", "status", "verdict", "by")
-    output.result(items, lambda: print_table(f"{len(items)} requests", columns, rows))
+    output.result(items, lambda: print_table(format_count(len(items), "request"), columns, rows))
 
 
 @policy.command("publish")

@@ -13,6 +13,8 @@ from typing import Any, NamedTuple, get_args
 import pytest
 from support import runbook_commands
 
+from audit import cedar
+from contracts.consortium import SETTINGS
 from contracts.membership import ACTIONS
 from contracts.refusals import REFUSALS
 from docs.generate import pages as generator
@@ -254,6 +256,42 @@ def test_chinese_page_matches_the_english_one(name: str) -> None:
     chinese = english.with_suffix(".zh-Hans.md")
     assert chinese.name in links(english) and english.name in links(chinese)
     assert outline(chinese) == outline(english)
+
+
+def count_lines(*packages: str) -> int:
+    paths = (path for package in packages for path in (ROOT / package).rglob("*.py"))
+    return sum(path.read_bytes().count(b"\n") for path in paths)
+
+
+@pytest.mark.parametrize("name", ["README.md", "README.zh-Hans.md"])
+def test_readme_states_the_size_of_the_core_and_the_product(name: str) -> None:
+    """The figures have two significant digits, and may be off by one in the second."""
+    lines = (ROOT / name).read_text(encoding="utf-8").splitlines()
+    [paragraph] = [line for line in lines if "#reading-path" in line]
+    core, product = (int(text.replace(",", "")) for text in re.findall(r"\d+,000", paragraph))
+    core_packages = re.findall(r"`([a-z/]+)`", paragraph)
+    packages = [path.parent.name for path in ROOT.glob("*/__init__.py")]
+    assert core == pytest.approx(count_lines(*core_packages), abs=1_000)
+    assert product == pytest.approx(count_lines(*packages, "client/concordat_client"), abs=10_000)
+
+
+def test_emergency_limits_in_the_guide_are_the_defaults() -> None:
+    text = section(read("guides/sharing-data.md"), "Get access in an emergency")
+    rows = re.findall(r"^\| `([a-z-]+)` \| ([\d,]+)( hours?)? \|", text, re.M)
+    documented = {
+        name: int(number.replace(",", "")) * (3_600_000 if hours else 1)
+        for name, number, hours in rows
+    }
+    defaults = {name: rule.default for name, rule in SETTINGS.items() if "emergency" in name}
+    assert documented == defaults
+
+
+def test_guide_lists_every_value_that_a_policy_can_test() -> None:
+    text = section(read("guides/sharing-data.md"), "Decide requests automatically")
+    first_column = " ".join(re.findall(r"^\| (`.*?) \|", text, re.M))
+    attributes = set(re.findall(r"(\w+): (?:String|Bool|Long|Set)", cedar.SCHEMA))
+    condition_attributes = {"field", "operator", "values"}
+    assert set(re.findall(r"\.(\w+)`", first_column)) == attributes - condition_attributes
 
 
 def test_every_decision_record_is_listed() -> None:

@@ -49,6 +49,8 @@ def simulate_policy(
         for grant_id in iter_latest_items(view.reader, grants_list(publisher, name), SIMULATED_MAX):
             grant_state = get_grant(view, grant_id)
             assert grant_state is not None, "a listed grant is in the state"
+            if grant_state.emergency is not None:
+                continue  # no policy decides an emergency
             request = grant_state.latest_request
             decision = evaluate_policy(
                 payload.policy, consumer=grant_state.consumer, request=request, dataset=offered

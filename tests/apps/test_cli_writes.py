@@ -7,6 +7,7 @@ import pytest
 from click.testing import CliRunner
 from concordat_client import Client, GrantRequest, Problem
 from demo.cluster import DemoFailed, build_command, run
+from faults.load import wait_for
 from support.dev_consortium import PURPOSE, DevConsortium
 
 from cli.main import main
@@ -76,6 +77,24 @@ def test_pending_request_explains_why_policy_cannot_approve_it(node: DevConsorti
     request(*few)
     assert "A second grant with limits is never approved" in request(*few)
     assert "policy" not in request(*COMPANIES)
+
+
+def test_emergency_is_not_presented_as_a_matter_for_the_policy(node: DevConsortium) -> None:
+    registry_url = f"http://127.0.0.1:{int(node.url.rpartition(':')[2]) + 4}"
+    declare = ["emergency", "declare", "registry/residents", *REQUEST_OPTIONS, "--situation=a fire"]
+    declared = CliRunner().invoke(main, [*declare, "--url", node.url, "--token", node.token])
+    assert "must confirm" in declared.output and "policy" not in declared.output
+
+    emergency_id = declared.output.split()[1]
+    token = "cct_dev-registry-steward"
+    with Client(registry_url, token) as registry:
+        wait_for(lambda: emergency_id in str(list(registry.list_grants())), "the declaration")
+    simulated = CliRunner().invoke(
+        main,
+        ["policy", "simulate", "residents", "-", "--url", registry_url, "--token", token],
+        input="permit(principal, action, resource);",
+    )
+    assert node.grant_id[:16] in simulated.output and emergency_id[:16] not in simulated.output
 
 
 def test_row_filter_and_modes_are_requested_tightened_and_kept(node: DevConsortium) -> None:

@@ -12,8 +12,13 @@ import pytest
 from starlette.requests import ClientDisconnect, Request
 from support import id_tokens
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, pass_proposal, run
+from support.pair_servers import serve
+from support.requirements import needs_tool
 from support.residents import ADA, BEN, CLEO
+from support.runbook_commands import code_blocks, page_section
+from support.shown_output import assert_shows
 from support.subject_portal import TOKEN, enable_portal, fetch_access_log
+from support.terminal import Terminal
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
@@ -404,6 +409,27 @@ def test_lookups_are_rate_limited_per_person(tmp_path: Path) -> None:
         assert (await fetch_access_log(pair, id_tokens.token(CLEO))).entries == [], (
             "a guardian uses up her own"
         )
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+def test_guide_lists_accesses_with_the_data_tracker_api(tmp_path: Path) -> None:
+    needs_tool("curl")
+    heading, guide = "Show access logs with the Data Tracker API", "building-an-application.md"
+    [shown] = code_blocks(heading, "json", guide=guide)
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        await publish_index(pair)
+        secret = pair.consumer.tokens.add(name="portal", role="portal", expires_at_ms=2**50)
+        async with serve(pair, secret) as http:
+            terminal = Terminal(tmp_path, {"SYN-0001": ADA}, TOKEN=secret)
+            terminal.variables["URL"] = str(http.base_url).rstrip("/")
+            terminal.variables["ID_TOKEN"] = id_tokens.token(ADA)
+            response = await asyncio.to_thread(terminal.run, page_section(heading, guide=guide))
+        assert_shows(shown, response)
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 

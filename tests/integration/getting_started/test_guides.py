@@ -1,4 +1,4 @@
-"""Runs the commands of the guides for founders, delegates and stewards as printed.
+"""Runs the commands of the README and of the guides for founders, delegates and stewards.
 
 The first group of tests founds a consortium and then administers it. The second group shares one
 development consortium. `tests/apps/test_examples.py` runs the code of the application guide,
@@ -19,9 +19,11 @@ import pytest
 from concordat_client import Client, Problem
 from demo.cluster import Cluster, Department
 from faults.load import has_converged, wait_for
-from support.dev_consortium import DevConsortium, run_dev_consortium
+from support.dev_consortium import ADA, DevConsortium, run_dev_consortium
 from support.id_tokens import issuer_json
+from support.requirements import needs_tool
 from support.runbook_commands import code_blocks, page_line, page_section
+from support.shown_output import assert_shows
 from support.terminal import Terminal
 
 from cli.output import CommandError
@@ -224,6 +226,27 @@ def terminal(dev: DevConsortium, tmp_path: Path) -> Terminal:
     )
 
 
+def test_readme_exchange_is_proven_to_an_auditor(dev: DevConsortium, terminal: Terminal) -> None:
+    needs_tool("curl")
+    log = (dev.genesis.parents[2] / "log").read_text()
+    terminal.run(re.findall(r"^ +(export (?!PATH=).*)$", log, re.MULTILINE))
+    request, *audit = page_section("One exchange", guide="../../README.md")
+    shown_response, shown_check = code_blocks("One exchange", "text", guide="../../README.md")
+
+    response = terminal.run(request)
+    assert_shows(shown_response, response)
+    terminal.variables["EXCHANGE"] = json.loads(response)["exchange_id"]
+    status = 'curl -s $URL/v1/status -H "Authorization: Bearer $TOKEN"'
+    with Client(dev.url, dev.token, genesis=dev.genesis) as client:
+        wait_for(lambda: client.get_grant(dev.grant_id)["acknowledged"], "the acknowledgement")
+        height = json.loads(terminal.run(status))["height"]
+        wait_for(lambda: client.get_checkpoint().height >= height, "its certificate")
+    checked = terminal.run(audit)
+    assert_shows(shown_check, checked)
+    evidence = checked + (terminal.directory / "bundle.json").read_text()
+    assert "SYN-0001" not in evidence and "Ada Example" not in evidence
+
+
 def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> None:
     added = terminal.run(page_section("Publish a file", guide="sharing-data.md"))
     assert "01067" in added and "12.5" in added and "registry/parks is published" in added
@@ -323,6 +346,63 @@ def test_row_filter_answers_yes_or_no_and_withholds_the_value(
                 ask(where=ben | {"born": guess})
         with pytest.raises(Problem, match="not search"):
             ask(where={"id_number": {">": "SYN"}})
+
+
+def test_policy_approves_and_refuses_requests(dev: DevConsortium, terminal: Terminal) -> None:
+    [policy] = code_blocks("Decide requests automatically", "cedar", guide="sharing-data.md")
+    (terminal.directory / "residents.cedar").write_text(policy)
+    commands = page_section("Decide requests automatically", guide="sharing-data.md")
+    *publish, sign_in, request, show = commands[:-2]
+    simulated, decided = code_blocks(
+        "Decide requests automatically", "text", guide="sharing-data.md"
+    )
+    assert_shows(simulated, terminal.run(publish))
+
+    with Client(dev.url, dev.token) as client:
+
+        def request_and_wait(command: str) -> Any:
+            [grant_id] = re.findall(r"grant (\w{64}): ", terminal.run([sign_in, command]))
+            wait_for(lambda: client.get_grant(grant_id)["status"] != "requested", "the policy")
+            return client.get_grant(grant_id)
+
+        approved = request_and_wait(request)
+        terminal.variables["GRANT"] = approved["grant_id"]
+        assert_shows(decided, terminal.run(show))
+        refused = request_and_wait(f"{request} --mode export")
+        assert refused["reason"] == "forbidden by policy: no-exports"
+
+        terminal.run(commands[-2:])
+        assert client.get_grant(approved["grant_id"])["allows_exchange"]
+
+
+def test_emergency_is_declared_confirmed_and_reviewed(
+    dev: DevConsortium, terminal: Terminal
+) -> None:
+    commands = page_section("Get access in an emergency", guide="sharing-data.md")
+    sign_in, declare, *confirm, review = commands
+    declared, confirmed = code_blocks("Get access in an emergency", "text", guide="sharing-data.md")
+    output = terminal.run([sign_in, declare])
+    assert_shows(declared, output)
+    [grant_id] = re.findall(r"grant (\w{64}): ", output)
+    terminal.variables["GRANT"] = grant_id
+    assert_shows(confirmed, terminal.run(confirm))
+
+    with Client(dev.url, dev.token) as client:
+        wait_for(lambda: client.get_grant(grant_id)["allows_exchange"], "the confirmation")
+        result = client.exchange(grant_id, purpose="dpv:PublicBenefit", case="F-1", query=ADA)
+        assert list(result) == [{"born": "1990-01-31", "name": "Ada Example"}]
+        terminal.run(review)
+        wait_for(lambda: client.get_grant(grant_id)["emergency"]["verdict"], "the review")
+        assert client.get_grant(grant_id)["emergency"]["verdict"] == "justified"
+
+
+def test_open_data_portal_gets_public_datasets(dev: DevConsortium, terminal: Terminal) -> None:
+    needs_tool("curl")
+    command = page_section("List datasets in an open-data portal", guide="sharing-data.md")
+    [shown] = code_blocks("List datasets in an open-data portal", "turtle", guide="sharing-data.md")
+    catalogue = terminal.run(command)
+    assert_shows(shown.replace("http://127.0.0.1:8400", dev.url), catalogue)
+    assert "registry/residents" not in catalogue
 
 
 MERGED_CHANGES = """
