@@ -281,7 +281,8 @@ def _serve_sample_api(registry: Path, listener: socket.socket) -> Iterator[None]
         registry / "node.toml", "residence", "url", f"http://{host}:{port}"
     )
     app = sample_api.create_app(registry / "residents.db")
-    server = uvicorn.Server(uvicorn.Config(app, ws="none", log_config=None, log_level="error"))
+    config = uvicorn.Config(app, ws="none", lifespan="off", log_config=None, log_level="error")
+    server = uvicorn.Server(config)
     listener.listen()
     thread = threading.Thread(target=server.run, args=([listener],), name="sample-api")
     thread.start()

@@ -72,6 +72,7 @@ def test_dev_consortium_keeps_tokens_across_restarts(tmp_path: Path) -> None:
         finally:
             dev.send_signal(signal.SIGINT)
             assert dev.wait() == 0
+        assert "Traceback" not in (tmp_path / "log").read_text()
 
 
 @pytest.mark.slow
