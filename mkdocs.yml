@@ -52,6 +52,7 @@ nav:
       - Using the console: guides/console.md
       - Data protection: guides/data-protection.md
       - Auditing a ledger: guides/auditing.md
+      - Routine audits: guides/routine-audits.md
       - Governance: guides/governance.md
   - Operator guides:
       - Capacity planning: guides/capacity-planning.md
@@ -65,6 +66,7 @@ nav:
       - Signing in with Keycloak: guides/keycloak.md
       - Monitoring: guides/monitoring.md
       - Tracing: guides/tracing.md
+      - Using witnesses: guides/witnesses.md
       - Backing up a node: guides/backups.md
       - Hardware security modules: guides/hardware-security-modules.md
       - Upgrading: guides/upgrading.md

@@ -13,7 +13,9 @@ from cli.output import (
     ExitCode,
     Output,
     console,
+    format_value,
     output_options,
+    print_summary,
     print_table,
     print_wrapped,
     spell_out_terms,
@@ -153,37 +155,38 @@ def _print_exchanges(items: list[dict[str, Any]], case: str | None, actor: str |
             markup=False,
         )
         return
-    columns = (
-        "exchange",
-        "time",
-        "outcome",
-        "dataset",
-        "actor",
-        "application",
-        "fields",
-        "query",
-        "grant",
-    )
-    rows = [
-        (
-            item["exchange_id"][:16],
-            format_time(item["time_ms"]),
-            item["failure"]["code"] if item["failure"] else f"received, height {item['height']}",
-            item["dataset"],
-            item["actor"],
-            item["application"] or "",
-            item["fields"],
-            json.dumps(item["query"], ensure_ascii=False),
-            item["grant_id"][:16],
-        )
-        for item in items
-    ]
-    print_table(f"requested {criteria}", columns, rows)
+    rows = [_describe_exchange(item) for item in items]
+    # Values that all requests share are printed once, so that the table shows what differs.
+    shared = {
+        name: rows[0][name]
+        for name in ("case", "actor", "application", "dataset", "fields", "grant")
+        if all(row[name] == rows[0][name] for row in rows)
+    }
+    columns = [name for name in rows[0] if name not in shared]
+    print_summary(f"requested {criteria}", shared)
+    title = format_count(len(rows), "request")
+    print_table(title, columns, [[row[name] for name in columns] for row in rows])
     for failure in dict.fromkeys(
         tuple(item["failure"].values()) for item in items if item["failure"]
     ):
         text = "{}: {}\n  what to do: {}".format(*failure)
         print_wrapped(spell_out_terms(text, code=failure[0]))
+
+
+def _describe_exchange(item: dict[str, Any]) -> dict[str, str]:
+    failure = item["failure"]
+    return {
+        "exchange": item["exchange_id"][:16],
+        "time": format_time(item["time_ms"]),
+        "outcome": failure["code"] if failure else f"received, height {item['height']}",
+        "case": item["case"],
+        "actor": item["actor"],
+        "application": item["application"] or "",
+        "dataset": item["dataset"],
+        "fields": format_value(item["fields"]),
+        "query": json.dumps(item["query"], ensure_ascii=False),
+        "grant": item["grant_id"][:16],
+    }
 
 
 def _build_query(where: tuple[str, ...], query: str | None, *, all_rows: bool) -> Any:

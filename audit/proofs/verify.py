@@ -437,12 +437,14 @@ def _verify_receipts(statement: ReceiptsStatement, certified: CertifiedView) -> 
         ],
     }
     return (
-        f"These are all receipts under grant {statement.grant_id}: {exchanges} exchanges in "
-        f"{len(record_lines)} records, at most {rows} rows, at most {size_bytes} bytes.",
+        f"These are all receipts under grant {statement.grant_id}: "
+        f"{format_count(exchanges, 'exchange')} in {format_count(len(record_lines), 'record')}, "
+        f"at most {rows} rows, at most {size_bytes} bytes.",
         f"{grant.consumer} read {grant.request.provider}/{grant.request.dataset} under it; "
         f"{grant.voided} of the exchanges are voided, {grant.acknowledged} acknowledged.",
         *(
-            f"Record {record.record_id.hex()}: {line.count} exchanges, at most {line.rows} rows."
+            f"Record {record.record_id.hex()}: {format_count(line.count, 'exchange')}, "
+            f"at most {line.rows} rows."
             for record, line in record_lines
         ),
     ), facts
@@ -467,7 +469,7 @@ def _verify_grants(statement: GrantsStatement, certified: CertifiedView) -> Desc
         f"These are all {len(grants)} grants on {publisher}/{name}, regardless of status.",
         *(
             f"Grant {grant.grant_id.hex()} of {grant.consumer} is {grant.status}: "
-            f"{grant.exchanges} exchanges, at most {grant.rows} rows."
+            f"{format_count(grant.exchanges, 'exchange')}, at most {grant.rows} rows."
             for grant in grants
         ),
     ), facts
@@ -547,7 +549,8 @@ def _verify_emergencies(statement: EmergenciesStatement, certified: CertifiedVie
         *(
             f"Grant {grant.grant_id.hex()} of {grant.consumer} on {grant.request.provider}/"
             f"{grant.request.dataset}, declared {format_time(grant.requested.time_ms)}, is "
-            f"{grant.status}: {grant.exchanges} exchanges, at most {grant.rows} rows."
+            f"{grant.status}: {format_count(grant.exchanges, 'exchange')}, "
+            f"at most {grant.rows} rows."
             for grant in grants
         ),
     ), {"grants": [_describe_grant(grant)[1] for grant in grants]}

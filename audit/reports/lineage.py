@@ -73,44 +73,6 @@ class ExposedData:
     last_ms: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class AffectedGrant:
-    """A grant that a revocation would invalidate.
-
-    Attributes:
-        path: The chain of datasets from the revoked grant's dataset to this grant's.
-    """
-
-    grant_id: str
-    consumer: str
-    dataset: str
-    purpose: str
-    path: tuple[str, ...]
-    exchanges: int
-    last_ms: int | None
-
-
-@dataclass(frozen=True, slots=True)
-class OnwardSharingIssue:
-    """A case of onward sharing that needs review.
-
-    Attributes:
-        code: `origin-grant-invalid` marks a derived dataset whose origin grant no longer allows
-            sharing, so the contracts reject its exchanges. `undeclared` marks a dataset that is not
-            declared as derived, although its publisher had received some of its fields before.
-        fields: The affected fields.
-        allowed: Whether the origin grant allows onward sharing.
-    """
-
-    code: Literal["origin-grant-invalid", "undeclared"]
-    department: str
-    dataset: str
-    origin: str
-    grant_id: str
-    fields: tuple[str, ...]
-    allowed: bool
-
-
 class Lineage:
     """The data flows between departments, computed from a ledger's tables.
 
@@ -139,10 +101,6 @@ class Lineage:
         """Return the grants under which the publisher received a derived dataset's origins."""
         grant_ids = self.datasets[dataset]["derived_from"]
         return tuple(grant_ids.split(",")) if grant_ids else ()
-
-    def derived_datasets(self, grant_id: str) -> list[str]:
-        """List the datasets derived from data received under a grant, sorted by name."""
-        return sorted(name for name in self.datasets if grant_id in self.origin_grants(name))
 
     def is_active(self, grant_id: str) -> bool:
         """Return True if a grant allows exchanges now or later, ignoring its limits and hours."""
@@ -312,91 +270,3 @@ class Lineage:
                 )
             )
         return sorted(exposed, key=lambda item: (item.dataset, item.how))
-
-    # Revocation impact.
-
-    def find_revocation_impact(self, grant_id: str) -> list[AffectedGrant]:
-        """List the active grants that revoking this one would invalidate, including itself.
-
-        Raises:
-            KeyError: The grant does not exist.
-        """
-        start = self.grants[grant_id]["dataset"]
-        last_ms = {flow.grant_id: flow.time_ms for flow in self.flows}
-        paths: dict[str, tuple[str, ...]] = {grant_id: (start,)}
-        frontier = [grant_id]
-        while frontier:
-            reached: list[str] = []
-            for revoked in frontier:
-                for dataset in self.derived_datasets(revoked):
-                    for affected_id, grant in sorted(self.grants.items()):
-                        if grant["dataset"] == dataset and affected_id not in paths:
-                            paths[affected_id] = (*paths[revoked], dataset)
-                            reached.append(affected_id)
-            frontier = reached
-        return [
-            AffectedGrant(
-                grant_id=affected_id,
-                consumer=self.grants[affected_id]["consumer"],
-                dataset=self.grants[affected_id]["dataset"],
-                purpose=self.grants[affected_id]["purpose"],
-                path=path,
-                exchanges=self.grants[affected_id]["exchanges"],
-                last_ms=last_ms.get(affected_id),
-            )
-            for affected_id, path in paths.items()
-            if self.is_active(affected_id)
-        ]
-
-    # Onward sharing.
-
-    def find_onward_sharing_issues(self) -> list[OnwardSharingIssue]:
-        """List derived datasets with an invalid origin grant, and suspected undeclared ones."""
-        issues = [
-            OnwardSharingIssue(
-                code="origin-grant-invalid",
-                department=name.split("/")[0],
-                dataset=name,
-                origin=self.grants[grant_id]["dataset"],
-                grant_id=grant_id,
-                fields=tuple(self.grants[grant_id]["fields"].split(",")),
-                allowed=self.grants[grant_id]["onward"],
-            )
-            for name, row in sorted(self.datasets.items())
-            if row["status"] == "offered"
-            for grant_id in self.origin_grants(name)
-            if not (self.is_active(grant_id) and self.grants[grant_id]["onward"])
-        ]
-        return issues + list(self._find_undeclared())
-
-    def _find_undeclared(self) -> Iterator[OnwardSharingIssue]:
-        """Find datasets with fields that their publisher had received about the same subjects."""
-        first_received_ms: dict[str, int] = {}
-        received: dict[str, set[str]] = {}
-        for flow in self.flows:
-            first_received_ms.setdefault(flow.grant_id, flow.time_ms)
-            direct_fields = (item for origin, item in flow.exposed_fields if origin == flow.dataset)
-            received.setdefault(flow.grant_id, set()).update(direct_fields)
-        for name, row in sorted(self.datasets.items()):
-            if row["status"] != "offered" or row["subject_field"] is None:
-                continue
-            declared = {self.grants[item]["dataset"] for item in self.origin_grants(name)}
-            for grant_id, fields in sorted(received.items()):
-                grant = self.grants[grant_id]
-                common = fields.intersection(row["fields"].split(",")) - {row["subject_field"]}
-                if (
-                    grant["consumer"] == name.split("/")[0]
-                    and grant["dataset"] not in declared
-                    and first_received_ms[grant_id] <= row["published_ms"]
-                    and self.datasets[grant["dataset"]]["subject_field"] == row["subject_field"]
-                    and common
-                ):
-                    yield OnwardSharingIssue(
-                        code="undeclared",
-                        department=grant["consumer"],
-                        dataset=name,
-                        origin=grant["dataset"],
-                        grant_id=grant_id,
-                        fields=tuple(sorted(common)),
-                        allowed=grant["onward"],
-                    )

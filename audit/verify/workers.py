@@ -190,7 +190,7 @@ class DaskCluster:
             raise WorkersUnavailable(
                 f"Dask's TLS configuration does not suit {address}: {error}",
                 "Use a tls:// address, and set the certificates under `distributed.comm.tls` as in "
-                "docs/guides/auditing.md.",
+                "docs/guides/routine-audits.md.",
             ) from None
         except (OSError, TimeoutError, ValueError) as error:
             raise WorkersUnavailable(

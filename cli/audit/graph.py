@@ -13,10 +13,10 @@ from audit.mirror import Mirror
 from audit.reports import graph as graphs
 from audit.reports.database import QueryResult
 from audit.reports.heatmap import render_sharing_graph
-from audit.reports.lineage import AffectedGrant, ExposedData, Exposure, Lineage, OnwardSharingIssue
+from audit.reports.lineage import ExposedData, Exposure, Lineage
 from audit.reports.tables import Tables
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
-from cli.audit.query import print_result, resolve_names
+from cli.audit.query import print_result
 from cli.output import CommandError, Output, console, output_options
 from cli.proof_files import write_new_file
 from common.click_help import SectionedGroup
@@ -107,22 +107,6 @@ def reach(dataset: str, field: str | None, mirror_path: Path, output: Output) ->
 
 
 @graph.command()
-@click.argument("grant")
-@mirror_option
-@output_options
-def revocation(grant: str, mirror_path: Path, output: Output) -> None:
-    """List the grants that a revocation would invalidate.
-
-    The list includes GRANT itself. Recipients keep the data already sent: see `reach`.
-    """
-    with Mirror.open(mirror_path) as mirror:
-        grant = resolve_names(mirror, {"grant": grant})["grant"]
-    mirror, lineage = _load(mirror_path)
-    affected = lineage.find_revocation_impact(grant)
-    _print_rows(output, mirror, f"Impact of revoking grant {grant[:16]}…", AffectedGrant, affected)
-
-
-@graph.command()
 @click.argument("department")
 @mirror_option
 @output_options
@@ -138,40 +122,6 @@ def leak(department: str, mirror_path: Path, output: Output) -> None:
         )
     title = f"Data exposed by a breach at {department}"
     _print_rows(output, mirror, title, ExposedData, lineage.list_exposed_data(department))
-
-
-@graph.command()
-@mirror_option
-@output_options
-def cycles(mirror_path: Path, output: Output) -> None:
-    """List sharing cycles, and whether data returns to its source."""
-    mirror, lineage = _load(mirror_path)
-    sharing_cycles = graphs.find_cycles(lineage)
-    _print_rows(output, mirror, "Sharing cycles", graphs.Cycle, sharing_cycles)
-
-
-@graph.command()
-@mirror_option
-@output_options
-def providers(mirror_path: Path, output: Output) -> None:
-    """Rank providers by how much other departments depend on them."""
-    mirror, lineage = _load(mirror_path)
-    ranking = graphs.rank_providers(lineage)
-    _print_rows(output, mirror, "Dependence on each provider", graphs.ProviderDependence, ranking)
-
-
-@graph.command()
-@mirror_option
-@output_options
-def onward(mirror_path: Path, output: Output) -> None:
-    """List onward sharing that may be forbidden or undeclared.
-
-    `origin-grant-invalid` means that exchanges are no longer allowed. `undeclared` marks a dataset
-    with fields that its publisher may have received earlier, which warrants an inquiry.
-    """
-    mirror, lineage = _load(mirror_path)
-    issues = lineage.find_onward_sharing_issues()
-    _print_rows(output, mirror, "Onward sharing to investigate", OnwardSharingIssue, issues)
 
 
 def _load(mirror_path: Path) -> tuple[Mirror, Lineage]:

@@ -95,9 +95,9 @@ def openings(
 
     By default, the node sends nothing about persons, and the fields are only its statement. With
     --tags it also sends the pseudonyms of the data subjects. The command then verifies the fields
-    against the receipts, and recounts the data subjects of the grants that limit them. The mirror
-    stores neither tags nor queries. A recount covers only the receipts between --from and --to, so
-    choose whole retention periods.
+    against the receipts, and recounts the data subjects of the grants that limit them or exclude an
+    access mode. The mirror stores neither tags nor queries. A recount covers only the receipts
+    between --from and --to, so choose whole retention periods.
 
     Exits with 1 if an opening contradicts its receipt or the recount finds a violation.
 
@@ -218,9 +218,16 @@ def _print_result(result: dict[str, Any]) -> None:
             console.print(f"  {counts[name]}: {meaning}")
     if "grants" not in result:
         return
-    rows = [list(grant.values()) for grant in result["grants"]]
+    rows = [
+        (
+            grant["grant_id"][:16],
+            *(grant[name] for name in ("consumer", "receipts", "opened", "subjects")),
+            grant["subjects_max"] or "no limit",
+        )
+        for grant in result["grants"]
+    ]
     columns = (*_RECOUNT_COLUMNS[:4], "distinct subjects", "limit per period")
-    print_table("Grants that limit data subjects", columns, rows)
+    print_table("Data subjects by grant", columns, rows)
     for name, message in (
         ("incomplete_records", "records cannot be compared: their items are missing"),
         ("expired_receipts", "receipts are not recounted: their retention has ended"),

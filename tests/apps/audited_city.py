@@ -3,8 +3,11 @@
 import asyncio
 import html
 import json
+import os
 import re
 import shlex
+import shutil
+import subprocess
 import time
 from collections import Counter
 from contextlib import chdir, closing, suppress
@@ -16,6 +19,7 @@ from typing import Any
 import httpx2
 from city.store import Store
 from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
+from city.town.incident import VICTIMS, stage_incident
 from city.town.members import PORTAL
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
@@ -28,6 +32,9 @@ import cli.main
 RESIDENTS = "civil-affairs/residents"
 PURPOSE = "dpv:RequestedServiceProvision"
 HEALTH_LAW = "Public Health Act §8"
+
+HOUSING_LOOKUPS = 2 + len(VICTIMS)
+"""The Housing Bureau's lookups of incomes: two applicants, and the victims of the incident."""
 
 
 @dataclass(frozen=True)
@@ -68,6 +75,7 @@ def live_one_day(town: Town, seconds: float) -> City:
     """Launch the town and simulate a day. The caller closes the town."""
     residents = generate_people(100)
     town.launch(residents, print)
+    stage_incident(town)
     day = SimulatedDay(town.app, DESK_PASSWORD, residents, town.steward)
     asyncio.run(day.run(seconds, print))
     shown = sum(use["counts"]["exchanges"] for use in _get_usage(town))
@@ -155,17 +163,13 @@ def _add_grants(town: Town, person: str) -> tuple[dict[str, str], str]:
 
 
 class Auditor:
-    """Runs commands as printed in the auditor's guide, in the directory that the city prepares."""
+    """Runs commands as printed in the auditor's guides, in a copy of the city's audit files."""
 
-    def __init__(self, city: City) -> None:
+    def __init__(self, city: City, directory: Path) -> None:
         script = city.town.prepare_audit()
-        self.directory = script.parent
+        self.directory = shutil.copytree(script.parent, directory)
         self.variables = dict(word.split("=", 1) for word in shlex.split(script.read_text()))
-        self.variables |= {
-            "PERSON": city.person,
-            "GRANT": city.grants["too wide"],
-            "EXCHANGE": city.exchange_id,
-        }
+        self.variables |= {"PERSON": city.person, "GRANT": city.grants["too wide"]}
 
     def run(self, command: str, *, status: int = 0) -> str:
         """Run a command, assert its exit code, and return its standard output."""
@@ -176,11 +180,25 @@ class Auditor:
     def invoke(self, command: str) -> Result:
         """Run a command in this process."""
         _, *arguments = shlex.split(Template(command).substitute(self.variables))
-        environment = {"CONCORDAT_AUDIT_STATE_DIR": str(self.directory / "state")}
+        environment = {"CONCORDAT_AUDIT_STATE_DIR": str(self.directory / "state"), "COLUMNS": "88"}
         with chdir(self.directory):
             return CliRunner().invoke(
                 cli.main.main, arguments, env=environment, catch_exceptions=False
             )
+
+    def list_accesses(self, sync: str, subject: str) -> Result:
+        """Run both commands, and again if a provider has published a usage index in between."""
+        for _ in range(5):
+            self.run(sync)
+            result = self.invoke(subject)
+            if "newer than the mirror" not in " ".join(result.stdout.split()):
+                break
+        return result
+
+    def run_in_shell(self, command: str) -> None:
+        """Run a command of another program, which must succeed."""
+        environment = os.environ | self.variables
+        subprocess.run(["bash", "-c", command], cwd=self.directory, env=environment, check=True)
 
     def json(self, command: str, *, status: int = 0) -> Any:
         """Run a command with `--format json`, and return its result."""

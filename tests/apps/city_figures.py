@@ -14,7 +14,7 @@ from city.store import Statistics
 from city.town.bootstrap import Town
 from city.town.members import BOOKING_SYSTEMS, PORTAL
 
-from apps.audited_city import City
+from apps.audited_city import HOUSING_LOOKUPS, City
 from audit.reports.metrics import Totals
 from node.usage.reader import Selection, UsageStatsReader
 from node.usage.updater import DATABASE_FILE
@@ -33,7 +33,7 @@ def count_requests(city: City) -> Counter[str]:
             f"{PORTAL}/student-card": 2 * reads("student-card"),
             f"{PORTAL}/bus-pass": reads("bus-pass"),
             f"{PORTAL}/journey-planner": reads("journey"),
-            "housing/social-housing": 1,
+            "housing/social-housing": HOUSING_LOOKUPS,
             "health/demo-app": 2,
         }
     )

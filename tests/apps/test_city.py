@@ -3,10 +3,8 @@
 import ast
 import asyncio
 import json
-import os
 import re
 import shutil
-import subprocess
 import tempfile
 import time
 import zipfile
@@ -18,19 +16,29 @@ from pathlib import Path
 from typing import Any
 
 import httpx2
+import networkx as nx
 import pytest
 from city.i18n import CHINESE
 from city.journeys import HOTEL, HOTEL_SERVICE, OPERATORS, PARTS
 from city.services import DEPARTMENTS, FIELDS, SERVICES, Facts
+from city.town import incident
 from city.town.bootstrap import DESK_PASSWORD, START_TIMEOUT_S, VISITOR, Town, run_command
-from city.town.members import APPLICATIONS, FIELD_TITLES, OFFERS, PORTAL, REGISTERS, required_grants
+from city.town.members import (
+    APPLICATIONS,
+    FIELD_TITLES,
+    NODES,
+    OFFERS,
+    PORTAL,
+    REGISTERS,
+    required_grants,
+)
 from city.town.registers import days_ago, generate_people
 from city.town.simulation import SimulatedDay
 from demo.cluster import free_ports
-from support.runbook_commands import page_section
+from support.runbook_commands import code_blocks, page_section
 
 from apps import city_tour
-from apps.audited_city import HEALTH_LAW, RESIDENTS, Auditor, City, live_one_day
+from apps.audited_city import HEALTH_LAW, HOUSING_LOOKUPS, RESIDENTS, Auditor, City, live_one_day
 from apps.city_figures import (
     count_requests,
     open_console,
@@ -38,6 +46,7 @@ from apps.city_figures import (
     read_totals,
     wait_for,
 )
+from apps.investigation import Investigation, investigate, list_documented_words, list_words
 from audit.reports.metrics import Totals, compute_figures
 from contracts.calendars import DAY_MS
 
@@ -74,12 +83,17 @@ def city() -> Iterator[City]:
 
 
 @pytest.fixture(scope="module")
-def auditor(city: City) -> Auditor:
+def auditor(city: City, tmp_path_factory: pytest.TempPathFactory) -> Auditor:
     """An auditor who has created her mirror."""
-    auditor = Auditor(city)
-    [sync] = page_section("Create the mirror", guide="auditing.md")
+    auditor = Auditor(city, tmp_path_factory.mktemp("routine") / "auditor")
+    sync, _ = page_section("Create the mirror", guide="auditing.md")
     assert "Verified up to block" in auditor.run(sync)
     return auditor
+
+
+@pytest.fixture(scope="module")
+def investigation(city: City, tmp_path_factory: pytest.TempPathFactory) -> Investigation:
+    return investigate(city, tmp_path_factory.mktemp("investigation"))
 
 
 def on_city(test: Callable[..., None]) -> Any:
@@ -114,7 +128,7 @@ def test_auditor_reproduces_usage_counts_from_ledger_alone(city: City) -> None:
     }
     for dataset, exchanges in portal.items():
         assert found.pop(("city-services", dataset)) == exchanges, dataset
-    assert found.pop(("housing", "tax-office/incomes")) == 1
+    assert found.pop(("housing", "tax-office/incomes")) == HOUSING_LOOKUPS
     for operator in OPERATORS:
         asked = found.pop(("city-services", f"{operator}/offers"), 0)
         read = (operator, "city-services/journeys")
@@ -177,7 +191,93 @@ def test_key_figures_match_what_the_city_did(city: City, auditor: Auditor) -> No
     assert {name: recomputed[name] for name in served} == served
 
 
-# The questions of the auditor's guide.
+# The investigation in the auditor's guide, compared with what `incident` did.
+
+
+@on_city
+def test_investigation_finds_the_denied_searches(investigation: Investigation) -> None:
+    outputs, searches = investigation.outputs, len(incident.SEARCH_THRESHOLDS)
+    finding = " ".join(outputs["findings"].split())
+    assert f"tax-office/incomes: {searches} of {searches + HOUSING_LOOKUPS}." in finding
+    assert "departments: housing" in finding and "1 open" in finding
+    assert re.search(rf"mode-not-granted\W+{searches}\b", outputs["grant"])
+
+
+@on_city
+def test_investigation_draws_the_documented_graph(investigation: Investigation) -> None:
+    def list_rows(path: Path) -> set[str]:
+        picture = path.read_text(encoding="utf-8")
+        assert f"incomes to housing: 1 grants, 1 in force, {HOUSING_LOOKUPS} exchanges" in picture
+        return set(re.findall(r"<title>(\S+) to ", picture))
+
+    drawn = list_rows(investigation.auditor.directory / "sharing.svg")
+    assert drawn == list_rows(APP.parents[1] / "docs" / "images" / "sharing-graph.svg")
+    assert not any(row.endswith("/access-log") for row in drawn)
+
+
+@on_city
+def test_investigation_identifies_the_official_and_the_victims(
+    investigation: Investigation,
+) -> None:
+    outputs = investigation.outputs
+    lookups = [row for row in outputs["accesses"].split("-[ ") if "exchange_id" in row]
+    assert [re.findall(r"consumer +(\S+)", row) for row in lookups] == [["housing"]] * 2
+    people = {incident.APPLICANT, *incident.VICTIMS}
+    recount = rf"housing\W+{HOUSING_LOOKUPS}\W+{HOUSING_LOOKUPS}\W+{len(people)}\W+no limit"
+    assert re.search(recount, outputs["provider"]) and "0 violations" in outputs["provider"]
+    assert f'Case: "{incident.CASE}". Official: "{incident.OFFICIAL}".' in outputs["consumer"]
+    assert VISITOR in outputs["consumer"]
+    assert set(re.findall(r"SYN-\d+", outputs["official"])) == people
+    assert outputs["official"].count("│ mode-not-granted") == len(incident.SEARCH_THRESHOLDS)
+
+
+@on_city
+def test_investigation_leaves_its_inquiry_and_reasons_on_the_ledger(
+    investigation: Investigation,
+) -> None:
+    auditor = investigation.auditor
+    [inquiry] = auditor.rows('concordat audit sql "FROM inquiries"')
+    assert (inquiry["opened_by"], inquiry["department"]) == ("health", "housing")
+    assert inquiry["grant_id"].startswith(auditor.variables["GRANT"])
+    assert "no basis" in inquiry["reply"]
+    assert auditor.rows("concordat audit findings") == []
+    *_, own_accesses = page_section("Write a report", guide="auditing.md")
+    logged = {(row["department"], row["act"]) for row in auditor.rows(own_accesses)}
+    assert {("housing", "exchanges-shown"), ("tax-office", "queries-shown")} <= logged
+
+
+@on_city
+def test_investigation_ends_with_evidence_that_a_third_party_can_check(
+    investigation: Investigation,
+) -> None:
+    auditor, outputs = investigation.auditor, investigation.outputs
+    assert f"Exchange {auditor.variables['EXCHANGE']}" in outputs["bundle"]
+    assert f": {HOUSING_LOOKUPS} exchanges in " in outputs["receipts"]
+    assert "forged.json proves nothing" in outputs["forgery"]
+    for name in ("bundle.json", "receipts.json"):
+        public = (auditor.directory / name).read_text(encoding="utf-8")
+        assert not any(secret in public for secret in (VISITOR, incident.OFFICIAL, incident.CASE))
+
+
+@on_city
+@pytest.mark.parametrize(
+    ("heading", "steps"),
+    [
+        ("Look for anomalies", ("findings", "grant")),
+        ("Ask the departments to open their receipts", ("provider", "consumer", "official")),
+        ("Open an inquiry", ("question", "reply")),
+        ("Get evidence for one exchange", ("bundle", "receipts", "forgery")),
+    ],
+)
+def test_investigation_prints_the_documented_output(
+    investigation: Investigation, heading: str, steps: tuple[str, ...]
+) -> None:
+    printed = list_words("".join(investigation.outputs[step] for step in steps))
+    documented = list_documented_words(heading)
+    assert documented and documented - printed - set(NODES) == set()  # any nodes may have signed
+
+
+# The questions of the guide to routine audits.
 
 
 @on_city
@@ -185,7 +285,7 @@ def test_guide_lists_readers_with_their_laws(
     city: City, auditor: Auditor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     [readers] = page_section(
-        "Who read a register last month, and under which law?", guide="auditing.md"
+        "Who read a register last month, and under which law?", guide="routine-audits.md"
     )
     monkeypatch.setattr("cli.audit.query.previous_month", lambda _: (0, 1))
     assert auditor.rows(readers) == []
@@ -207,12 +307,8 @@ def test_guide_lists_readers_with_their_laws(
 
 @on_city
 def test_guide_lists_accesses_to_one_person(city: City, auditor: Auditor) -> None:
-    [subject] = page_section("Who accessed one person's data?", guide="auditing.md")
-    for _ in range(5):  # providers publish a usage index every five minutes, perhaps just now
-        auditor.run("concordat audit sync $HEALTH --token @health.token")
-        done = auditor.invoke(f"{subject} --format json")
-        if "newer than the mirror" not in done.stdout:
-            break
+    sync, subject = page_section("List the accesses to one person", guide="auditing.md")
+    done = auditor.list_accesses(sync, f"{subject} --format json")
     result = json.loads(done.stdout)
     assert done.exit_code == (0 if result["is_complete"] else 4), done.output
     assert result["failures"] == [] and all(each["answered"] for each in result["providers"])
@@ -228,7 +324,7 @@ def test_guide_lists_accesses_to_one_person(city: City, auditor: Auditor) -> Non
 
 @on_city
 def test_guide_finds_unused_and_over_broad_grants(city: City, auditor: Auditor) -> None:
-    [unused] = page_section("Which grants are unused?", guide="auditing.md")
+    [unused] = page_section("Which grants are unused?", guide="routine-audits.md")
     idle = {operator for operator in OPERATORS if not city.day.served[operator]}
     assert [
         row["grant_id"]
@@ -238,7 +334,7 @@ def test_guide_finds_unused_and_over_broad_grants(city: City, auditor: Auditor) 
         and (row["purpose"] != "Student travel card" or city.day.served["student-card"])
     ] == [city.grants["unused"]]
 
-    openings, over_broad = page_section("Which grants are too broad?", guide="auditing.md")
+    openings, over_broad = page_section("Which grants are too broad?", guide="routine-audits.md")
     auditor.run(openings)
     [row] = auditor.rows(over_broad)
     assert (row["grant_id"], row["unrequested_fields"]) == (city.grants["too wide"], "address,born")
@@ -246,7 +342,7 @@ def test_guide_finds_unused_and_over_broad_grants(city: City, auditor: Auditor) 
 
 @on_city
 def test_guide_finds_no_access_after_a_revocation(city: City, auditor: Auditor) -> None:
-    [command] = page_section("Was anything accessed after a revocation?", guide="auditing.md")
+    [command] = page_section("Was anything accessed after a revocation?", guide="routine-audits.md")
     found = {
         row["grant_id"]: (row["event"], row["receipts_after"]) for row in auditor.rows(command)
     }
@@ -256,7 +352,7 @@ def test_guide_finds_no_access_after_a_revocation(city: City, auditor: Auditor) 
 
 @on_city
 def test_guide_names_who_approved_a_grant(auditor: Auditor) -> None:
-    [command] = page_section("Who approved this grant?", guide="auditing.md")
+    [command] = page_section("Who approved this grant?", guide="routine-audits.md")
     [row] = [row for row in auditor.rows(command) if row["decision"] == "approved"]
     assert (row["department"], row["legal_reference"]) == ("civil-affairs", HEALTH_LAW)
     assert row["official"] and not row["policy"]
@@ -265,7 +361,7 @@ def test_guide_names_who_approved_a_grant(auditor: Auditor) -> None:
 @on_city
 def test_guide_lists_each_period_with_its_latest_index(auditor: Auditor) -> None:
     [command] = page_section(
-        "Is a usage index missing, unconfirmed or disputed?", guide="auditing.md"
+        "Is a usage index missing, unconfirmed or disputed?", guide="routine-audits.md"
     )
     rows = auditor.rows(command)
     assert "civil-affairs" in {row["provider"] for row in rows}
@@ -275,7 +371,7 @@ def test_guide_lists_each_period_with_its_latest_index(auditor: Auditor) -> None
 
 @on_city
 def test_guide_compares_all_nodes(auditor: Auditor) -> None:
-    [command] = page_section("Do all departments have the same ledger?", guide="auditing.md")
+    _, command = page_section("Create the mirror", guide="auditing.md")
     result = auditor.json(command)
     assert result["relation"] in ("same", "prefix") and result["evidence"] is None
     assert len({pair[side] for pair in result["pairs"] for side in ("one", "other")}) == 3
@@ -283,36 +379,70 @@ def test_guide_compares_all_nodes(auditor: Auditor) -> None:
 
 @on_city
 def test_guide_proves_one_exchange(city: City, auditor: Auditor) -> None:
-    prove, check = page_section("Get evidence for one exchange", guide="auditing.md")
-    download_anchor, check_with_anchor = page_section("Trust anchors", guide="auditing.md")
-    auditor.run(prove)
-    environment = os.environ | auditor.variables
-    subprocess.run(
-        ["bash", "-c", download_anchor], cwd=auditor.directory, env=environment, check=True
-    )
-    for command in (check, check_with_anchor):
-        text = " ".join(auditor.run(command).split())
-        assert re.search(rf"civil-affairs released data from .*{RESIDENTS}\) to health", text)
-        assert city.exchange_id in text and city.grants["too wide"] in text and HEALTH_LAW in text
-        assert "health acknowledged the exchange" in text and city.person not in text
+    prove, _, check, *_ = page_section("Get evidence for one exchange", guide="auditing.md")
+    auditor.run(prove.replace("$EXCHANGE", city.exchange_id))
+    text = " ".join(auditor.run(check).split())
+    assert re.search(rf"civil-affairs released data from .*{RESIDENTS}\) to health", text)
+    assert city.exchange_id in text and city.grants["too wide"] in text and HEALTH_LAW in text
+    assert "health acknowledged the exchange" in text and city.person not in text
 
 
 @on_city
-def test_guide_writes_a_report(auditor: Auditor) -> None:
-    [command] = page_section("Write a report", guide="auditing.md")
-    auditor.run(command.replace("2027-01-01", "2999-01-01"))
+def test_guide_follows_data_through_the_sharing_graph(city: City, auditor: Auditor) -> None:
+    heading = "Follow data through the sharing graph"
+    reach, leak, export = page_section(
+        "Follow data through the sharing graph", guide="routine-audits.md"
+    )
+    served = city.day.served
+    readers = {row["department"]: row["exchanges"] for row in auditor.rows(reach)}
+    assert readers == {PORTAL: 0, "tea-shop": served["tea-shop"]}
+
+    exposed = {row["dataset"]: row["fields"] for row in auditor.rows(leak)}
+    assert exposed.pop("south-gate/offers")
+    received = {f"{PORTAL}/journeys": "day, journey, nights, plate"}
+    assert exposed == (received if served["south-gate"] else {})
+    assert (
+        received[f"{PORTAL}/journeys"] in code_blocks(heading, "text", guide="routine-audits.md")[1]
+    )
+
+    auditor.run(export)
+    graph = nx.read_graphml(auditor.directory / "sharing.graphml")
+    assert set(graph.successors("tax-office/incomes")) == {PORTAL, "housing"}
+
+
+@on_city
+def test_guide_checks_the_mirror_against_a_published_checkpoint(
+    city: City, auditor: Auditor
+) -> None:
+    download, compare = page_section(
+        "Check a ledger against a witnessed checkpoint", guide="witnesses.md"
+    )
+    health = city.town["health"]
+    auditor.variables |= {"NODE": health.url, "TOKEN": health.tokens["auditor"]}
+    auditor.run_in_shell(download)
+    auditor.run("concordat audit sync --token @health.token")
+    assert auditor.json(compare)["relation"] in ("same", "prefix")
+
+
+@on_city
+def test_guide_writes_a_report(investigation: Investigation) -> None:
+    auditor = investigation.auditor
     page = (auditor.directory / "report.html").read_text(encoding="utf-8")
     for text in ("Housing Act §12", HEALTH_LAW, "An infection is spreading", "within a day"):
         assert text in page
+    assert auditor.variables["FINDING"] in page and incident.OFFICIAL not in page
     assert "SYN-" not in page and zipfile.is_zipfile(auditor.directory / "report.xlsx")
 
 
 @on_city
 def test_guide_monitors_a_day_without_false_alarms(auditor: Auditor) -> None:
-    watch, findings, acknowledge = page_section("Monitor continuously", guide="auditing.md")
+    watch, findings, acknowledge = page_section("Monitor continuously", guide="routine-audits.md")
     [port] = free_ports(1)
     nowhere = f"http://127.0.0.1:{port}"
     watch = watch.replace(":9464", ":0").replace("https://chat.example", nowhere) + " --once"
+    [alert] = auditor.rows(watch, status=1)
+    assert (alert["kind"], alert["departments"]) == ("alert-denials", ["housing"]), "the incident"
+    auditor.run(acknowledge.replace("$FINDING", alert["id"]))
     assert auditor.rows(watch) == auditor.rows(findings) == []
 
     outage = f"{watch.replace('$CITY_SERVICES', nowhere)} --unavailable-minutes 0"

@@ -33,7 +33,7 @@ def run(command: str, directory: Path) -> str:
 
 def test_fsck_accepts_an_export_and_rejects_a_changed_one(tmp_path: Path) -> None:
     needs_file(str(TESSERA / "fsck"))
-    assert f"fsck@v{TESSERA.name.removeprefix('tessera-')}" in read_guide("auditing.md")
+    assert f"fsck@v{TESSERA.name.removeprefix('tessera-')}" in read_guide("routine-audits.md")
     builder = LedgerBuilder(tmp_path / "data")
     for number in range(150):  # with their block headers, more leaves than one tile holds
         builder.put(dataset(builder.consortium, "health", f"table-{number}"))
@@ -41,7 +41,7 @@ def test_fsck_accepts_an_export_and_rejects_a_changed_one(tmp_path: Path) -> Non
     genesis = tmp_path / "genesis.json"
     genesis.write_bytes(builder.consortium.genesis_file.to_json())
     create_mirror(tmp_path / "data", genesis, tmp_path / "audit-mirror")
-    export, fsck = page_section("Verify with independent software", guide="auditing.md")
+    export, fsck = page_section("Verify with independent software", guide="routine-audits.md")
 
     run(export, tmp_path)
     checkpoint = tmp_path / "ledger" / "checkpoint"

@@ -12,6 +12,7 @@ import click
 from demo.cluster import DemoFailed
 
 from city.town.bootstrap import DESK_PASSWORD, ROLES, VISITOR, Town
+from city.town.incident import stage_incident
 from city.town.members import DEPARTMENTS_MIN, PORTAL, REGISTERS, get_title
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
@@ -38,6 +39,7 @@ def main(count: int, departments: int, minutes: float, locale: str, host: str) -
     try:
         residents = generate_people(count, _.tag)
         town.launch(residents, click.echo, host)
+        stage_incident(town)
         seconds = round(time.monotonic() - start_s)
         click.echo(
             "\n" + _("the city started in {seconds} s; press Ctrl-C to stop it", seconds=seconds)

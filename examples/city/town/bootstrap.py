@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from subprocess import Popen
 from typing import Any
@@ -208,9 +209,12 @@ class Town(Cluster):
         (folder / "genesis.json").write_bytes(self.genesis.read_bytes())
         for name, member in self.departments.items():
             (folder / f"{name}.token").write_text(member.tokens["auditor"])
+        (folder / "housing-steward.token").write_text(self["housing"].tokens["steward"])
         providers = (f"--provider {self[name].url}=@{name}.token" for name in self.departments)
-        variables = {name.upper().replace("-", "_"): self[name].url for name in NODES}
+        variables = {name.upper().replace("-", "_"): self[name].url for name in self.departments}
         variables |= {"PERSON": VISITOR, "PROVIDERS": " ".join(providers)}
+        founded = datetime.fromtimestamp(self.genesis.stat().st_mtime, UTC).date()
+        variables |= {"TODAY": str(founded), "NEXT_WEEK": str(founded + timedelta(weeks=1))}
         script = folder / "variables.sh"
         script.write_text("".join(f"{name}='{value}'\n" for name, value in variables.items()))
         return script

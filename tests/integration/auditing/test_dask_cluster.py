@@ -33,7 +33,7 @@ from ledger.types import LeafIndex
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("default")]
 
-SCHEDULER, WORKER, VERIFY = page_section("Verify on a cluster", guide="auditing.md")
+SCHEDULER, WORKER, VERIFY = page_section("Verify on a cluster", guide="routine-audits.md")
 
 
 @dataclass
@@ -58,7 +58,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
     directory = tmp_path_factory.mktemp("dask")
     issue_certificates(directory)
-    [config] = code_blocks("Verify on a cluster", "yaml", guide="auditing.md")
+    [config] = code_blocks("Verify on a cluster", "yaml", guide="routine-audits.md")
     config = config.replace("/etc/dask/ca", f"{directory}/city")
     config = config.replace("/etc/dask/host", f"{directory}/apps")
     (directory / "tls.yaml").write_text(config)

@@ -1,14 +1,19 @@
 """A node requests cosignatures from an external witness over HTTP and publishes them."""
 
 import asyncio
+import shutil
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 from support import event_loop
 from support.minimal_consortium import DOCUMENT, DRAFT, STEWARD, create_configs
+from support.mirrors import create_mirror
+from support.runbook_commands import code_blocks, page_section
 from support.witness import FakeWitness
 
+from cli.main import main
 from ledger.checkpoints import origin
 from ledger.genesis import parse_genesis_file
 from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE, verifier_key
@@ -27,10 +32,20 @@ pytestmark = pytest.mark.slow
 
 def log_key(configuration: Path) -> str:
     """Return the log's verifier key, as `concordat-node public-keys` prints it."""
-    done = CliRunner().invoke(node_cli, ["public-keys", "--config", str(configuration)])
+    [command] = page_section("Add a witness", guide="witnesses.md")
+    done = CliRunner().invoke(
+        node_cli, command.replace("node.toml", str(configuration)).split()[1:]
+    )
     assert done.exit_code == 0, done.output
     (key,) = [line.split()[-1] for line in done.output.splitlines() if "+" in line]
     return key
+
+
+def documented_settings(witness: FakeWitness) -> str:
+    """Return the guide's section of node.toml, with this witness's URL and key."""
+    [settings] = code_blocks("Add a witness", "toml", guide="witnesses.md")
+    settings = settings.replace("https://witness.example", witness.url)
+    return settings.replace("witness.example/w1+<key id>+<base64>", witness.verifier_key)
 
 
 async def cosigned_note(
@@ -62,6 +77,7 @@ def test_witness_cosigns_growing_ledger_across_restart(tmp_path: Path) -> None:
             )
             grown = await cosigned_note(department, witness, beyond=size_of(first))
             witness.verify(grown)
+            (tmp_path / "checkpoint.txt").write_bytes(grown)
         assert set(witness.statuses) == {200}
         # After a restart, the node learns the witness's tree size from a conflict.
         async with run_node(load_config(configuration)) as department:
@@ -71,8 +87,15 @@ def test_witness_cosigns_growing_ledger_across_restart(tmp_path: Path) -> None:
     with FakeWitness(log_key(configuration)) as witness:
         with configuration.open("a", encoding="utf-8") as file:
             file.write("\n[witness]\ninterval_ms = 1_000\n")
-            file.write(f'\n[witnesses]\n"{witness.url}" = "{witness.verifier_key}"\n')
+            file.write(documented_settings(witness))
         event_loop.run(scenario(witness))
+
+    genesis = Path(shutil.copy(configuration.parent / "genesis.json", tmp_path))
+    create_mirror(configuration.parent / "data", genesis, tmp_path / "audit-mirror")
+    _, compare = page_section("Check a ledger against a witnessed checkpoint", guide="witnesses.md")
+    with chdir(tmp_path):
+        compared = CliRunner().invoke(main, compare.split()[1:])
+    assert compared.exit_code == 0, compared.output
 
 
 def test_invalid_witness_settings_are_rejected(tmp_path: Path) -> None:

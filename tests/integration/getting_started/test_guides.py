@@ -2,7 +2,7 @@
 
 The first group of tests founds a consortium and then administers it. The second group shares one
 development consortium. `tests/apps/test_examples.py` runs the code of the application guide,
-and `tests/apps/test_city.py` the auditor's guide.
+and `tests/apps/test_city.py` the auditor's guides.
 """
 
 import json

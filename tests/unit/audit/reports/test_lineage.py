@@ -14,7 +14,7 @@ from support.mirrors import mirror_branch
 from support.sample_ledger import SampleLedger, make_sample_ledger
 
 from audit.evidence.forks import iter_contiguous_leaves
-from audit.reports.graph import Cycle, build_sharing_graph, find_cycles, rank_providers, to_graphml
+from audit.reports.graph import build_sharing_graph, to_graphml
 from audit.reports.heatmap import render_sharing_graph
 from audit.reports.lineage import Lineage
 from audit.reports.tables import Tables
@@ -83,24 +83,16 @@ def test_unknown_dataset_or_field_has_no_reach(
         sharing.find_exposures(dataset, field)
 
 
-def test_revocation_affects_dependent_grants(network: SampleLedger, sharing: Lineage) -> None:
-    names = {grant_id.hex(): name for name, grant_id in network.grants.items()}
-    stopped = sharing.find_revocation_impact(network.grants["housing"].hex())
-    assert {names[each.grant_id] for each in stopped} == {"housing", "tourism", "back"}
-    assert sharing.find_revocation_impact(network.grants["lines"].hex()) == [], (
-        "it is revoked already"
-    )
+def test_revocation_deactivates_grants_on_derived_data(sharing: Lineage) -> None:
     ended = make_sample_ledger()
     ended.revoke("housing", "civil-affairs")
     after = Lineage(build_tables(ended.branch, ended.branch.genesis))
-    still = {grant_id for grant_id in sharing.grants if sharing.is_active(grant_id)}
-    assert still - {grant_id for grant_id in after.grants if after.is_active(grant_id)} == {
-        each.grant_id for each in stopped
+    deactivated = {
+        name
+        for name, grant_id in ended.grants.items()
+        if sharing.is_active(grant_id.hex()) and not after.is_active(grant_id.hex())
     }
-    codes = {
-        (each.code, each.dataset, each.grant_id) for each in after.find_onward_sharing_issues()
-    }
-    assert ("origin-grant-invalid", TENANTS, ended.grants["housing"].hex()) in codes
+    assert deactivated == {"housing", "tourism", "back"}
 
 
 def test_leak_exposes_published_and_received_data(sharing: Lineage) -> None:
@@ -114,34 +106,10 @@ def test_leak_exposes_published_and_received_data(sharing: Lineage) -> None:
     assert held[TENANTS, "may have read"].rows_at_most == 10
 
 
-def test_suspected_onward_sharing_is_reported_with_fields(
-    network: SampleLedger, sharing: Lineage
-) -> None:
-    (found,) = sharing.find_onward_sharing_issues()
-    assert (found.code, found.dataset, found.origin) == ("undeclared", "health/patients", RESIDENTS)
-    assert (found.fields, found.allowed) == (("name",), False)
-    assert found.grant_id == network.grants["health"].hex()
-
-
-def test_cycles_and_provider_ranking_match_graph(sharing: Lineage) -> None:
-    assert find_cycles(sharing) == [
-        Cycle(("civil-affairs", "health"), 5 + 7, data_returns=False),
-        Cycle(("civil-affairs", "housing"), 40 + 1, data_returns=False),
-    ]
-    found = {each.department: each for each in rank_providers(sharing)}
-    assert set(found) == {"civil-affairs", "health", "housing", "transport"}
-    assert found["civil-affairs"].only_source_of == ("health",)
-    assert found["housing"].only_source_of == ("tourism",)
-    assert set(found["housing"].would_disconnect) == {"tourism", "transport"}
-    assert found["transport"].share == 1_000 * 300 // 358
-
-
 def test_data_returning_to_its_publisher_is_reported() -> None:
     made = make_sample_ledger()
     made.read("back", "housing")
     sharing = Lineage(build_tables(made.branch, made.branch.genesis))
-    returning = {each.departments: each.data_returns for each in find_cycles(sharing)}
-    assert returning == {("civil-affairs", "health"): False, ("civil-affairs", "housing"): True}
     assert ("civil-affairs", "derived") in seen(sharing, RESIDENTS, "name")
 
 
@@ -299,19 +267,12 @@ def test_graph_commands_read_mirror(network: SampleLedger, tmp_path: Path) -> No
     shown = run(main, ["audit", "graph", "reach", RESIDENTS, *of], env={"COLUMNS": "60"}).output
     assert "Service provision" in shown and "dpv:" not in shown
     assert max(map(len, shown.splitlines())) <= 60
-    assert len(rows("revocation", network.grants["housing"].hex())) == 3
     assert [row["how"] for row in rows("leak", "tourism")] == [
         "derived",
         "may have read",
         "publishes",
     ]
-    assert [row["departments"] for row in rows("cycles")] == [
-        "civil-affairs, health",
-        "civil-affairs, housing",
-    ]
-    assert rows("providers")[0]["department"] == "civil-affairs"
-    assert rows("onward")[0]["code"] == "undeclared"
-    for wrong in (["reach", "no/thing"], ["revocation", "00"], ["leak", "nobody"]):
+    for wrong in (["reach", "no/thing"], ["leak", "nobody"]):
         assert run(main, ["audit", "graph", *wrong, *of]).exit_code == 3
     for suffix in ("svg", "graphml", "json"):
         output = tmp_path / f"sharing.{suffix}"
