@@ -64,9 +64,9 @@ def test_exchange_find_lists_served_and_denied_exchanges_by_case_and_actor(
     shown = run_cli(node, "exchange", "find", "F-1", *REASON).output
     assert "purpose-mismatch: the grant is for" in shown and "what to do: Use the" in shown
     assert shown.count(node.grant_id[:16]) == 1, "a value that all requests share is shown once"
-    assert get_exchange(node, "F-3", "--where", CITIZEN, "--actor", "clerk-9").exit_code == 0
+    assert get_exchange(node, "G-1", "--where", CITIZEN, "--actor", "clerk-9").exit_code == 0
     by_actor = run_cli(node, "exchange", "find", "--actor", "clerk-9", *REASON).output
-    assert "F-1" in by_actor and "F-3" in by_actor
+    assert "F-1" in by_actor and "G-1" in by_actor
     assert (
         "has no request under case F-2" in run_cli(node, "exchange", "find", "F-2", *REASON).output
     )
