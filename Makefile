@@ -106,8 +106,12 @@ $(BENCH_STAMP): $(STAMP) tests/bench/requirements.txt
 	@if $(BIN)/python -m pip install -qq --no-deps --require-hashes -r tests/bench/requirements.txt; \
 	then touch $(BENCH_STAMP); else echo "Some optional benchmark dependencies could not be installed; continuing without them."; fi
 
-bench: $(BENCH_STAMP) ## Benchmark a local cluster (QUICK=1, WORKLOAD=ageing, ROW=expiry, JSON=file, PROFILE=directory, FLAMES=directory)
+bench: $(BENCH_STAMP) ## Benchmark a local cluster (AGAINST=commit, QUICK=1, WORKLOAD=ageing, ROW=expiry, JSON=file, PROFILE=directory, FLAMES=directory)
+ifdef AGAINST
+	PYTHONPATH=tests:examples $(BIN)/python -m bench.compare '$(AGAINST)' $(addprefix --workload=,$(WORKLOAD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(JSON),--json $(JSON))
+else
 	PYTHONPATH=tests:examples $(BIN)/python -m bench $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(addprefix --ageing-row=,$(ROW)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
+endif
 
 leader-loss: $(STAMP) ## Measure failover time after kill -9 of the leader, and that of etcd if installed (KILLS=50)
 	PYTHONPATH=tests:examples $(BIN)/python -m bench.leader_loss --kills $(or $(KILLS),50)

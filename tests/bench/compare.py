@@ -1,0 +1,145 @@
+"""Compares the speed of the working tree with that of a commit: `make bench AGAINST=<commit>`.
+
+A machine's speed drifts, so the two versions run in alternation, and each ratio is the median over
+the rounds. Formats differ between versions, so each one runs its own benchmarks in its own
+environment. A run is one `python -m bench --quick --workload NAME`.
+"""
+
+import json
+import os
+import re
+import shutil
+import statistics
+import subprocess
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+import click
+from rich.console import Console
+from rich.table import Table
+
+ROOT = Path(__file__).resolve().parents[2]
+CHECKOUTS = ROOT / ".venv" / "bench-commits"
+"""Holds each compared commit with its environment, about 700 MB, until `make clean`."""
+
+DEFAULT_WORKLOADS = ("exchanges", "personal-data", "throughput")
+
+Rates = dict[str, float]
+"""Operations per second in one run, by the name of the setting."""
+
+
+@click.command()
+@click.argument("commit")
+@click.option("--workload", "workloads", multiple=True, default=DEFAULT_WORKLOADS)
+@click.option("--rounds", type=click.IntRange(1), default=5, help="Runs of each version.")
+@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
+def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path | None) -> None:
+    """Run the working tree and COMMIT in alternation, and print the ratios of their rates."""
+    other = check_out(commit)
+    runs: dict[str, dict[str, list[Rates]]] = {}
+    for workload in workloads:
+        contenders = {"working tree": (ROOT, workload)}
+        if _has_workload(other, workload):
+            contenders[commit] = (other, workload)
+        else:
+            click.echo(f"{commit} has no workload {workload}")
+        if workload == "throughput" and shutil.which("etcd"):
+            contenders["etcd"] = (ROOT, "etcd")
+        runs[workload] = _alternate(contenders, rounds)
+        if json_path is not None:
+            json_path.write_text(json.dumps(runs, indent=2) + "\n", encoding="utf-8")
+    Console(width=120).print(tabulate(runs))
+
+
+def check_out(commit: str) -> Path:
+    """Return a directory with the files of a commit and their environment."""
+    resolved = subprocess.run(
+        ["git", "rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+    )
+    if resolved.returncode:
+        raise click.ClickException(f"{commit} is not a commit; `git log --oneline` lists them")
+    commit_id = resolved.stdout.strip()
+    directory = CHECKOUTS / commit_id
+    if not (directory / ".venv" / ".ready").exists():
+        directory.mkdir(parents=True, exist_ok=True)
+        archive = subprocess.check_output(["git", "archive", commit_id], cwd=ROOT)
+        subprocess.run(["tar", "-x"], input=archive, cwd=directory, check=True)
+        if subprocess.run(["make", "--no-print-directory", "setup"], cwd=directory).returncode:
+            raise click.ClickException(f"`make setup` failed for {commit} in {directory}")
+    return directory
+
+
+def _run_bench(tree: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [tree / ".venv" / "bin" / "python", "-m", "bench", *arguments],
+        cwd=tree,
+        env=os.environ | {"PYTHONPATH": "tests:examples"},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+
+
+def _has_workload(tree: Path, workload: str) -> bool:
+    return workload in re.split(r"[][|\s]", _run_bench(tree, "--help").stdout)
+
+
+def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[str, list[Rates]]:
+    """Run each contender once per round. Every other round reverses their order."""
+    runs: dict[str, list[Rates]] = {name: [] for name in contenders}
+    order = list(contenders)
+    for number in range(1, rounds + 1):
+        for name in order:
+            tree, workload = contenders[name]
+            click.echo(f"round {number} of {rounds}: workload {workload}, {name}")
+            runs[name].append(_measure(tree, workload))
+        order.reverse()
+    return runs
+
+
+def _measure(tree: Path, workload: str) -> Rates:
+    with tempfile.NamedTemporaryFile(suffix=".json") as output:
+        process = _run_bench(tree, "--quick", "--workload", workload, "--json", output.name)
+        if process.returncode:
+            raise click.ClickException(f"workload {workload} failed in {tree}:\n{process.stdout}")
+        results = json.loads(Path(output.name).read_bytes())["results"]
+    return {result["setting"]: statistics.median(result["rates"]) for result in results}
+
+
+def tabulate(runs: Mapping[str, Mapping[str, Sequence[Rates]]]) -> Table:
+    """Build the table of ratios, from the runs by workload and contender.
+
+    The first contender is the working tree. A ratio above 1 means that it is faster.
+    """
+    table = Table(
+        "workload", "setting", title="medians over the rounds, the range of ratios in brackets"
+    )
+    for name in ("op/s", "compared with", "its op/s", "ratio"):
+        table.add_column(name, justify="right")
+    for workload, by_contender in runs.items():
+        (_, own_runs), *others = by_contender.items()
+        for setting in own_runs[0]:
+            own = [run[setting] for run in own_runs]
+            comparisons = [
+                (name, *_compare(own, [run[setting] for run in other_runs]))
+                for name, other_runs in others
+                if setting in other_runs[0]
+            ]
+            for comparison in comparisons or [()]:
+                table.add_row(workload, setting, f"{statistics.median(own):,.0f}", *comparison)
+    return table
+
+
+def _compare(own: Sequence[float], other: Sequence[float]) -> tuple[str, str]:
+    """Return the other contender's median rate, and the ratio, as table cells."""
+    ratios = [own_rate / other_rate for own_rate, other_rate in zip(own, other, strict=True)]
+    ratio = f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
+    return f"{statistics.median(other):,.0f}", ratio
+
+
+if __name__ == "__main__":
+    main()
