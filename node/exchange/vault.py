@@ -574,9 +574,10 @@ class Vault:
     ) -> list[SubjectTag]:
         """Return each subject's tag, and count new subjects against the limit. Blocking.
 
-        Tags are computed on first use and then stored. A subject counts from its first response on,
-        even if that was never released. If a new grant version lowers the limit below the current
-        count, all subjects are refused.
+        Tags are computed on first use. They and the count are on disk once the next `begin` has
+        succeeded, and so before any receipt that depends on them. A subject counts from its first
+        response on, even if that was never released. If a new grant version lowers the limit below
+        the current count, all subjects are refused.
 
         Args:
             identifiers: Distinct subject identifiers.
@@ -602,7 +603,7 @@ class Vault:
                 count = self._count_subjects(key, computed, subjects_max)
                 if computed:
                     stored = {public_key: count.to_bytes(8, "big")}
-                    self._scoped.write(
+                    self._scoped.stage(
                         self._scoped.prepare(scope, "subject", computed)
                         | self._scoped.prepare(scope, "subject-count", stored)
                     )

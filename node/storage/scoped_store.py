@@ -52,6 +52,9 @@ KEYRING_DIRECTORY = "keyring"
 CACHED_KEYS_MAX = 32_768
 """Maximum number of scope keys in memory: enough for three years of 2,500 grants."""
 
+STAGED_PUTS_MAX = 1_000
+"""Maximum number of staged puts. Beyond it, `stage` writes them at once."""
+
 _NONCE_BYTES = 12
 _HASH_BYTES = 16
 _ROW = struct.Struct("16s40s72p")
@@ -130,8 +133,10 @@ class ScopedStore:
         self._ciphers: LRUCache[Scope, Cipher] = LRUCache(CACHED_KEYS_MAX)
         self._unsaved_keys: dict[Scope, bytes] = {}  # encrypted
         self._unsaved_terms: set[tuple[bytes, Scope]] = set()
+        self._staged: dict[bytes, bytes] = {}
         self._memory_lock = threading.Lock()  # never held during a sync: the event loop takes it
         self._keyring_lock = threading.Lock()
+        self._write_lock = threading.Lock()  # a staged value must not overwrite a newer one
 
     def prepare(
         self,
@@ -157,12 +162,27 @@ class ScopedStore:
             puts[store_key] = cipher.encrypt(store_key, content)
         return puts
 
+    def stage(self, puts: Mapping[bytes, bytes]) -> None:
+        """Add puts to the next `write`, to save a sync. `get` returns them at once. Blocking."""
+        with self._memory_lock:
+            self._staged |= puts
+        if len(self._staged) > STAGED_PUTS_MAX:
+            self.write({})
+
     def write(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes] = ()) -> None:
-        """Save new keys and search terms, then write like `KeyValueStore.write`. Blocking."""
-        if self._unsaved_keys or self._unsaved_terms:
-            with self._keyring_lock:
-                self._save_rows()
-        self._store.write(puts, deletes)
+        """Save new keys and search terms, then write like `KeyValueStore.write`. Blocking.
+
+        The write includes the staged puts. If it fails, they stay staged.
+        """
+        with self._write_lock:
+            with self._memory_lock:
+                staged = dict(self._staged)
+            if self._unsaved_keys or self._unsaved_terms:
+                with self._keyring_lock:
+                    self._save_rows()
+            self._store.write({**staged, **puts}, deletes)
+            with self._memory_lock:
+                self._staged = dict(self._staged.items() - staged.items())
 
     def store_key(self, scope: Scope, table: str, name: bytes) -> bytes | None:
         """Return the LevelDB key of a value, or None if the scope is unused or destroyed."""
@@ -175,7 +195,7 @@ class ScopedStore:
         if cipher is None:
             return None
         store_key = _value_key(cipher, scope, table, name)
-        stored = self._store.get(store_key)
+        stored = self._staged.get(store_key) or self._store.get(store_key)
         return None if stored is None else cipher.decrypt(store_key, stored)
 
     def values(self, scope: Scope, table: str) -> Iterator[bytes]:

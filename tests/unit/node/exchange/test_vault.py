@@ -1,7 +1,10 @@
 """`node.exchange.vault`: encryption at rest, subject tags and field usage."""
 
 import asyncio
+import shutil
+from contextlib import closing, nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from support.forensics import list_exchanges
@@ -18,6 +21,7 @@ from node.exchange.vault import (
     PendingEntry,
     ProviderEntry,
     SubjectLimitExceeded,
+    SubjectTag,
     TagKey,
     UnfinishedExchange,
     Vault,
@@ -53,9 +57,9 @@ def store_entries(vault: Vault, entries: dict[bytes, Entry], period: int = 7) ->
 def test_entries_survive_reopening_and_are_encrypted_at_rest(tmp_path: Path) -> None:
     identity = create_identity(tmp_path / "keys")
     vault = Vault(tmp_path / "vault", identity)
-    store_entries(vault, {b"\x01" * 32: provider_entry(b"planted personal string")})
     asyncio.run(store_tag_key(vault))
     proved = vault.tag_subjects(KEY, ["SYN-1", "SYN-2"], proofs=True)
+    store_entries(vault, {b"\x01" * 32: provider_entry(b"planted personal string")})
     with pytest.raises(StoreInUse):
         Vault(tmp_path / "vault", identity)
     vault.close()
@@ -88,6 +92,32 @@ def test_subjects_are_counted_per_key_against_current_limit(tmp_path: Path) -> N
         tags(KEY, "SYN-1", most=2)
     assert tags(OTHER_KEY, "SYN-1", "SYN-4", most=2) == 2
     vault.close()
+
+
+def test_tags_and_their_count_are_synced_together_with_the_batch_of_receipts(
+    tmp_path: Path,
+) -> None:
+    identity, people = create_identity(tmp_path / "keys"), [f"SYN-{n}" for n in range(20)]
+    measure_sync = Mock(side_effect=nullcontext)
+    vault = Vault(tmp_path / "vault", identity, measure_sync=measure_sync)
+    asyncio.run(store_tag_key(vault))
+    measure_sync.reset_mock()
+
+    async def serve_lookups() -> list[SubjectTag]:
+        tags = [vault.tag_subjects(KEY, [person], proofs=True)[0] for person in people]
+        await vault.begin([PendingEntry(b"\x01" * 32, None, provider_entry(), KEY.period)])
+        return tags
+
+    tags = asyncio.run(serve_lookups())
+    assert measure_sync.call_count == 1
+    shutil.copytree(tmp_path / "vault", tmp_path / "after-crash")
+    vault.close()
+    with closing(Vault(tmp_path / "after-crash", identity)) as restarted:
+        proofs = [restarted.get_tag_proof(KEY.prover.public_key, person) for person in people]
+        assert proofs == [tag.proof for tag in tags]
+        restarted.check_subject_limit(KEY, people, len(people))
+        with pytest.raises(SubjectLimitExceeded):
+            restarted.check_subject_limit(KEY, ["SYN-new"], len(people))
 
 
 def test_tag_is_stable_and_proof_is_computed_on_demand(tmp_path: Path) -> None:

@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from support.forensics import recover
@@ -142,3 +144,45 @@ def test_list_is_ordered_across_scopes_and_loses_destroyed_entries(path: Path) -
         assert list(store.iter_list("inbox", from_ms=10)) == [b"about A-17"]
         store.destroy(OLD)
         assert [key[:1] for key in store._store.keys(b"") if OLD.to_bytes() in key] == [b"z"]
+
+
+def test_staged_values_are_readable_and_survive_a_failed_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with open_store(tmp_path) as store:
+        store.stage(store.prepare(OLD, "table", {b"name": b"staged"}))
+        with monkeypatch.context() as patch, pytest.raises(Unavailable):
+            patch.setattr(KeyValueStore, "write", Mock(side_effect=Unavailable("disk full")))
+            store.write({})
+        assert store.get(OLD, "table", b"name") == b"staged"
+        store.write({})
+    with open_store(tmp_path) as store:
+        assert store.get(OLD, "table", b"name") == b"staged"
+
+
+def test_value_that_is_staged_during_a_write_is_kept_for_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write = KeyValueStore.write
+
+    def stage_and_write(database: KeyValueStore, *changes: Any) -> None:
+        store.stage(store.prepare(OLD, "table", {b"count": b"2"}))
+        write(database, *changes)
+
+    with open_store(tmp_path) as store:
+        store.write(store.prepare(OLD, "table", {b"count": b"0"}))
+        store.stage(store.prepare(OLD, "table", {b"count": b"1"}))
+        with monkeypatch.context() as patch:
+            patch.setattr(KeyValueStore, "write", stage_and_write)
+            store.write({})
+        store.write({})
+    with open_store(tmp_path) as store:
+        assert store.get(OLD, "table", b"count") == b"2"
+
+
+def test_staged_values_beyond_the_limit_are_written_at_once(tmp_path: Path) -> None:
+    values = {b"%d" % number: b"value" for number in range(scoped_store.STAGED_PUTS_MAX + 1)}
+    with open_store(tmp_path) as store:
+        store.stage(store.prepare(OLD, "table", values))
+    with open_store(tmp_path) as store:
+        assert len(list(store.values(OLD, "table"))) == len(values)
