@@ -1,5 +1,7 @@
 """Authentication, replay protection and authorization of exchange requests at the provider."""
 
+from cachetools import FIFOCache
+
 from contracts.consortium import department_of_key, may_act_for
 from contracts.exchanges import (
     ExchangeRequest,
@@ -49,7 +51,7 @@ class RequestAuthorizer:
         self._department = department
         self._vault = vault
         self._revocations = revocations
-        self._seen_ids: dict[bytes, None] = {}
+        self._seen_ids: FIFOCache[bytes, None] = FIFOCache(SEEN_IDS_MAX)
 
     def speaks_for(self, sender: bytes, consumer: str) -> bool:
         """Return True if the node `sender` belongs to the department `consumer` or hosts it."""
@@ -105,8 +107,6 @@ class RequestAuthorizer:
         if exchange_id in self._seen_ids or self._vault.has_entry(exchange_id):
             return False
         self._seen_ids[exchange_id] = None
-        if len(self._seen_ids) > SEEN_IDS_MAX:
-            del self._seen_ids[next(iter(self._seen_ids))]
         return True
 
     @tracing.traced("authorize")
