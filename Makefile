@@ -21,7 +21,7 @@ unexport PYTHONHOME PYTHONPATH
 # A test run starts many processes, and each would recompile every module without cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo city test test-slow test-sim test-interop test-all faults fuzz mutants style check bench leader-loss docs screenshots messages fmt clean lock release advisories
+.PHONY: help setup demo city test test-slow test-sim interop-tools test-interop test-all faults fuzz mutants style check bench leader-loss docs screenshots messages fmt clean lock release advisories
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -73,9 +73,10 @@ $(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/generated/,requirements.txt pack
 	PATH="$$PWD/$(API_TOOLS)/bin:$$PATH" npm ci --prefix $(API_TOOLS) --silent --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-# Kinto needs an older setuptools than the other tools have.
+# Kinto needs an older setuptools than the other tools have, and spyne needs Python 3.11.
 $(REAL_SERVERS)/.ready: $(STAMP) tests/differential/requirements.txt
-	$(BIN)/python -m venv $(REAL_SERVERS)
+	rm -rf $(REAL_SERVERS)
+	micromamba create --quiet --yes --prefix "$$PWD/$(REAL_SERVERS)" --override-channels -c conda-forge python=3.11 pip
 	$(REAL_SERVERS)/bin/python -m pip install -qq --require-hashes --only-binary :all: --no-binary spyne --use-pep517 -r tests/differential/requirements.txt
 	@touch $@
 
@@ -84,12 +85,17 @@ $(FIREBIRD)/.ready: $(STAMP) tests/differential/sources/requirements.txt
 	$(BIN)/python -m pip install -qq --require-hashes --only-binary :all: --no-deps --target $(FIREBIRD) -r tests/differential/sources/requirements.txt
 	@touch $@
 
-test-interop: $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready $(FIREBIRD)/.ready ## Install Keycloak, PgBouncer, Podman, Datasette and other third-party tools, and test against them
+interop-tools:
 	bash scripts/install_interop_tools.sh
-	$(PYTEST) -m interop
+	@$(MAKE) --no-print-directory $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready $(FIREBIRD)/.ready
 
-test-all: $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready $(FIREBIRD)/.ready ## Run every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
-	bash scripts/install_interop_tools.sh
+# Root can install everything on Debian, so there a missing prerequisite fails its test.
+NO_SKIPS = $(shell [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && echo CI=true)
+
+test-interop: interop-tools ## Install Keycloak, Chromium, Podman, databases and other third-party tools, and test against them
+	$(NO_SKIPS) $(PYTEST) -m interop
+
+test-all: interop-tools ## Run every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
 	@seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM))); \
 	echo "seed $$seed: make test-all SEED=$$seed repeats this run"; \
 	$(PYTEST) $(PARALLEL) --dist loadfile -m "not faults" --hypothesis-profile=thorough --hypothesis-seed=$$seed; \

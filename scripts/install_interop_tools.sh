@@ -1,8 +1,7 @@
 #!/bin/bash
 # Install Keycloak, OpenAPI Generator, Tessera's fsck, MySQL, Helm and a Kubernetes control plane
-# for `make test-interop` in the user's cache, where all checkouts share them. The tests then need no
-# network. A JDK, Maven, Go, nginx, PgBouncer and Firebird are installed with apt-get if they are
-# missing and this runs as root.
+# for `make test-interop` in the user's cache, where all checkouts share them. The Debian packages
+# that the tests need are installed first.
 set -euo pipefail
 
 keycloak_version=26.4.0  # also in tests/support/interop_tools.py
@@ -15,35 +14,18 @@ helm_version=4.2.0
 etcd_version=3.4.16
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/concordat"
 
-if ! type javac mvn go nginx pgbouncer >/dev/null 2>&1; then
-    packages=(default-jdk-headless maven golang-go nginx pgbouncer)
-    if [ "$(id -u)" != 0 ] || ! type apt-get >/dev/null 2>&1; then
-        echo "Install JDK 17 or later, Maven, Go, nginx and PgBouncer (Debian: ${packages[*]})." >&2
-        exit 1
-    fi
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "${packages[@]}"
+# Checked first, so that nobody waits for the other downloads in vain.
+if ! type micromamba >/dev/null 2>&1; then
+    printf '%s\n' "micromamba is not on PATH. It downloads programs that Debian lacks from conda-forge," \
+        "such as MySQL and the Kubernetes API server. Install it, then try again:" \
+        "https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html" >&2
+    exit 1
 fi
 
-# These packages have Firebird's embedded engine, and no service.
-if ! compgen -G '/usr/lib/*/firebird/*/plugins/libEngine*.so' >/dev/null; then
-    if [ "$(id -u)" = 0 ] && type apt-get >/dev/null 2>&1; then
-        apt-get update -qq
-        DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends \
-            '^firebird[0-9.]+-server-core$' libfbclient2
-    else
-        echo "The tests of Firebird will be skipped (Debian 12: firebird3.0-server-core)." >&2
-    fi
-fi
-
-# The container tests need root, and are skipped without it.
-if [ "$(id -u)" = 0 ] && type apt-get >/dev/null 2>&1; then
-    if ! type podman buildah runc mmdebstrap iptables curl \
-        /usr/lib/podman/{netavark,aardvark-dns} >/dev/null 2>&1; then
-        apt-get update -qq
-        DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends \
-            podman buildah runc mmdebstrap iptables curl netavark aardvark-dns
-    fi
+bash "$(dirname "$0")/install_test_packages.sh" interop
+if ! type javac mvn go >/dev/null 2>&1; then
+    echo "Install JDK 17 or later, Maven and Go, then try again." >&2
+    exit 1
 fi
 
 maven() { mvn -q -B --strict-checksums "$@"; }
@@ -108,10 +90,5 @@ install_tool() (
 install_tool "keycloak-$keycloak_version" build_keycloak
 install_tool "openapi-generator-$generator_version" build_generator
 install_tool "tessera-$tessera_version" build_tessera
-if type micromamba >/dev/null 2>&1; then
-    install_tool "kubernetes-$kubernetes_version" build_kubernetes
-    install_tool "mysql-$mysql_version" build_mysql
-elif [ ! -d "$cache/kubernetes-$kubernetes_version" ] || [ ! -d "$cache/mysql-$mysql_version" ]; then
-    echo "The tests of MySQL and the Helm chart will be skipped. To run them, install micromamba," \
-        "which downloads their programs from conda-forge, and run this again." >&2
-fi
+install_tool "kubernetes-$kubernetes_version" build_kubernetes
+install_tool "mysql-$mysql_version" build_mysql

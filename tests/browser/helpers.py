@@ -1,15 +1,17 @@
 """Chromium helpers and the checks that apply to every page."""
 
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from support.requirements import needs_file, needs_package
+from support.requirements import needs_package, skip_or_fail
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, BrowserContext, Locator, LocatorAssertions, Page
 
-CHROMIUM = "/usr/bin/chromium"
+FIND_CHROMIUM = Path(__file__).resolve().parents[2] / "scripts" / "find_chromium.sh"
 
 PAGE_BYTES_MAX = 150_000
 
@@ -17,20 +19,23 @@ EXPECT_TIMEOUT_MS = 60_000
 """Ends an assertion that never becomes true. Playwright's 5 s would test the machine's speed."""
 
 
-def needs_browser() -> None:
-    """Skip the test if no browser is installed, or fail if CI=true."""
+def needs_browser() -> str:
+    """Return the path of Chromium. Skips the test if it is not on PATH, or fails if CI=true."""
     needs_package("playwright")
-    needs_file(CHROMIUM)
+    found = subprocess.run(["bash", FIND_CHROMIUM], capture_output=True, text=True, check=False)
+    if found.returncode:
+        skip_or_fail("not installed: chromium")
+    return found.stdout.strip()
 
 
 @contextmanager
 def chromium() -> Iterator["Browser"]:
     """Launch Chromium, or skip the test if it is missing."""
-    needs_browser()
+    path = needs_browser()
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM, chromium_sandbox=False)
+        browser = playwright.chromium.launch(executable_path=path, chromium_sandbox=False)
         try:
             yield browser
         finally:

@@ -5,7 +5,6 @@ run has a new server, and all share one consortium. `pytest -rP` shows the outco
 """
 
 import base64
-import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache
@@ -126,8 +125,6 @@ def run_trial(gateway: Gateway, tmp_path_factory: pytest.TempPathFactory) -> Run
 
     @cache
     def run_directly(name: str) -> tuple[Pair, Run]:
-        if name == "spyne" and sys.version_info >= (3, 12):
-            pytest.skip("spyne 2.14 needs Python 3.11")
         pair = PAIRS[name](tmp_path_factory.mktemp(name))
         credentials = base64.b64encode(":".join(pair.credentials or ("", "")).encode()).decode()
         with pair.serve() as url:
