@@ -9,16 +9,6 @@ from typing import Literal
 
 import click
 import httpx2
-from concordat_client import (
-    Client,
-    ConcordatError,
-    ExportProgress,
-    ExportResult,
-    InvalidProof,
-    LedgerForked,
-    ResponseMismatch,
-    UnconfirmedProof,
-)
 from rich.filesize import decimal
 from rich.progress import (
     BarColumn,
@@ -43,6 +33,7 @@ from cli.output import (
 from cli.terms import resolve_exchange_purpose
 from common.ca_bundle import load_ca_bundle
 from common.click_types import ExistingFile
+from common.client import concordat_client as library
 from common.proxy import select_proxy
 from common.tokens import read_token
 from contracts.catalogue import INTEGER
@@ -134,7 +125,7 @@ def export(
         error_console.print(f"warning: {collapse_whitespace(warning)}")
 
 
-def _print_result(result: ExportResult) -> None:
+def _print_result(result: library.ExportResult) -> None:
     console.print(
         f"{result.path}: {format_count(result.rows, 'row')}, {decimal(result.size_bytes)}"
     )
@@ -146,7 +137,7 @@ def _print_result(result: ExportResult) -> None:
 
 
 @contextmanager
-def _connect(url: str, token: str | None, genesis: Path | None) -> Iterator[Client]:
+def _connect(url: str, token: str | None, genesis: Path | None) -> Iterator[library.Client]:
     """Yield a Python client, and convert its errors to `CommandError`."""
     try:
         # Given as bytes, the genesis makes the client store no checkpoint file beside it.
@@ -158,23 +149,26 @@ def _connect(url: str, token: str | None, genesis: Path | None) -> Iterator[Clie
             proxy=select_proxy(url),
             verify=load_ca_bundle(url),
         )
-        with Client(url, read_token(token), genesis=trust, http_factory=http_factory) as client:
+        secret = read_token(token)
+        with library.Client(url, secret, genesis=trust, http_factory=http_factory) as client:
             yield client
     except httpx2.InvalidURL as error:
         raise CommandError(f"{url} is not a valid URL: {error}", "Use http://HOST:PORT.") from None
-    except ConcordatError as error:
-        is_finding = isinstance(error, InvalidProof | LedgerForked | ResponseMismatch)
+    except library.ConcordatError as error:
+        findings = (library.InvalidProof, library.LedgerForked, library.ResponseMismatch)
+        is_finding = isinstance(error, findings)
+        is_unconfirmed = isinstance(error, library.UnconfirmedProof)
         exit_code = ExitCode.FINDING if is_finding else ExitCode.COULD_NOT_RUN
         raise CommandError(
             error.message,
             error.remedy,
-            exit_code=ExitCode.UNCONFIRMED if isinstance(error, UnconfirmedProof) else exit_code,
+            exit_code=ExitCode.UNCONFIRMED if is_unconfirmed else exit_code,
             code=error.code,
         ) from None
 
 
 @contextmanager
-def _progress_bar() -> Iterator[Callable[[ExportProgress], None]]:
+def _progress_bar() -> Iterator[Callable[[library.ExportProgress], None]]:
     """Yield a callback that draws a progress bar on standard error, if that is a terminal."""
     bar = Progress(
         TextColumn("{task.description}"),
@@ -189,7 +183,7 @@ def _progress_bar() -> Iterator[Callable[[ExportProgress], None]]:
     stage = "preparing"
     task = bar.add_task(STAGE_LABELS[stage], total=None)
 
-    def update(progress: ExportProgress) -> None:
+    def update(progress: library.ExportProgress) -> None:
         nonlocal stage
         if progress.stage != stage:
             stage = progress.stage

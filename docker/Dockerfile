@@ -19,7 +19,7 @@ COPY audit audit
 COPY node node
 COPY cli cli
 COPY client client
-RUN /build/bin/pip wheel --no-deps --no-build-isolation --no-index --wheel-dir /wheels . ./client \
+RUN /build/bin/pip wheel --no-deps --no-build-isolation --no-index --wheel-dir /wheels . \
     && /opt/concordat/bin/pip install --no-deps --no-index /wheels/*.whl \
     && /opt/concordat/bin/pip uninstall --yes pip
 

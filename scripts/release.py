@@ -79,11 +79,9 @@ def check_version() -> str:
 
     version: str = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
     client = search("client/pyproject.toml", r'^version = "(.+)"')
-    pin = search("pyproject.toml", r'concordat-client==(.+?)"')
     heading = search("CHANGELOG.md", r"^## (\S+)")
     checks = [
         ("client/pyproject.toml", client, version),
-        ("the client's pin in pyproject.toml", pin, version),
         ("the first heading of CHANGELOG.md", heading, version.partition(".dev")[0]),
     ]
     if chart := find_chart():

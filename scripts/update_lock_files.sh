@@ -13,11 +13,10 @@ export UV_PYTHON_DOWNLOADS=never
 compile() { "$tools/bin/uv" pip compile --quiet --no-header "$@"; }
 lock() { compile --universal --generate-hashes --no-emit-index-url ${UPGRADE:+--upgrade} "$@"; }
 
-project=(--no-emit-package concordat-client pyproject.toml) # the client is built from client/
 shipped_extras=(--extra mariadb --extra otel --extra pkcs11) # in the Debian package and the image
 
-lock --group dev "${project[@]}" -o requirements.lock
-lock -c requirements.lock "${shipped_extras[@]}" "${project[@]}" -o docker/requirements.lock
+lock --group dev pyproject.toml -o requirements.lock
+lock -c requirements.lock "${shipped_extras[@]}" pyproject.toml -o docker/requirements.lock
 lock -c requirements.lock --no-annotate --group release -o scripts/release.lock
 echo hatchling | lock --no-annotate -c requirements.lock - -o docker/build.lock
 

@@ -56,17 +56,25 @@ def test_no_unexpected_top_level_package_exists() -> None:
 
 def test_the_client_and_the_node_share_no_code() -> None:
     root = Path(__file__).resolve().parent.parent
-    allowed = {"concordat_client", "cryptography", "httpx2", "msgpack"}
+    allowed = {"cryptography", "httpx2", "msgpack"}
     imported: set[str] = set()
     for path in (root / "client").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Import):
                 imported.update(alias.name for alias in node.names)
-            elif isinstance(node, ast.ImportFrom) and node.module:
+            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 imported.add(node.module)
+    # Not even `concordat_client`: the server's wheel has a copy under another name.
     assert allowed <= {name.split(".")[0] for name in imported} <= allowed | sys.stdlib_module_names
     sources = [path for name in PACKAGES for path in (root / name).rglob("*.py")]
-    statement = re.compile(r"^ *(from|import) concordat_client\b", re.M)
-    users = [path for path in sources if statement.search(path.read_text(encoding="utf-8"))]
-    applications = [root / "cli" / "audit" / "bundle_content.py", root / "cli" / "export.py"]
-    assert sorted(users) == applications, "only these modules handle what an application receives"
+
+    def find_importers(module: str) -> set[str]:
+        statement = re.compile(rf"^ *(from|import) {re.escape(module)}\b", re.M)
+        users = [path for path in sources if statement.search(path.read_text(encoding="utf-8"))]
+        return {str(path.relative_to(root)) for path in users}
+
+    assert find_importers("concordat_client") == {"common/client.py"}, "the wheel has no such name"
+    applications = {"cli/audit/bundle_content.py", "cli/export.py"}
+    assert find_importers("common.client") == {*applications, "node/console/static_files.py"}, (
+        "only these modules handle what an application receives, or serve the browser's verifier"
+    )

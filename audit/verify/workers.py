@@ -173,7 +173,8 @@ class DaskCluster:
             import distributed
         except ImportError:
             raise WorkersUnavailable(
-                "Dask is not installed", "Install concordat-ledger[dask], or omit --dask."
+                "Dask is not installed",
+                "Run `pip install '.[dask]'` in Concordat's source directory, or omit --dask.",
             ) from None
         if not re.fullmatch(r"(tcp|tls)://\S+:[0-9]{1,5}", address):
             raise WorkersUnavailable(

@@ -9,13 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from concordat_client.bundles import encode_document
-from concordat_client.commitments import encode_rows
-from concordat_client.downloads import FILE_CHUNK_BYTES
 
 from audit.proofs.format import BundleStatement, InvalidProof, parse_proof
 from audit.proofs.verify import VerifiedProof
 from cli.output import CommandError
+from common.client import concordat_client
 from contracts.exchanges import ROWS_MEDIA_TYPE
 from contracts.services import parse_call
 from ledger.errors import Malformed
@@ -25,12 +23,12 @@ def read_content(path: Path, media_type: str) -> Iterator[bytes]:
     """Yield a file's chunks. For rows, it must be a JSON object of only `fields` and `rows`."""
     if media_type != ROWS_MEDIA_TYPE:
         with path.open("rb") as file:
-            yield from iter(lambda: file.read(FILE_CHUNK_BYTES), b"")
+            yield from iter(lambda: file.read(concordat_client.downloads.FILE_CHUNK_BYTES), b"")
         return
     with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
         # Anything else yields nothing, and does not match.
         result = json.loads(path.read_bytes(), object_pairs_hook=_parse_result)
-        yield from encode_rows(result["fields"], result["rows"])
+        yield from concordat_client.commitments.encode_rows(result["fields"], result["rows"])
 
 
 def _parse_result(members: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -48,7 +46,7 @@ def extract_content(data: bytes) -> bytes:
     if bundle.openings.response.media_type != ROWS_MEDIA_TYPE:
         return b"".join(chunks)
     parts = [msgspec.msgpack.decode(chunk) for chunk in chunks]
-    return encode_document(
+    return concordat_client.bundles.encode_document(
         {"fields": parts[0][0], "rows": [row for _, rows in parts for row in rows]}
     )
 

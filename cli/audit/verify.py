@@ -62,7 +62,7 @@ LEVELS = ("structure", "signatures", "full")
     default=None,
     help=(
         "Verify on the Dask cluster whose scheduler is at tls://HOST:PORT or tcp://HOST:PORT. "
-        "Every machine needs this release of `concordat-ledger[dask]`, and must be trusted."
+        "Every machine needs this release with the `dask` extra, and must be trusted."
     ),
 )
 @target_options

@@ -24,8 +24,8 @@ offline. Every error is a `ConcordatError` with a code and a remedy.
     formats, encoding, hashing     wire formats, as specified in docs/reference/formats.md
 """
 
-from concordat_client.asynchronous import AsyncClient
-from concordat_client.errors import (
+from .asynchronous import AsyncClient
+from .errors import (
     ConcordatError,
     ConsentRequired,
     InvalidProof,
@@ -36,7 +36,7 @@ from concordat_client.errors import (
     ResponseMismatch,
     UnconfirmedProof,
 )
-from concordat_client.models import (
+from .models import (
     Dataset,
     Event,
     ExchangeResult,
@@ -48,9 +48,9 @@ from concordat_client.models import (
     RowCondition,
     WriteResult,
 )
-from concordat_client.proofs import VerifiedProof, check_proof
-from concordat_client.synchronous import Client
-from concordat_client.trust import Anchor, Checkpoint, TrustRoot
+from .proofs import VerifiedProof, check_proof
+from .synchronous import Client
+from .trust import Anchor, Checkpoint, TrustRoot
 
 __all__ = [
     "Anchor",

@@ -7,10 +7,10 @@ from typing import Any
 
 import httpx2
 
-from concordat_client.commitments import encode_rows
-from concordat_client.downloads import FILE_CHUNK_BYTES, Download
-from concordat_client.encoding import read_file
-from concordat_client.models import ExchangeResult, ExportResult
+from .commitments import encode_rows
+from .downloads import FILE_CHUNK_BYTES, Download
+from .encoding import read_file
+from .models import ExchangeResult, ExportResult
 
 EMBEDDED_BYTES_MAX = 16 * 1024 * 1024
 """Larger content stays in a separate file."""

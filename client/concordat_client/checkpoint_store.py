@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from concordat_client.encoding import array, members, natural, optional, parse_json
-from concordat_client.errors import ConcordatError, InvalidProof, LedgerForked, NodeBehind
-from concordat_client.formats import HEX_ID
-from concordat_client.trust import Anchor, Checkpoint
+from .encoding import array, members, natural, optional, parse_json
+from .errors import ConcordatError, InvalidProof, LedgerForked, NodeBehind
+from .formats import HEX_ID
+from .trust import Anchor, Checkpoint
 
 try:
     import fcntl

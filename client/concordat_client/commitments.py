@@ -10,9 +10,9 @@ from typing import Any
 
 import msgpack
 
-from concordat_client.errors import InvalidProof
-from concordat_client.hashing import digest, merkle_root
-from concordat_client.models import ExchangeResult, ExportResult, Value
+from .errors import InvalidProof
+from .hashing import digest, merkle_root
+from .models import ExchangeResult, ExportResult, Value
 
 ROWS_MEDIA_TYPE = "application/vnd.concordat.rows+msgpack"
 

@@ -9,8 +9,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Self
 
-from concordat_client.errors import ConcordatError
-from concordat_client.hashing import root_of_hashes
+from .errors import ConcordatError
+from .hashing import root_of_hashes
 
 FILE_CHUNK_BYTES = 1024 * 1024
 """A file is committed to in chunks of this size. Only the last may be shorter."""

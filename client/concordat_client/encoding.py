@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 
 import msgpack
 
-from concordat_client.errors import ConcordatError, InvalidProof
+from .errors import ConcordatError, InvalidProof
 
 Validator: TypeAlias = Callable[[Any], Any]
 
@@ -134,9 +134,9 @@ class UnsupportedVersion(InvalidProof):
 
     def __init__(self, number: int, *, supported: int) -> None:
         if number > supported:
-            age, remedy = "a newer", "Install a newer version of concordat-client."
+            age, remedy = "a newer", "Use the client from a newer release of Concordat."
         else:
-            age, remedy = "an older", "Use the version of concordat-client that matches the ledger."
+            age, remedy = "an older", "Use the client from the release that wrote the ledger."
         reason = f"it was created by {age} version of Concordat (version {number})"
         super().__init__(reason, remedy=remedy)
 

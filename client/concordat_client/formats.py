@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from concordat_client.encoding import (
+from .encoding import (
     Validator,
     array,
     base64_bytes,
@@ -19,8 +19,8 @@ from concordat_client.encoding import (
     unpack,
     version,
 )
-from concordat_client.errors import InvalidProof
-from concordat_client.hashing import digest
+from .errors import InvalidProof
+from .hashing import digest
 
 HASH = octets(32, 32)
 SIGNATURE = octets(64, 64)

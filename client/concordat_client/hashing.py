@@ -11,7 +11,7 @@ from typing import Any
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from concordat_client.errors import InvalidProof
+from .errors import InvalidProof
 
 HASH_BYTES = 32
 _FIELD_PRIME = 2**255 - 19

@@ -15,17 +15,17 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from concordat_client import formats
-from concordat_client.encoding import (
+from . import formats
+from .encoding import (
     File,
     parse_canonical_json,
     read_text_file,
     to_json_value,
     unpack,
 )
-from concordat_client.errors import InvalidProof
-from concordat_client.hashing import is_valid_signature, list_head, verify_inclusion
-from concordat_client.trust import FILE_BYTES_MAX, Anchor, Checkpoint, TrustRoot, verify_state_value
+from .errors import InvalidProof
+from .hashing import is_valid_signature, list_head, verify_inclusion
+from .trust import FILE_BYTES_MAX, Anchor, Checkpoint, TrustRoot, verify_state_value
 
 
 @dataclass(frozen=True, slots=True)

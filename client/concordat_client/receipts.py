@@ -8,8 +8,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from concordat_client import formats
-from concordat_client.encoding import (
+from . import formats
+from .encoding import (
     array,
     from_base64,
     natural,
@@ -18,10 +18,10 @@ from concordat_client.encoding import (
     to_json_value,
     unpack,
 )
-from concordat_client.errors import InvalidProof
-from concordat_client.hashing import merkle_root, root_from_path
-from concordat_client.proofs import exchange_lines, receipt_facts, verify_record_signature
-from concordat_client.trust import Checkpoint, Signer, TrustRoot, checkpoint_text
+from .errors import InvalidProof
+from .hashing import merkle_root, root_from_path
+from .proofs import exchange_lines, receipt_facts, verify_record_signature
+from .trust import Checkpoint, Signer, TrustRoot, checkpoint_text
 
 NOTE_BYTES_MAX = 1024 * 1024
 

@@ -20,16 +20,16 @@ from urllib.parse import quote
 
 import httpx2
 
-from concordat_client.bundles import encode_document, write_bundle
-from concordat_client.checkpoint_store import CheckpointStore, needs_consistency_proof
-from concordat_client.commitments import (
+from .bundles import encode_document, write_bundle
+from .checkpoint_store import CheckpointStore, needs_consistency_proof
+from .commitments import (
     verify_file_commitment,
     verify_request_commitment,
     verify_response_commitment,
 )
-from concordat_client.downloads import Download
-from concordat_client.encoding import File, array, from_base64, read_text_file
-from concordat_client.errors import (
+from .downloads import Download
+from .encoding import File, array, from_base64, read_text_file
+from .errors import (
     CODES,
     ConcordatError,
     ConsentRequired,
@@ -41,8 +41,8 @@ from concordat_client.errors import (
     ResponseMismatch,
     UnconfirmedProof,
 )
-from concordat_client.hashing import is_consistent
-from concordat_client.models import (
+from .hashing import is_consistent
+from .models import (
     Dataset,
     Decision,
     Event,
@@ -54,9 +54,9 @@ from concordat_client.models import (
     PartialApproval,
     WriteResult,
 )
-from concordat_client.proofs import VerifiedProof, check_proof
-from concordat_client.receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
-from concordat_client.trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
+from .proofs import VerifiedProof, check_proof
+from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
+from .trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
 
 Result = TypeVar("Result")
 

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from concordat_client import formats
-from concordat_client.encoding import (
+from . import formats
+from .encoding import (
     GENESIS_FILE_VERSION,
     File,
     UnsupportedVersion,
@@ -26,8 +26,8 @@ from concordat_client.encoding import (
     read_text_file,
     unpack,
 )
-from concordat_client.errors import InvalidProof, UnconfirmedProof
-from concordat_client.hashing import (
+from .errors import InvalidProof, UnconfirmedProof
+from .hashing import (
     digest,
     is_consistent,
     is_valid_signature,

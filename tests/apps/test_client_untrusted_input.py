@@ -85,7 +85,7 @@ def test_newer_block_version_prompts_upgrade() -> None:
         later = json.dumps(content, indent=1).encode() + b"\n"
         with pytest.raises(InvalidProof) as refused:
             check_proof(later, TRUST)
-        assert refused.value.remedy == "Install a newer version of concordat-client."
+        assert refused.value.remedy == "Use the client from a newer release of Concordat."
         with pytest.raises(AuditRefuses) as judged:
             audit_proof(later, parse_genesis_file(GENESIS))
         assert judged.value.remedy == "Install a newer version of Concordat."
@@ -98,4 +98,4 @@ def test_newer_file_version_prompts_upgrade(name: str) -> None:
     assert later != content
     with pytest.raises(InvalidProof) as refused:
         READERS[name](later)
-    assert refused.value.remedy == "Install a newer version of concordat-client."
+    assert refused.value.remedy == "Use the client from a newer release of Concordat."

@@ -186,6 +186,7 @@ def test_sbom_is_valid_and_lists_the_packages_shipped(dist: Path, tmp_path: Path
 def test_node_runs_from_the_wheels(dist: Path, tmp_path: Path) -> None:
     scripts = create_environment(tmp_path / "node", "docker/requirements.lock")
     run(scripts / "pip", "install", "--no-index", *dist.glob("*.whl"), cwd=tmp_path)
+    run(scripts / "pip", "uninstall", "--yes", "concordat-client", cwd=tmp_path)
     address, log = f"127.0.0.1:{free_ports(7)[0]}", tmp_path / "log"
     command = [scripts / "concordat-node", "dev", tmp_path / "dev", "--http-listen", address]
     with log.open("wb") as file:
@@ -206,5 +207,6 @@ def test_node_runs_from_the_wheels(dist: Path, tmp_path: Path) -> None:
     finally:
         node.terminate()
         node.wait()
+    run(scripts / "pip", "install", "--no-index", *dist.glob("*client*.whl"), cwd=tmp_path)
     run(scripts / "pip", "uninstall", "--yes", "concordat-ledger", cwd=tmp_path)
     run(scripts / "python", "-c", "from concordat_client import Client", cwd=tmp_path)

@@ -164,7 +164,7 @@ def test_missing_dask_package_is_reported(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setitem(sys.modules, "distributed", None)
     with pytest.raises(WorkersUnavailable, match="Dask is not installed") as caught:
         DaskCluster("tcp://127.0.0.1:9")
-    assert "concordat-ledger[dask]" in caught.value.remedy
+    assert "pip install '.[dask]'" in caught.value.remedy
 
 
 def test_segment_ends_at_byte_limit(branch: Branch) -> None:
