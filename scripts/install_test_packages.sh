@@ -28,6 +28,7 @@ need age age
 need node nodejs
 need tsc node-typescript
 bash scripts/find_chromium.sh >/dev/null || packages+=(chromium)
+need_file '/usr/lib/*/libatomic.so.1' libatomic1 # for Playwright's own Node.js
 need pdftotext poppler-utils
 need_file /usr/share/fonts/opentype/noto/NotoSansCJK-Regular.ttc fonts-noto-cjk
 need mmdebstrap mmdebstrap
