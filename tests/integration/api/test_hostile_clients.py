@@ -164,6 +164,15 @@ def test_body_is_read_when_a_client_offers_an_http2_upgrade(node: Department) ->
     assert response.is_success, response.text
 
 
+def test_endless_header_is_refused(node: Department) -> None:
+    """The node closes the connection, instead of buffering 64 MiB for an anonymous client."""
+    with connect(node) as connection:
+        connection.sendall(f"GET /healthz HTTP/1.1\r\n{HOST}Cookie: ".encode())
+        with pytest.raises(ConnectionError):
+            for _ in range(64):
+                connection.sendall(b"x" * 2**20)
+
+
 def test_shutdown_rejects_request_whose_body_never_arrives(tmp_path: Path) -> None:
     head = f"POST /v1/grants HTTP/1.1\r\n{TOKEN}Content-Length: 99\r\nExpect: 100-continue"
     with single_node(tmp_path) as node:
