@@ -330,6 +330,16 @@ def _version_fields(info: inspect.Type) -> tuple[tuple[str | int | None, int, st
     return tuple(fields)
 
 
+@cache
+def _get_kind_member(file_type: type[msgspec.Struct]) -> tuple[str, str]:
+    """Return the name and the value of the member that declares a file's kind and version."""
+    info = inspect.type_info(file_type)
+    assert isinstance(info, inspect.StructType)
+    first = info.fields[0]
+    assert isinstance(first.type, inspect.LiteralType)
+    return first.encode_name, str(first.type.values[0])
+
+
 def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) -> None:
     """Check the kind and version in a JSON file's first member, such as "genesis/2".
 
@@ -340,13 +350,10 @@ def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) 
         NewerFormatVersion: The file has a later version number.
         OlderFormatVersion: The file has an earlier one.
     """
-    info = inspect.type_info(file_type)
-    assert isinstance(info, inspect.StructType)
-    first = info.fields[0]
-    assert isinstance(first.type, inspect.LiteralType)
-    family, _, known = str(first.type.values[0]).rpartition("/")
+    member, kind = _get_kind_member(file_type)
+    family, _, known = kind.rpartition("/")
     try:
-        declared = msgspec.json.decode(data, type=dict[str, Any]).get(first.encode_name)
+        declared = msgspec.json.decode(data, type=dict[str, Any]).get(member)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return
     number = re.fullmatch(rf"{family}/([0-9]{{1,9}})", str(declared), re.ASCII)
