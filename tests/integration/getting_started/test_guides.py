@@ -462,6 +462,18 @@ def test_copy_stays_current_except_for_the_documented_changes(
         assert find_differing_keys() == {"C-006"}, "the date in the future hides this change"
 
 
+def send_write(terminal: Terminal, commands: list[str]) -> str:
+    """Return the response to a write. Retry it during an election, as the error advises."""
+    responses: list[str] = []
+
+    def has_leader() -> bool:
+        responses.append(terminal.run(commands))
+        return "urn:concordat:problem:no-leader" not in responses[-1]
+
+    wait_for(has_leader, "a leader to confirm the write")
+    return responses[-1]
+
+
 def test_existing_api_is_published_and_called(dev: DevConsortium, terminal: Terminal) -> None:
     terminal.replacements[":8406"] = f":{int(dev.url.rpartition(':')[2]) + 6}"
     published = terminal.run(page_section("Publish the service", guide="services.md"))
@@ -476,7 +488,8 @@ def test_existing_api_is_published_and_called(dev: DevConsortium, terminal: Term
     assert (terminal.directory / "certificate.pdf").read_bytes().startswith(b"%PDF-")
 
     *write, prove, anchor, check = page_section("Write, and prove the filing", guide="services.md")
-    assert terminal.run(write) == terminal.run(write) == '{"reference":"M-0001"}'
+    first, repeated = send_write(terminal, write), send_write(terminal, write)
+    assert first == repeated == '{"reference":"M-0001"}'
     assert "report_move" in terminal.run([prove, anchor, check])
 
     errors = terminal.run(page_section("Tell the errors apart", guide="services.md")).lower()
