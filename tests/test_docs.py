@@ -74,11 +74,10 @@ class Call(NamedTuple):
 
 
 @cache
-def calls_in(directory: str) -> set[Call]:
-    """Return every call with a positional argument in the source files of a directory."""
-    trees = (
-        ast.parse(path.read_text("utf-8")) for path in sorted((ROOT / directory).rglob("*.py"))
-    )
+def calls_in(directory: str, containing: str = "") -> set[Call]:
+    """Return every call with a positional argument in the source files that contain a string."""
+    sources = (path.read_text("utf-8") for path in sorted((ROOT / directory).rglob("*.py")))
+    trees = (ast.parse(source) for source in sources if containing in source)
     nodes = (node for tree in trees for node in ast.walk(tree))
     return {
         Call(
@@ -404,7 +403,7 @@ def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
     """In the runbook this covers all programs, and in other guides only Concordat's own."""
     scope = None if guide in runbook_commands.RUNBOOK else guide
     run: set[str] = set()
-    for function, prefix, cited_guide in calls_in("tests"):
+    for function, prefix, cited_guide in calls_in("tests", containing="page_"):
         if prefix is None or cited_guide != scope:
             continue
         if function == "page_section":

@@ -100,7 +100,7 @@ def test_image_health_check_bypasses_proxy(scheme: str, tmp_path: Path) -> None:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         settings += 'tls_certificate = "apps.pem"\ntls_key = "apps.pem"\n'
     (tmp_path / "node.toml").write_text(settings)
-    Thread(target=server.serve_forever).start()
+    Thread(target=server.serve_forever, args=(0.01,)).start()
     proxy = os.environ | {"http_proxy": "http://127.0.0.1:1", "https_proxy": "http://127.0.0.1:1"}
     try:
         done = subprocess.run([sys.executable, *words], cwd=tmp_path, env=proxy, check=False)

@@ -85,7 +85,7 @@ def case(tmp_path_factory: pytest.TempPathFactory) -> Case:
 def node() -> Iterator[str]:
     """Run a web server that rejects every request with the status code in its URL."""
     server = HTTPServer(("127.0.0.1", 0), ErrorHandler)
-    thread = Thread(target=server.serve_forever)
+    thread = Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     yield f"http://127.0.0.1:{server.server_port}"
     server.shutdown()
