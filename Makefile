@@ -56,7 +56,7 @@ test: style ## Run the unit and integration tests, four to five minutes (COVERAG
 	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not (slow or extended or faults or interop)" $(if $(COVERAGE),--cov --cov-report=term)
 
 test-slow: $(STAMP) ## Run the slow integration, application and browser tests
-	$(PYTEST) $(PARALLEL) --dist loadfile -m "slow and not extended" $(addprefix --ignore=,$(SIM_TESTS))
+	$(PYTEST) $(PARALLEL) --dist loadfile -m "slow and not (extended or interop)" $(addprefix --ignore=,$(SIM_TESTS))
 
 test-sim: $(STAMP) ## Run the deterministic simulation and seeded-bug tests (SEED=1000 is the first of RUNS=30 seeds per mode)
 	$(PYTEST) -n auto --dist worksteal -m "slow and not extended" $(SIM_TESTS)

@@ -45,6 +45,8 @@ from cli.main import main
 from contracts.catalogue import QueryRefused
 from ledger.genesis import parse_genesis_file
 
+pytestmark = pytest.mark.slow
+
 
 def create_client(
     node: DevConsortium,

@@ -64,6 +64,7 @@ def get_choices(folder: Path, text: str, **given: Any) -> list[dict[str, Any]]:
     return list(stop.value.choices.values())
 
 
+@pytest.mark.slow
 @given(
     rows=tables(TEXTS, TEXTS),
     encoding=st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "gb18030"]),

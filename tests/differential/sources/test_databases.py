@@ -30,6 +30,8 @@ from support.source_values import check_refused, check_values, make_fields, read
 from node.sources import charsets
 from node.sources.sql import SqlSource
 
+pytestmark = pytest.mark.slow
+
 INTEROP = pytest.mark.interop
 MARIADB_AND_MYSQL = ["mariadb", pytest.param("mysql", marks=INTEROP)]
 COMPARISONS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}

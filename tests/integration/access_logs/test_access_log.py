@@ -39,7 +39,7 @@ from node.privacy import lookup_rate_limiter, portal_grants
 from node.server.app import make_app
 from node.system.threads import Abandoned
 
-pytestmark = pytest.mark.usefixtures("disable_polling")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
 
 async def rejection_code(pair: Pair, id_token: str) -> str | None:
@@ -99,7 +99,6 @@ def test_reconcile_ignores_grants_requested_by_other_members(
     run(tmp_path, scenario)
 
 
-@pytest.mark.slow
 def test_portal_department_also_shows_accesses_to_its_own_data(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         portal = [{"department": "registry", "client_id": id_tokens.CLIENT_ID}]
@@ -148,7 +147,6 @@ def test_id_token_claims_determine_whose_access_log_is_shown(tmp_path: Path) -> 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 def test_folded_accesses_are_aggregated_and_deferred_ones_hidden(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
@@ -176,7 +174,6 @@ def test_folded_accesses_are_aggregated_and_deferred_ones_hidden(tmp_path: Path)
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 def test_unavailable_refusing_or_retired_provider_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -251,7 +248,6 @@ def test_provider_that_omits_grant_is_reported_and_its_entries_withheld(
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 def test_provider_with_stale_or_invalid_access_log_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -296,7 +292,6 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 def test_provider_that_publishes_no_index_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -321,7 +316,6 @@ def test_provider_that_publishes_no_index_is_reported(
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 def test_earlier_accesses_are_reached_by_narrowing_period(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -42,6 +42,8 @@ from node.privacy import index_builder, usage_index
 from node.privacy.usage_index import UsageIndexer
 from node.server.wiring import run_node
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,7 +82,6 @@ def test_recount_confirms_correct_index(tmp_path: Path) -> None:
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 def test_recount_leaves_threads_for_serving_requests(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))  # of both nodes
@@ -91,7 +92,6 @@ def test_recount_leaves_threads_for_serving_requests(tmp_path: Path) -> None:
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(60)
 def test_shutdown_does_not_wait_for_throttled_indexer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -152,7 +152,6 @@ def test_recount_exposes_provider_that_omits_access(
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 def test_endless_provider_response_is_cut_off_by_recount_budget(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,6 +25,8 @@ from node.handlers import access_logging
 from node.handlers.problems import Problem
 from node.privacy import usage_index
 
+pytestmark = pytest.mark.slow
+
 ADA, BEN = "SYN-0001", "SYN-0104"
 
 

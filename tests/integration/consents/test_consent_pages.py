@@ -31,7 +31,7 @@ from node.privacy import consent_portal
 from node.privacy.consent_lookup import ConsentLookup
 from node.privacy.document_sync import DocumentGaps, DocumentSync
 
-pytestmark = pytest.mark.usefixtures("disable_polling", "fake_issuer")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling", "fake_issuer")]
 
 
 SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}

@@ -40,6 +40,8 @@ from node.privacy.department_rpc import call_department
 from node.privacy.request_store import UNRECORDED_MS
 from node.server.wiring import run_node
 
+pytestmark = pytest.mark.slow
+
 
 async def list_statuses(portal: DepartmentContext, number: Any) -> list[str]:
     body = IdTokenBody(id_token=id_tokens.token(number))

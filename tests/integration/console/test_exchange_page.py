@@ -19,6 +19,8 @@ from node.exchange.consumer.client import DataRequest
 from node.handlers.exchange_history import search_exchanges
 from node.roles import Role
 
+pytestmark = pytest.mark.slow
+
 
 def test_search_for_exchange_outcome_is_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

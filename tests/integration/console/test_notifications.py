@@ -42,6 +42,7 @@ from node.replica.ports import Accepted
 from node.server.wiring import run_node
 
 
+@pytest.mark.slow
 def test_each_task_gets_one_notification_and_one_reminder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -82,6 +83,7 @@ def test_each_task_gets_one_notification_and_one_reminder(
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
         with mail_server() as server:
@@ -120,6 +122,7 @@ def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_inquiry_flood_from_one_department_does_not_hide_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -167,6 +170,7 @@ def test_request_flood_from_one_department_does_not_hide_others(
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_node_sends_email_in_background_and_reports_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -28,6 +28,8 @@ from node.exchange.provider.source_pool import THREADS_MAX
 from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
 
+pytestmark = pytest.mark.slow
+
 LONG_LIST = {
     "id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_QUERY_SUBJECTS_MAX + 1)]}
 }
@@ -36,7 +38,6 @@ SLOTS = 4
 NAMES = ("registry", "service-desk", "tax-office")
 
 
-@pytest.mark.slow
 def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> None:
     async def scenario(
         provider: DepartmentContext,

@@ -24,6 +24,8 @@ from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.subject_tags import NO_SUBJECTS
 
+pytestmark = pytest.mark.slow
+
 RATE = "rate-exceeded"
 
 
@@ -244,7 +246,6 @@ def test_dry_run_predicts_refused_query(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-@pytest.mark.slow
 def test_duplicate_field_is_refused_before_subjects_are_counted(
     tmp_path: Path,
 ) -> None:

@@ -5,12 +5,15 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+import pytest
 from concordat_client import AsyncClient
 from support.node_pair import Pair, run
 from support.pair_servers import add_token, serve
 from support.services import PURPOSE
 
 from audit.proofs.verify import check_proof
+
+pytestmark = pytest.mark.slow
 
 TEXTS = (
     "Flat 2\r\n3 Sample Lane",

@@ -25,6 +25,8 @@ from node.replica.ports import Accepted, Rejected
 from node.runtime.node import Node, OutcomeUnknown
 from node.server.wiring import run_node
 
+pytestmark = pytest.mark.slow
+
 POLICY = """
 @id("a-few-rows")
 permit(principal == Department::"service-desk", action, resource)

@@ -32,6 +32,7 @@ async def _assert_node_fails(
         assert str(error) == "MemoryError: none left" and "Restart the node" in error.remedy
 
 
+@pytest.mark.slow
 def test_unexpected_error_stops_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def out_of_memory(*_: object, **__: object) -> None:
         raise MemoryError("none left")

@@ -54,6 +54,7 @@ async def _send_invalid_requests(server: DepartmentContext, caller: DepartmentCo
     return codes
 
 
+@pytest.mark.slow
 def test_node_without_reachable_voters_syncs_blocks_but_does_not_vote(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

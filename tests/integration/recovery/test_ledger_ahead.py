@@ -18,6 +18,8 @@ from contracts.periods import get_provider_periods
 from ledger.timestamps import format_time
 from node.exchange.errors import ExchangeRefused
 
+pytestmark = pytest.mark.slow
+
 
 async def jump_and_return(pair: Pair) -> bytes:
     """Create a grant and a usage index while all clocks are a day ahead. Return the grant's id."""

@@ -42,7 +42,7 @@ from node.admin.dev import _set_up_sample_grant, _submit
 from node.exchange.openings import export_openings
 from node.peers.tls import create_certificate
 
-pytestmark = pytest.mark.usefixtures("disable_polling")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
 ROOT = Path(__file__).resolve().parents[3]
 CALLER = "CN=rent-allowance,O=Housing Bureau"

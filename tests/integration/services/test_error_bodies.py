@@ -7,6 +7,8 @@ import pytest
 from support.service_application import Application, GrantKind, run_application
 from support.services import JSON, Reply
 
+pytestmark = pytest.mark.slow
+
 XML = "application/xml"
 
 

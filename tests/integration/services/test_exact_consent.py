@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from msgspec.structs import replace
 from support import id_tokens, services
 from support.consents import BY_CONSENT, give, withdraw
@@ -11,6 +12,8 @@ from support.service_application import Application
 from support.services import Reply
 
 from contracts.membership import AddIssuer
+
+pytestmark = pytest.mark.slow
 
 BASE = "/v1/services/registry/persons"
 DESCRIPTION = replace(services.DESCRIPTION, normalization=("trim", "unpad", "uppercase"))

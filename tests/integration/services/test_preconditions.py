@@ -6,6 +6,8 @@ import pytest
 from support.service_application import Application, GrantKind, run_application
 from support.services import Received, Reply
 
+pytestmark = pytest.mark.slow
+
 CURRENT, STALE = '"2"', '"1"'
 DATE = "Sun, 06 Nov 1994 08:49:37 GMT"
 PRECONDITIONS = {

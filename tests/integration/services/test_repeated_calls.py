@@ -16,6 +16,8 @@ from support.services import RegistryService
 from node.exchange.provider.authorizer import RequestAuthorizer
 from node.peers.rpc import PeerUnavailable, RpcError
 
+pytestmark = pytest.mark.slow
+
 GET: dict[str, Any] = {"path": "/persons/SYN-0007"}
 POST_READ: dict[str, Any] = {"method": "POST", "path": "/queries", "json": {"id": "SYN-0007"}}
 WRITE: dict[str, Any] = {"method": "POST", "path": "/persons/SYN-0007/notices", "json": {}}

@@ -36,6 +36,8 @@ from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.peers.rpc import RpcError
 from node.sources.service import ServiceSource
 
+pytestmark = pytest.mark.slow
+
 PARENT, CHILD, UNKNOWN = "SYN-0007", "SYN-0008", "SYN-0404"
 CERTIFICATE = f"/persons/{PARENT}/certificate"
 TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import pytest
 from msgspec.structs import replace
 from support.api_caller import Caller
 from support.console_client import console_session
@@ -13,6 +14,8 @@ from support.service_operations import FIND, GET, GET_FIELDS, MOVE, PERSONS, des
 from contracts.catalogue import Description
 from contracts.services import ResponseField, SubjectLocator
 from node.handlers.serializers import to_jsonable
+
+pytestmark = pytest.mark.slow
 
 TERMS = {"purpose": "dpv:ServiceProvision", "legal_basis": "dpv:LegalObligation"}
 REQUEST = {"provider": "registry", "dataset": "persons", **TERMS}

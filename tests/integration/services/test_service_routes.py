@@ -18,6 +18,8 @@ from contracts.grants import GrantDecision
 from node.admin.dev import _submit
 from node.exchange.vault import ConsumerEntry
 
+pytestmark = pytest.mark.slow
+
 BASE, XROAD_ID = "/v1/services/registry/persons", "EE/GOV/70000001/people/persons"
 PERSON_PATH = "/persons/SYN-0007"
 DESCRIPTION = services.describe_service(replace(services.SERVICE, xroad_id=XROAD_ID))

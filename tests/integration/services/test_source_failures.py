@@ -13,6 +13,8 @@ from node.exchange.errors import ExchangeRefused
 from node.sources.base import SourceUnavailable
 from node.sources.service import ServiceSource
 
+pytestmark = pytest.mark.slow
+
 
 def get_source(app: Application) -> ServiceSource:
     source = app.pair.provider.sources.for_dataset("persons")

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from msgspec.structs import replace
 from support import services
 from support.service_application import NAMED, SERVICE, Application, run_application
@@ -12,6 +13,8 @@ from contracts.grants import get_grant
 from contracts.services import SubjectLocator
 from ledger.codec import encode
 from node.admin.dev import _submit
+
+pytestmark = pytest.mark.slow
 
 BASE = "/v1/services/registry/persons"
 URL = f"{BASE}/residents/{NAMED}"

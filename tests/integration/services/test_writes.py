@@ -38,6 +38,8 @@ from node.server.wiring import run_node
 from node.sources.base import SourceUnavailable
 from node.sources.service import ServiceSource
 
+pytestmark = pytest.mark.slow
+
 STEPS = {
     "persons tagged": "completed",
     "receipt certified": "completed",
@@ -236,7 +238,6 @@ async def _crash_and_retry(world: World, victim: str, step: str, *, is_executor:
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.slow
 def test_service_is_called_at_most_once_if_any_node_crashes_at_any_step(tmp_path: Path) -> None:
     async def crash_each(world: World) -> None:
         assert await world.send("first") == 201

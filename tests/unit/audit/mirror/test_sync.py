@@ -73,6 +73,7 @@ def path(original: Path, tmp_path: Path) -> Path:
     return Path(shutil.copytree(original, tmp_path / "mirror"))
 
 
+@pytest.mark.slow
 def test_incremental_tables_equal_rebuilt_ones_and_withheld_items_arrive_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

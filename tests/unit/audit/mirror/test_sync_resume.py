@@ -120,6 +120,7 @@ def test_killed_first_sync_resumes(branch: Branch, tmp_path: Path) -> None:
     assert_equals_uninterrupted(path, branch)
 
 
+@pytest.mark.slow
 def test_killed_table_update_resumes(
     branch: Branch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -100,6 +100,7 @@ def count_scanned_rows(mirror: Mirror, directory: Path, *, days: int) -> dict[st
     return counts
 
 
+@pytest.mark.slow
 def test_rows_scanned_do_not_grow_with_the_history(mirror: Mirror, tmp_path: Path) -> None:
     young = count_scanned_rows(mirror, tmp_path / "young", days=500)
     old = count_scanned_rows(mirror, tmp_path / "old", days=6_000)

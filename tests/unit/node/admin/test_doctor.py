@@ -224,6 +224,7 @@ def test_unusable_source_is_reported(node_dir: Path, source: str, said: str) -> 
     assert check_line(result, "sources").startswith("FAILED")
 
 
+@pytest.mark.slow
 def test_hanging_database_is_reported(node_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The server accepts the login but never responds to a statement."""
     monkeypatch.setattr("node.admin.doctor.sources.SOURCE_TIMEOUT_S", 2.0)

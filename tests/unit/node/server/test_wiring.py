@@ -68,6 +68,7 @@ def test_startup_fails_without_temporary_directory(
     assert "PrivateTmp=yes" in refused.value.remedy
 
 
+@pytest.mark.slow
 def test_sigterm_is_handled_during_restart_for_state_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

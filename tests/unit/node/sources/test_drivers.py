@@ -30,6 +30,8 @@ from node.sources.base import (
 from node.sources.config import load_sources
 from node.sources.export import ExportCancelled, FileFormat, write_export
 
+pytestmark = pytest.mark.slow
+
 ID, NAME = SourceField("id", "integer"), SourceField("name", "text")
 MYSQL = pytest.param("mysql", marks=pytest.mark.interop)
 DAY, MOMENT = SourceField("day", "date"), SourceField("moment", "timestamp")
@@ -548,7 +550,6 @@ COLUMNS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("column_type", COLUMNS)
 def test_copy_exports_the_values_of_lookups(
     postgresql: Database, column_type: str, tmp_path: Path
@@ -575,7 +576,6 @@ def test_copy_exports_the_values_of_lookups(
     assert counts == (len(rows), len(rows) - 2)
 
 
-@pytest.mark.slow
 def test_export_is_one_snapshot_while_rows_change(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -595,7 +595,6 @@ def test_export_is_one_snapshot_while_rows_change(
     assert database.run("SELECT min(id) FROM changing") == [(0,)]
 
 
-@pytest.mark.slow
 def test_connection_that_dies_midway_fails_the_export(
     server: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -169,6 +169,7 @@ CONDITIONS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["csv", "parquet", "json"])
 @settings(max_examples=6, deadline=None, phases=[Phase.generate])
 @given(

@@ -440,6 +440,7 @@ def test_error_line_number_includes_skipped_lines(tmp_path: Path) -> None:
         read(csv_source(tmp_path, '"x\ny"\nname\na\nb,c\n', header_lines=2), TEXT, {})
 
 
+@pytest.mark.slow
 def test_large_strings_are_read_with_bounded_memory(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "name\n" + ("x" * 1024 * 1024 + "\n") * 99)
     tracemalloc.start()

@@ -438,6 +438,12 @@ def test_filter_agrees_with_reference_filter(
 
 
 @pytest.fixture(scope="module")
+def mariadb() -> Iterator[str]:
+    with databases.mariadb() as url:
+        yield url
+
+
+@pytest.fixture(scope="module")
 def postgres() -> Iterator[str]:
     with databases.postgres() as url:
         engine = create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
@@ -581,33 +587,34 @@ def test_maximum_timestamp_is_readable_east_of_utc(postgres: str) -> None:
         assert read(source, [until], {}) == (("9999-12-31T23:59:59+00:00",),)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
-def test_view_dates_use_database_time_zone(postgres: str, kind: str) -> None:
+def test_view_dates_use_database_time_zone(request: pytest.FixtureRequest, kind: str) -> None:
     moment, day = SourceField("moment", "timestamp"), SourceField("day", "date")
-    with nullcontext(postgres) if kind == "postgresql" else databases.mariadb() as url:
-        driver = url.replace("postgresql:", "postgresql+psycopg:")
-        engine = create_engine(driver.replace("mariadb:", "mysql+pymysql:"))
-        local, form = "ALTER ROLE postgres SET timezone TO 'Asia/Shanghai'", "timestamptz"
-        if kind == "mariadb":
-            local, form = "SET GLOBAL time_zone = '+08:00'", "timestamp(6)"
-        with engine.begin() as connection:
-            connection.exec_driver_sql(local)
-        engine.dispose()
-        with engine.begin() as connection:
-            for each in (
-                f"CREATE TABLE births (moment {form})",
-                "INSERT INTO births VALUES ('2026-01-02 04:30:00.25')",
-                "CREATE VIEW days AS SELECT moment, CAST(moment AS date) AS day FROM births",
-            ):
-                connection.exec_driver_sql(each)
-        engine.dispose()
-        with closing(SqlSource("days", url=url, table="days")) as source:
-            for where in ({}, {"moment": "2026-01-01T20:30:00.25Z"}, {"day": "2026-01-02"}):
-                asked = parse_query(json.dumps({"where": where}).encode(), [moment, day])
-                rows = source.read(
-                    fields=[moment, day], query=asked, rows_max=9, bytes_max=999, timeout_s=30
-                ).rows
-                assert rows == (("2026-01-01T20:30:00.250000+00:00", "2026-01-02"),)
+    url = request.getfixturevalue("postgres" if kind == "postgresql" else "mariadb")
+    driver = url.replace("postgresql:", "postgresql+psycopg:")
+    engine = create_engine(driver.replace("mariadb:", "mysql+pymysql:"))
+    local, form = "ALTER ROLE postgres SET timezone TO 'Asia/Shanghai'", "timestamptz"
+    if kind == "mariadb":
+        local, form = "SET GLOBAL time_zone = '+08:00'", "timestamp(6)"
+    with engine.begin() as connection:
+        connection.exec_driver_sql(local)
+    engine.dispose()
+    with engine.begin() as connection:
+        for each in (
+            f"CREATE TABLE births (moment {form})",
+            "INSERT INTO births VALUES ('2026-01-02 04:30:00.25')",
+            "CREATE VIEW days AS SELECT moment, CAST(moment AS date) AS day FROM births",
+        ):
+            connection.exec_driver_sql(each)
+    engine.dispose()
+    with closing(SqlSource("days", url=url, table="days")) as source:
+        for where in ({}, {"moment": "2026-01-01T20:30:00.25Z"}, {"day": "2026-01-02"}):
+            asked = parse_query(json.dumps({"where": where}).encode(), [moment, day])
+            rows = source.read(
+                fields=[moment, day], query=asked, rows_max=9, bytes_max=999, timeout_s=30
+            ).rows
+            assert rows == (("2026-01-01T20:30:00.250000+00:00", "2026-01-02"),)
 
 
 def test_invalid_row_is_reported_without_key_if_key_is_unreadable(postgres: str) -> None:
@@ -669,38 +676,40 @@ def test_config_directory_name_may_contain_url_characters(tmp_path: Path) -> Non
     assert [path.name for path in base.iterdir()] == ["ten#1.db"]
 
 
-def test_mariadb_is_readable_with_column_level_privileges() -> None:
-    with databases.mariadb() as url:
-        engine = create_engine(url.replace("mariadb:", "mysql+pymysql:"))
-        with engine.begin() as connection:
-            for statement in (
-                "CREATE TABLE residents (name varchar(9), age int, secret text)",
-                "INSERT INTO residents VALUES ('Anna', 1, 's')",
-                "CREATE USER reader",
-                "GRANT SELECT (name, age) ON residents TO reader",
-                "CREATE TABLE towns (postcode int(5) ZEROFILL)",
-                "INSERT INTO towns VALUES (1067)",
-            ):
-                connection.exec_driver_sql(statement)
-        engine.dispose()
-        table = "residents"
-        source = SqlSource(table, url=url.replace("gateway", "reader"), table=table)
-        assert [column.name for column in source.describe()] == ["name", "age"]
-        assert read(source, [AGE], {"where": {"name": "Anna"}}) == ((1,),)
-        with pytest.raises(SourceDataError, match="no column secret"):
-            read(source, [SourceField("secret", "text")], {})
-        source.close()
-        towns, postcode = (
-            SqlSource("towns", url=url, table="towns"),
-            SourceField("postcode", "text"),
-        )
-        assert towns.describe()[0].type == "text", "ZEROFILL marks a code"
-        assert read(towns, [postcode], {}) == (("01067",),)
-        towns.close()
+@pytest.mark.slow
+def test_mariadb_is_readable_with_column_level_privileges(mariadb: str) -> None:
+    engine = create_engine(mariadb.replace("mariadb:", "mysql+pymysql:"))
+    with engine.begin() as connection:
+        for statement in (
+            "CREATE TABLE residents (name varchar(9), age int, secret text)",
+            "INSERT INTO residents VALUES ('Anna', 1, 's')",
+            "CREATE USER reader",
+            "GRANT SELECT (name, age) ON residents TO reader",
+            "CREATE TABLE towns (postcode int(5) ZEROFILL)",
+            "INSERT INTO towns VALUES (1067)",
+        ):
+            connection.exec_driver_sql(statement)
+    engine.dispose()
+    table = "residents"
+    source = SqlSource(table, url=mariadb.replace("gateway", "reader"), table=table)
+    assert [column.name for column in source.describe()] == ["name", "age"]
+    assert read(source, [AGE], {"where": {"name": "Anna"}}) == ((1,),)
+    with pytest.raises(SourceDataError, match="no column secret"):
+        read(source, [SourceField("secret", "text")], {})
+    source.close()
+    towns, postcode = (
+        SqlSource("towns", url=mariadb, table="towns"),
+        SourceField("postcode", "text"),
+    )
+    assert towns.describe()[0].type == "text", "ZEROFILL marks a code"
+    assert read(towns, [postcode], {}) == (("01067",),)
+    towns.close()
 
 
 @pytest.mark.slow
-def test_failing_view_is_not_reported_as_outage(tmp_path: Path, postgres: str) -> None:
+def test_failing_view_is_not_reported_as_outage(
+    tmp_path: Path, postgres: str, mariadb: str
+) -> None:
     """The view's author must fix it, so retrying is pointless."""
 
     def hold(url: str, *views: str) -> None:
@@ -722,8 +731,7 @@ def test_failing_view_is_not_reported_as_outage(tmp_path: Path, postgres: str) -
 
     hold(f"sqlite:///{tmp_path / 'r.db'}", "abs(-9223372036854775807 - age) AS age")
     hold(postgres, "1 / (age - 1) AS age", "9223372036854775807 + age AS age")
-    with databases.mariadb() as url:
-        hold(url, "CAST(0 AS unsigned) - age AS age", "(SELECT 1 UNION ALL SELECT 2) AS age")
+    hold(mariadb, "CAST(0 AS unsigned) - age AS age", "(SELECT 1 UNION ALL SELECT 2) AS age")
 
 
 def test_two_fields_may_map_to_one_column(tmp_path: Path) -> None:
