@@ -144,14 +144,15 @@ def _body_with_lines(**validators: Validator) -> Validator:
     return fields(lines=array(fields(**validators), minimum=1, maximum=16))
 
 
-_LINES = _body_with_lines(grant_id=HASH, count=natural, items_root=HASH)
+_LINE_COUNT = number(1, 10_000)
+_LINES = _body_with_lines(grant_id=HASH, count=_LINE_COUNT, items_root=HASH)
 EXCHANGE_BODIES = {
     "exchange.receipts": _body_with_lines(
         grant_id=HASH,
         version=natural,
         purpose=TERM,
         legal_basis=TERM,
-        count=natural,
+        count=_LINE_COUNT,
         rows=natural,
         size_bytes=natural,
         items_root=HASH,
@@ -160,7 +161,7 @@ EXCHANGE_BODIES = {
     ),
     "exchange.acknowledgements": _LINES,
     "exchange.denials": _body_with_lines(
-        grant_id=HASH, count=natural, items_root=HASH, requests=natural
+        grant_id=HASH, count=_LINE_COUNT, items_root=HASH, requests=number(1, 2**32)
     ),
     "exchange.voids": _LINES,
 }
@@ -288,7 +289,7 @@ DATASET = fields(
         co_approvers=array(NAME, maximum=8),
         derived_from=array(HASH, maximum=2),
         delivery=literal("nodes", "external"),
-        retention_ms=natural,
+        retention_ms=number(0, 36_525 * 86_400_000),  # a century
     ),
     title=text(),
     fields=array(

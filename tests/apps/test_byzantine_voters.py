@@ -147,13 +147,14 @@ def compare(name: str, step: int) -> None:
     print(f"{name}: both agree on {comparison.counts.total()} values")
 
 
-@pytest.mark.parametrize("name", CASES)
-def test_verifiers_agree_on_sampled_forged_values(name: str) -> None:
-    compare(name, 20)
+def test_verifiers_agree_on_sampled_forged_grants() -> None:
+    compare("grant", 20)
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=pytest.mark.extended if name == "grant" else ()) for name in CASES],
+)
 def test_verifiers_agree_on_all_forged_values(name: str) -> None:
     compare(name, 1)
 
