@@ -12,7 +12,7 @@ from node.replica.settings import ReplicaSettings
 
 RECORD_HASHES = 10
 """SHA-256 hashes per record and node: the ID, the leaf, one ledger tree node and about seven state
-tree nodes (docs/internals/performance.md).
+tree nodes.
 """
 
 RECEIPT_HASHES = 4
