@@ -164,10 +164,11 @@ class ScopedStore:
 
     def stage(self, puts: Mapping[bytes, bytes]) -> None:
         """Add puts to the next `write`, to save a sync. `get` returns them at once. Blocking."""
+        if len(self._staged) + len(puts) > STAGED_PUTS_MAX:
+            self.write(puts)
+            return
         with self._memory_lock:
             self._staged |= puts
-        if len(self._staged) > STAGED_PUTS_MAX:
-            self.write({})
 
     def write(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes] = ()) -> None:
         """Save new keys and search terms, then write like `KeyValueStore.write`. Blocking.
@@ -251,6 +252,8 @@ class ScopedStore:
         The tombstone is the commit point. The scope stays on the schedule until the last step, so
         an interrupted destruction is found and repeated.
         """
+        if self._staged:
+            self.write({})  # or a later write would put the scope back on the schedule
         encoded = scope.to_bytes()
         with self._keyring_lock:
             self._store.write({b"z" + encoded: b"", **dict.fromkeys(_markers(scope, ""), b"")})

@@ -186,3 +186,11 @@ def test_staged_values_beyond_the_limit_are_written_at_once(tmp_path: Path) -> N
         store.stage(store.prepare(OLD, "table", values))
     with open_store(tmp_path) as store:
         assert len(list(store.values(OLD, "table"))) == len(values)
+
+
+def test_staged_values_do_not_return_after_their_scope_is_destroyed(tmp_path: Path) -> None:
+    with open_store(tmp_path) as store:
+        store.stage(store.prepare(OLD, "table", {b"name": b"staged"}))
+        store.destroy(OLD)
+        store.write({})
+        assert not store.is_used(OLD)
