@@ -44,8 +44,11 @@ def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path |
             contenders[commit] = (other, workload)
         else:
             click.echo(f"{commit} has no workload {workload}")
-        if workload == "throughput" and shutil.which("etcd"):
-            contenders["etcd"] = (ROOT, "etcd")
+        if workload == "throughput":
+            if shutil.which("etcd"):
+                contenders["etcd"] = (ROOT, "etcd")
+            else:
+                click.echo("etcd is not installed: skipped")
         runs[workload] = _alternate(contenders, rounds)
         if json_path is not None:
             json_path.write_text(json.dumps(runs, indent=2) + "\n", encoding="utf-8")
@@ -73,8 +76,9 @@ def check_out(commit: str) -> Path:
     return directory
 
 
-def _run_bench(tree: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+def _run_bench(tree: Path, *arguments: str) -> str:
+    """Run the benchmarks of a tree, and return their output. Raises ClickException on failure."""
+    process = subprocess.run(
         [tree / ".venv" / "bin" / "python", "-m", "bench", *arguments],
         cwd=tree,
         env=os.environ | {"PYTHONPATH": "tests:examples"},
@@ -82,10 +86,13 @@ def _run_bench(tree: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
         stderr=subprocess.STDOUT,
         text=True,
     )
+    if process.returncode:
+        raise click.ClickException(f"the benchmarks failed in {tree}:\n{process.stdout}")
+    return process.stdout
 
 
 def _has_workload(tree: Path, workload: str) -> bool:
-    return workload in re.split(r"[][|\s]", _run_bench(tree, "--help").stdout)
+    return workload in re.split(r"[][|\s]", _run_bench(tree, "--help"))
 
 
 def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[str, list[Rates]]:
@@ -103,11 +110,14 @@ def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[
 
 def _measure(tree: Path, workload: str) -> Rates:
     with tempfile.NamedTemporaryFile(suffix=".json") as output:
-        process = _run_bench(tree, "--quick", "--workload", workload, "--json", output.name)
-        if process.returncode:
-            raise click.ClickException(f"workload {workload} failed in {tree}:\n{process.stdout}")
+        _run_bench(tree, "--quick", "--workload", workload, "--json", output.name)
         results = json.loads(Path(output.name).read_bytes())["results"]
-    return {result["setting"]: statistics.median(result["rates"]) for result in results}
+    rates = {result["setting"]: statistics.median(result["rates"]) for result in results}
+    if not any(rates.values()):
+        raise click.ClickException(
+            f"workload {workload} reports no rates, so it cannot be compared"
+        )
+    return {setting: rate for setting, rate in rates.items() if rate}
 
 
 def tabulate(runs: Mapping[str, Mapping[str, Sequence[Rates]]]) -> Table:
