@@ -33,7 +33,7 @@ from cli.output import (
 from cli.terms import resolve_exchange_purpose
 from common.ca_bundle import load_ca_bundle
 from common.click_types import ExistingFile
-from common.client import concordat_client as library
+from common.client import concordat_client
 from common.proxy import select_proxy
 from common.tokens import read_token
 from contracts.catalogue import INTEGER
@@ -125,7 +125,7 @@ def export(
         error_console.print(f"warning: {collapse_whitespace(warning)}")
 
 
-def _print_result(result: library.ExportResult) -> None:
+def _print_result(result: concordat_client.ExportResult) -> None:
     console.print(
         f"{result.path}: {format_count(result.rows, 'row')}, {decimal(result.size_bytes)}"
     )
@@ -137,7 +137,9 @@ def _print_result(result: library.ExportResult) -> None:
 
 
 @contextmanager
-def _connect(url: str, token: str | None, genesis: Path | None) -> Iterator[library.Client]:
+def _connect(
+    url: str, token: str | None, genesis: Path | None
+) -> Iterator[concordat_client.Client]:
     """Yield a Python client, and convert its errors to `CommandError`."""
     try:
         # Given as bytes, the genesis makes the client store no checkpoint file beside it.
@@ -150,14 +152,20 @@ def _connect(url: str, token: str | None, genesis: Path | None) -> Iterator[libr
             verify=load_ca_bundle(url),
         )
         secret = read_token(token)
-        with library.Client(url, secret, genesis=trust, http_factory=http_factory) as client:
+        with concordat_client.Client(
+            url, secret, genesis=trust, http_factory=http_factory
+        ) as client:
             yield client
     except httpx2.InvalidURL as error:
         raise CommandError(f"{url} is not a valid URL: {error}", "Use http://HOST:PORT.") from None
-    except library.ConcordatError as error:
-        findings = (library.InvalidProof, library.LedgerForked, library.ResponseMismatch)
+    except concordat_client.ConcordatError as error:
+        findings = (
+            concordat_client.InvalidProof,
+            concordat_client.LedgerForked,
+            concordat_client.ResponseMismatch,
+        )
         is_finding = isinstance(error, findings)
-        is_unconfirmed = isinstance(error, library.UnconfirmedProof)
+        is_unconfirmed = isinstance(error, concordat_client.UnconfirmedProof)
         exit_code = ExitCode.FINDING if is_finding else ExitCode.COULD_NOT_RUN
         raise CommandError(
             error.message,
@@ -168,7 +176,7 @@ def _connect(url: str, token: str | None, genesis: Path | None) -> Iterator[libr
 
 
 @contextmanager
-def _progress_bar() -> Iterator[Callable[[library.ExportProgress], None]]:
+def _progress_bar() -> Iterator[Callable[[concordat_client.ExportProgress], None]]:
     """Yield a callback that draws a progress bar on standard error, if that is a terminal."""
     bar = Progress(
         TextColumn("{task.description}"),
@@ -183,7 +191,7 @@ def _progress_bar() -> Iterator[Callable[[library.ExportProgress], None]]:
     stage = "preparing"
     task = bar.add_task(STAGE_LABELS[stage], total=None)
 
-    def update(progress: library.ExportProgress) -> None:
+    def update(progress: concordat_client.ExportProgress) -> None:
         nonlocal stage
         if progress.stage != stage:
             stage = progress.stage

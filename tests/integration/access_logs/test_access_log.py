@@ -407,7 +407,6 @@ def test_lookups_are_rate_limited_per_person(tmp_path: Path) -> None:
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-@pytest.mark.slow
 def test_guide_lists_accesses_with_the_data_tracker_api(tmp_path: Path) -> None:
     needs_tool("curl")
     heading, guide = "Show access logs with the Data Tracker API", "building-an-application.md"
