@@ -19,7 +19,7 @@ import pytest
 from concordat_client import Client, Problem
 from demo.cluster import Cluster, Department
 from faults.load import has_converged, wait_for
-from support.dev_consortium import ADA, DevConsortium, run_dev_consortium
+from support.dev_consortium import DevConsortium, run_dev_consortium
 from support.id_tokens import issuer_json
 from support.requirements import needs_tool
 from support.runbook_commands import code_blocks, page_line, page_section
@@ -379,7 +379,7 @@ def test_emergency_is_declared_confirmed_and_reviewed(
     dev: DevConsortium, terminal: Terminal
 ) -> None:
     commands = page_section("Get access in an emergency", guide="sharing-data.md")
-    sign_in, declare, *confirm, review = commands
+    sign_in, declare, *confirm, look_up, review = commands
     declared, confirmed = code_blocks("Get access in an emergency", "text", guide="sharing-data.md")
     output = terminal.run([sign_in, declare])
     assert_shows(declared, output)
@@ -389,8 +389,8 @@ def test_emergency_is_declared_confirmed_and_reviewed(
 
     with Client(dev.url, dev.token) as client:
         wait_for(lambda: client.get_grant(grant_id)["allows_exchange"], "the confirmation")
-        result = client.exchange(grant_id, purpose="dpv:PublicBenefit", case="F-1", query=ADA)
-        assert list(result) == [{"born": "1990-01-31", "name": "Ada Example"}]
+        rows = terminal.run(look_up)
+        assert "1990-01-31" in rows and "Ada Example" in rows
         terminal.run(review)
         wait_for(lambda: client.get_grant(grant_id)["emergency"]["verdict"], "the review")
         assert client.get_grant(grant_id)["emergency"]["verdict"] == "justified"
