@@ -7,7 +7,6 @@ environment. A run is one `python -m bench --quick --workload NAME`.
 
 import json
 import os
-import re
 import shutil
 import statistics
 import subprocess
@@ -19,6 +18,8 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from bench.__main__ import WORKLOADS
+
 ROOT = Path(__file__).resolve().parents[2]
 CHECKOUTS = ROOT / ".venv" / "bench-commits"
 """Holds each compared commit with its environment, about 700 MB, until `make clean`."""
@@ -29,19 +30,34 @@ Rates = dict[str, float]
 """Operations per second in one run, by the name of the setting."""
 
 
+_LIST_WORKLOADS = """
+import json
+from bench.__main__ import WORKLOADS
+print(json.dumps({function.__name__: name for name, function in WORKLOADS.items()}))
+"""
+"""A program that maps each workload's function to its name, which may differ between versions."""
+
+
 @click.command()
 @click.argument("commit")
-@click.option("--workload", "workloads", multiple=True, default=DEFAULT_WORKLOADS)
+@click.option(
+    "--workload",
+    "workloads",
+    type=click.Choice(sorted(WORKLOADS)),
+    multiple=True,
+    default=DEFAULT_WORKLOADS,
+)
 @click.option("--rounds", type=click.IntRange(1), default=5, help="Runs of each version.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
 def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path | None) -> None:
     """Run the working tree and COMMIT in alternation, and print the ratios of their rates."""
     other = check_out(commit)
+    other_names = json.loads(_run_python(other, "-c", _LIST_WORKLOADS))
     runs: dict[str, dict[str, list[Rates]]] = {}
     for workload in workloads:
         contenders = {"working tree": (ROOT, workload)}
-        if _has_workload(other, workload):
-            contenders[commit] = (other, workload)
+        if other_name := other_names.get(WORKLOADS[workload].__name__):
+            contenders[commit] = (other, other_name)
         else:
             click.echo(f"{commit} has no workload {workload}")
         if workload == "throughput":
@@ -49,6 +65,7 @@ def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path |
                 contenders["etcd"] = (ROOT, "etcd")
             else:
                 click.echo("etcd is not installed: skipped")
+        click.echo(f"workload {workload}")
         runs[workload] = _alternate(contenders, rounds)
         if json_path is not None:
             json_path.write_text(json.dumps(runs, indent=2) + "\n", encoding="utf-8")
@@ -76,10 +93,10 @@ def check_out(commit: str) -> Path:
     return directory
 
 
-def _run_bench(tree: Path, *arguments: str) -> str:
-    """Run the benchmarks of a tree, and return their output. Raises ClickException on failure."""
+def _run_python(tree: Path, *arguments: str) -> str:
+    """Run Python in a tree's environment, and return its output. Raises ClickException."""
     process = subprocess.run(
-        [tree / ".venv" / "bin" / "python", "-m", "bench", *arguments],
+        [tree / ".venv" / "bin" / "python", *arguments],
         cwd=tree,
         env=os.environ | {"PYTHONPATH": "tests:examples"},
         stdout=subprocess.PIPE,
@@ -91,10 +108,6 @@ def _run_bench(tree: Path, *arguments: str) -> str:
     return process.stdout
 
 
-def _has_workload(tree: Path, workload: str) -> bool:
-    return workload in re.split(r"[][|\s]", _run_bench(tree, "--help"))
-
-
 def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[str, list[Rates]]:
     """Run each contender once per round. Every other round reverses their order."""
     runs: dict[str, list[Rates]] = {name: [] for name in contenders}
@@ -102,7 +115,7 @@ def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[
     for number in range(1, rounds + 1):
         for name in order:
             tree, workload = contenders[name]
-            click.echo(f"round {number} of {rounds}: workload {workload}, {name}")
+            click.echo(f"round {number} of {rounds}: {name}")
             runs[name].append(_measure(tree, workload))
         order.reverse()
     return runs
@@ -110,7 +123,7 @@ def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[
 
 def _measure(tree: Path, workload: str) -> Rates:
     with tempfile.NamedTemporaryFile(suffix=".json") as output:
-        _run_bench(tree, "--quick", "--workload", workload, "--json", output.name)
+        _run_python(tree, "-m", "bench", "--quick", "--workload", workload, "--json", output.name)
         results = json.loads(Path(output.name).read_bytes())["results"]
     rates = {result["setting"]: statistics.median(result["rates"]) for result in results}
     if not any(rates.values()):
