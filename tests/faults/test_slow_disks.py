@@ -70,9 +70,7 @@ def test_slow_disks_are_named_and_the_suggested_timeout_helps(tmp_path: Path) ->
         assert "other voters report slow disk syncs" in peers
         assert "probably because of a slow disk" in report
         assert read_events(node, "slow disk sync")[-1]["store"] == "ledger"
-        # On a busy machine, leadership may have moved before the disks became slow.
-        lost_leaders = {line["leader"] for line in read_events(node, "leader lost")}
-        assert lost_leaders and lost_leaders <= TITLES.keys()
+        assert node.folder.name in [line["leader"] for line in read_events(node, "leader lost")]
         assert read_events(node, "election campaign started")
         wait_for(lambda: get_check(node, "disk-latency")["state"] != "failed", "a fast sync")
 
