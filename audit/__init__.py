@@ -9,7 +9,6 @@ The verifiers, which decide what is valid:
     proofs/         builds and verifies self-contained proofs of single statements
     evidence/       detects forks and equivocation, and writes evidence files
     ledger_reader   iterates over a ledger's blocks, records and exchange items
-    notices         the notices of a correction, and who must receive one
     usage_index     builds and recounts a provider's usage index
 
 The code around them, which they never import:

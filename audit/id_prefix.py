@@ -5,7 +5,7 @@ from itertools import islice
 
 from audit.evidence.forks import KeyValueReader
 from contracts.exchanges import EXCHANGE_ID
-from contracts.state import grant_key, proposal_key, record_key_key, subject_request_key
+from contracts.state import grant_key, proposal_key, record_key_key
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.errors import Malformed
@@ -16,7 +16,6 @@ PREFIX_LENGTH_MIN = 8
 KEY_PREFIXES = {
     "grant": store_keys.state_key(grant_key(b"")),
     "proposal": store_keys.state_key(proposal_key(b"")),
-    "request": store_keys.state_key(subject_request_key(b"")),
     "record key": store_keys.state_key(record_key_key(b"")),
     "record": store_keys.record_key(b""),
 }

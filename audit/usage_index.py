@@ -531,7 +531,6 @@ class VerifiableAccessLog(Format, frozen=True):
         provider: str,
         identifiers: Sequence[str],
         published: IndexState | None,
-        dataset: str | None = None,
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> bool:
         """Verify that this is the person's access log in a provider's index.
@@ -539,7 +538,6 @@ class VerifiableAccessLog(Format, frozen=True):
         Args:
             view: The state, of which only the covered grants are read.
             published: The index with this period and cutoff, as recorded on the ledger.
-            dataset: If given, the log may omit the grants on the provider's other datasets.
             check_cancelled: Called before each grant. It stops the work by raising an exception.
 
         Returns:
@@ -574,7 +572,7 @@ class VerifiableAccessLog(Format, frozen=True):
                 if proof is not None:
                     normalized = normalize_identifier(identifier, grant.normalization)
                     proof.check(normalized, key=key, root=root)
-                elif has_expired or dataset not in (None, grant.request.dataset):
+                elif has_expired:
                     continue
                 elif epoch < grant.subjects_epoch:
                     is_whole = False

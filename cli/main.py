@@ -38,10 +38,9 @@ AUDIT_SUMMARIES = {
 @click.group(
     cls=ErrorHandlingGroup,
     sections={
-        "For stewards": ("dataset", "grant", "policy", "emergency", "notice"),
+        "For stewards": ("dataset", "grant", "policy", "emergency"),
         "For application developers": ("exchange", "write"),
-        "For data protection officers": ("subject-request",),
-        "For auditors": ("audit", "inquiry"),
+        "For auditors": ("audit",),
         "For delegates": ("consortium",),
         "For operators (see also concordat-node)": ("node",),
     },
@@ -53,11 +52,8 @@ AUDIT_SUMMARIES = {
             "emergency": "cli.grant:emergency",
             "exchange": "cli.exchange:exchange",
             "grant": "cli.grant:grant",
-            "inquiry": "cli.inquiry:inquiry",
             "node": "cli.node:node",
-            "notice": "cli.notice:notice",
             "policy": "cli.policy:policy",
-            "subject-request": "cli.subject_request:subject_request",
             "write": "cli.write:write",
         }
     ),

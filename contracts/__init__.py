@@ -38,9 +38,7 @@ computes the same result. Start reading at `contracts.state_machine`.
     subjects           subject tags and their keys
     periods            retention periods, and those in which a provider's data was accessed
     usage_index        the index from subject tags to receipts, and its recounts
-    subject_requests   data subjects' requests, their deadlines and outcomes
     consents           data subjects' consents and their withdrawal
     retention          when openings and tags expire, legal holds, and their destruction
-    inquiries          inquiries between departments, and their replies
     admin_events       the admin audit log
 """

@@ -28,12 +28,11 @@ class AdminEvent(Format, frozen=True):
     Attributes:
         act: The event type. `openings-shown` and `queries-shown`: the department's own receipts
             were opened, without or with personal identifiers. `subject-shown`: all accesses to one
-            person's data were listed. `request-shown`: a data subject's request was displayed.
-            `exchanges-shown`: exchanges that it requested were displayed. `node-changed`: the node
-            detected a change of tokens, sources, settings or backups. `signed-in`: a user signed in
-            to the console. Later versions may add types.
-        about: The grant, exchange or request id (empty if there are several), what was changed, or
-            the role of the user who signed in.
+            person's data were listed. `exchanges-shown`: exchanges that it requested were
+            displayed. `node-changed`: the node detected a change of tokens, sources, settings or
+            backups. `signed-in`: a user signed in to the console. Later versions may add types.
+        about: The grant or exchange id (empty if there are several), what was changed, or the role
+            of the user who signed in.
         reason: The justification, without personal data. Empty if none was given.
     """
 

@@ -280,7 +280,7 @@ class Dataset(Format, frozen=True):
 
         The name alone does not suffice, since a service or an external system could deliver any
         data under it. For a table of this name, nodes read no source: they release only the log of
-        a person who has signed in at a portal.
+        a person who has signed in at the portal.
         """
         return (
             self.offer.name == ACCESS_LOG_DATASET

@@ -1,12 +1,14 @@
 """Data subjects' consents and their withdrawal, under random ids that identify nobody.
 
     consent.give ────────────> consent.withdraw
-    (a portal)                 (that portal, or the provider)
+    (the portal)               (the portal, or the provider)
 
 The ledger orders consents and withdrawals, and makes each id single-use. It does not know whose
 consent it is, so contracts cannot match receipts to consents. The provider's nodes do that
-(`node.privacy.consents`), and their release gates call `find_consent_refusal` before each chunk.
+(`node.consent.messages`), and their release gates call `find_consent_refusal` before each chunk.
 `contracts.grants.check_legal_basis` restricts the grants that can rely on consent.
+
+A consent also ends with the registration under which it was given (`contracts.issuers`).
 """
 
 from typing import Annotated, Literal
@@ -25,7 +27,7 @@ from contracts.grants import (
     get_grant,
     needs_consent,
 )
-from contracts.issuers import get_portal_departments
+from contracts.issuers import get_portal, get_registration
 from contracts.refusals import Refusal
 from contracts.state import WITHDRAWALS_LIST, Context, View, consent_key, consents_list, read
 from contracts.vocabularies import TermName
@@ -73,17 +75,19 @@ class ConsentTerms(Format, frozen=True):
 
 
 class ConsentGive(Format, frozen=True):
-    """Body of `consent.give`. The author is a portal.
+    """Body of `consent.give`. The author is the portal.
 
     Attributes:
         terms: Commitment to the `ConsentTerms`.
-        replaces: The person's previous consents to the grant at this portal. They stay replaced
-            even if every copy of this one is lost.
+        registration: The number of the registration of the issuer at which the person signed in.
+        replaces: The person's previous consents to the grant. They stay replaced even if
+            every copy of this one is lost.
     """
 
     consent_id: Hash
     grant_id: Hash
     terms: Hash
+    registration: Natural
     replaces: Annotated[tuple[Hash, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
 
 
@@ -103,6 +107,7 @@ class Consent(Format, frozen=True):
 
     Attributes:
         terms: Commitment to the `ConsentTerms`.
+        registration: The number of the `Registration` with which the consent ends.
         expires_ms: The end of the grant when the consent was given. The consent itself may end
             earlier. That time is not public, because it could be a child's coming of age.
         given: The portal, height and time of `consent.give`.
@@ -115,6 +120,7 @@ class Consent(Format, frozen=True):
     consent_id: Hash
     grant_id: Hash
     terms: Hash
+    registration: Natural
     expires_ms: Natural
     given: GrantEvent
     withdrawn: GrantEvent | None = None
@@ -145,19 +151,33 @@ NO_CONSENTS = ConsentSet()
 _CONSENT: Decoder[Consent] = Decoder(Consent, what="consent", bytes_max=4096)
 
 
+def parse_consent(value: bytes) -> Consent:
+    """Decode a consent's state value. Raises Malformed if it is invalid."""
+    return _CONSENT.decode(value)
+
+
 def get_consent(view: View, consent_id: bytes) -> Consent | None:
     """Return a consent, even a withdrawn one, or None if it does not exist."""
     return read(view, consent_key(consent_id), _CONSENT)
 
 
+def get_deregistered_ms(view: View, consent: Consent) -> int | None:
+    """Return the Unix time at which a consent's portal or issuer was deregistered, or None."""
+    registration = get_registration(view, consent.registration)
+    assert registration is not None, "registrations are never deleted"
+    return registration.ended_ms
+
+
 def find_consent_refusal(view: View, consents: ConsentSet, *, time_ms: int) -> Refusal | None:
-    """Return a refusal if one of an exchange's consents is withdrawn or expired at `time_ms`."""
+    """Return a refusal if one of an exchange's consents is no longer in force at `time_ms`."""
     if consents.ids and time_ms >= consents.valid_until_ms:
         return Refusal("consent-required", "a consent has expired")
     for consent_id in consents.ids:
         consent = get_consent(view, consent_id)
         if consent is None or consent.withdrawn is not None:
             return Refusal("consent-required", "a consent was withdrawn")
+        if get_deregistered_ms(view, consent) is not None:
+            return Refusal("consent-required", "a consent's portal or issuer was deregistered")
     return None
 
 
@@ -175,8 +195,11 @@ def get_consent_grant(view: View, grant_id: bytes, *, time_ms: int) -> Grant | R
 
 def give(context: Context, body: ConsentGive) -> Refusal | None:
     """Record a consent. It has no effect unless the provider has verified the person's sign-in."""
-    if context.department not in get_portal_departments(context.state):
-        return Refusal("not-the-portal", f"{context.department} does not run a portal")
+    portal = get_portal(context.state)
+    if context.department != portal.department:
+        return Refusal("not-the-portal", f"{context.department} does not run the portal")
+    if all(each.registration != body.registration for each in portal.issuers):
+        return Refusal("unknown-issuer", f"registration {body.registration} is not in force")
     if get_consent(context.state, body.consent_id) is not None:
         return Refusal("consent-exists", body.consent_id.hex())
     grant = get_consent_grant(context.state, body.grant_id, time_ms=context.time_ms)
@@ -186,12 +209,14 @@ def give(context: Context, body: ConsentGive) -> Refusal | None:
         earlier = get_consent(context.state, earlier_id)
         if earlier is None or earlier.grant_id != body.grant_id:
             return Refusal("unknown-consent", f"the grant has no consent {earlier_id.hex()}")
-        if earlier.given.department != context.department:
-            return Refusal("not-the-portal", f"{earlier.given.department} recorded that consent")
+        if get_deregistered_ms(context.state, earlier) is not None:
+            continue  # it has already ended
         replaced = msgspec.structs.replace(earlier, is_replaced=True)
         context.state.put_value(consent_key(earlier_id), replaced)
     expires_ms, given = grant.request.valid_until_ms, current_event(context)
-    consent = Consent(body.consent_id, body.grant_id, body.terms, expires_ms, given)
+    consent = Consent(
+        body.consent_id, body.grant_id, body.terms, body.registration, expires_ms, given
+    )
     context.state.put_value(consent_key(body.consent_id), consent)
     for party in sorted({context.department, grant.request.provider}):
         context.state.append(consents_list(party), [body.consent_id])
@@ -207,6 +232,9 @@ def withdraw(context: Context, body: ConsentWithdraw) -> Refusal | None:
     assert grant is not None, "grants are never deleted"
     if context.department not in (consent.given.department, grant.request.provider):
         return Refusal("not-the-portal", f"{consent.given.department} recorded this consent")
+    # A withdrawal also ends the person's other consents, which a former portal must not do.
+    if get_deregistered_ms(context.state, consent) is not None:
+        return Refusal("consent-withdrawn", "it ended when its portal or issuer was deregistered")
     is_first_request = body.reason == "requested" and consent.withdrawal_reason != "requested"
     if consent.withdrawn is not None and not is_first_request:
         return Refusal("consent-withdrawn", f"at height {consent.withdrawn.height}")

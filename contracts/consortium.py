@@ -96,6 +96,12 @@ SETTINGS: dict[str, SettingRule] = {
     "accept-days-open": SettingRule(
         1, 0, 250, "working days allowed to start reviewing a request for open data"
     ),
+    "consent-retention-ms": SettingRule(
+        1_096 * DAY_MS,
+        1_000,
+        100 * 366 * DAY_MS,
+        "how long nodes keep a consent after it has ended",
+    ),
     "decide-days-closed": SettingRule(
         20, 0, 250, "working days allowed to decide a request for closed data"
     ),
@@ -177,15 +183,6 @@ SETTINGS: dict[str, SettingRule] = {
     ),
     "release-window-ms": SettingRule(
         10_000, 100, 600_000, "how long after submitting a receipt a provider may release the data"
-    ),
-    "request-deadline-ms": SettingRule(
-        30 * DAY_MS, 1_000, 92 * DAY_MS, "time allowed to decide a data subject's request"
-    ),
-    "request-retention-ms": SettingRule(
-        1_096 * DAY_MS,
-        1_000,
-        100 * 366 * DAY_MS,
-        "how long nodes keep a data subject's request or consent after it has ended",
     ),
     "retention-period-ms": SettingRule(
         0,

@@ -36,7 +36,7 @@ from contracts.grants import find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.retention import list_earlier_retentions, retention_min_ms
 from contracts.service_rules import find_incompatible_service, find_invalid_service
-from contracts.state import Context, dataset_key, datasets_list
+from contracts.state import Context, dataset_key
 from ledger.codec import check_rules_version, encode
 from ledger.errors import Malformed
 
@@ -59,7 +59,6 @@ def publish(context: Context, body: DatasetOffer) -> Refusal | None:
     if isinstance(derivations, Refusal):
         return derivations
     _put_dataset(context, body, description, version=1, derivations=derivations)
-    context.state.append(datasets_list(context.department), [body.name.encode("ascii")])
     return None
 
 

@@ -258,18 +258,6 @@ EXCHANGE_ID = slice(4, 36)
 _ITEM: Decoder[Item] = Decoder(Item, what="exchange item", bytes_max=4096)
 
 
-class AccessLogScope(Format, frozen=True):
-    """The part of a person's access log that a portal requests.
-
-    Attributes:
-        period: The number of the period (`contracts.periods`).
-        dataset: Limits the log to the grants on one of the provider's datasets. None means all.
-    """
-
-    period: Natural
-    dataset: Identifier | None = None
-
-
 class ExchangeRequest(Format, frozen=True):
     """The request that the consumer's node sends to the provider's node.
 
@@ -288,7 +276,8 @@ class ExchangeRequest(Format, frozen=True):
         id_token: The data subject's ID token (`contracts.issuers`) for the dataset `access-log`,
             otherwise empty.
         application: The requesting application, or None for a steward and for My data.
-        access_log: Required for the dataset `access-log`, otherwise None.
+        access_log_period: For the dataset `access-log`, the number of the requested period
+            (`contracts.periods`). Otherwise None.
     """
 
     version: Literal[1]
@@ -307,7 +296,7 @@ class ExchangeRequest(Format, frozen=True):
     repeatable: bool = False
     id_token: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)] = ""
     application: Identifier | None = None
-    access_log: AccessLogScope | None = None
+    access_log_period: Natural | None = None
 
 
 class SignedRequest(Format, frozen=True):
@@ -482,10 +471,7 @@ def _count_mode(grant: Grant, line: ReceiptLine, *, time_ms: int) -> Grant:
         return msgspec.structs.replace(grant, searches=grant.searches + line.count)
     if line.mode == "export":
         exports = grant.exports + line.count
-        first_ms = grant.first_exported_ms or time_ms
-        return msgspec.structs.replace(
-            grant, exports=exports, exported_ms=time_ms, first_exported_ms=first_ms
-        )
+        return msgspec.structs.replace(grant, exports=exports, exported_ms=time_ms)
     return grant
 
 
@@ -609,7 +595,7 @@ def _check_lines(context: Context, lines: Sequence[ReceiptLine | SummaryLine]) -
 
 BLINDING_BYTES = 32
 
-Role = Literal["request", "response", "case", "actor", "subject", "consent", "question", "write"]
+Role = Literal["request", "response", "case", "actor", "subject", "consent", "write"]
 
 
 def commitment(first_ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes) -> bytes:

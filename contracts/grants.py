@@ -365,7 +365,6 @@ class Grant(Format, frozen=True):
         searches: Number of exchanges in the access mode `search`.
         exports: Number of exchanges in the access mode `export`.
         exported_ms: Block time of the latest export, or 0 if there was none.
-        first_exported_ms: Block time of the first export, or 0 if there was none.
         normalization: Copied from the dataset, so that the grant alone proves a person's tag.
         tag_epochs: The epochs that have not expired, ending with `subjects_epoch`.
         expiry: The latest expiry, or None if nothing has expired.
@@ -402,7 +401,6 @@ class Grant(Format, frozen=True):
     searches: Natural = 0
     exports: Natural = 0
     exported_ms: Natural = 0
-    first_exported_ms: Natural = 0
     normalization: Normalization = ()
     tag_epochs: tuple[TagEpoch, ...] = ()
     expiry: Expiry | None = None
@@ -633,10 +631,7 @@ def find_grant_status_refusal(grant: Grant, *, time_ms: int) -> Refusal | None:
 
 
 def find_grant_usability_refusal(view: View, grant: Grant, *, time_ms: int) -> Refusal | None:
-    """Return a refusal if the grant is unusable at `time_ms`, disregarding its hours.
-
-    Reads only the dataset and the two departments, so that a proof needs no other state.
-    """
+    """Return a refusal if the grant is unusable at `time_ms`, disregarding its hours."""
     short_id = grant.grant_id.hex()[:16]
     return (
         find_grant_status_refusal(grant, time_ms=time_ms)

@@ -1,39 +1,31 @@
-"""Sign-in issuers: the OpenID Connect providers trusted to authenticate data subjects.
+"""The portal, and the OpenID Connect providers (issuers) with which data subjects sign in there.
 
-A governance vote adds, replaces or removes an issuer (`contracts.membership`). Data providers
-fetch its signing keys themselves and verify every ID token, so a department that runs a portal
-cannot impersonate a person.
+A governance vote adds, updates or removes an issuer (`contracts.membership`). Data providers fetch
+its signing keys themselves and verify every ID token, so the portal cannot impersonate a person.
+
+1. At most one department is the portal. It moves together with its only issuer.
+2. Each issuer has a numbered registration, and each consent names the one under which it was given.
+3. A registration ends when people may no longer be able to sign in and withdraw those consents: the
+   issuer is removed or identifies people by another claim, or the portal moves or is retired.
+4. Numbers are never reused. One write therefore ends all of those consents for good.
 """
 
 from collections.abc import Mapping
 from typing import Annotated, Any
 
 from msgspec import Meta
+from msgspec.structs import replace
 
-from contracts.consortium import get_member
+from contracts.consortium import get_member, is_retired
 from contracts.refusals import Refusal
-from contracts.state import ISSUERS, Context, View, read
-from ledger.codec import Decoder, Format, encode
-from ledger.types import Identifier
+from contracts.state import PORTAL, Context, View, read, registration_key
+from ledger.codec import Decoder, Format
+from ledger.types import Identifier, Natural
 
 ISSUERS_MAX = 16
 """Maximum number of issuers."""
 
-PORTALS_MAX = 16
-"""Maximum number of portals per issuer."""
-
 Claim = Annotated[str, Meta(max_length=100)]
-
-
-class Portal(Format, frozen=True):
-    """A department that runs a portal where data subjects can view their access log.
-
-    Attributes:
-        client_id: The portal's OAuth client id, which its ID tokens have as `aud`.
-    """
-
-    department: Identifier
-    client_id: Annotated[str, Meta(min_length=1, max_length=200)]
 
 
 class Issuer(Format, frozen=True):
@@ -49,105 +41,142 @@ class Issuer(Format, frozen=True):
             the issuer does not support representatives.
         represented_until_claim: The claim that contains the end of the representation, in the
             format of `exp`.
-        portals: One per department, sorted by department, each with its own client id.
+        client_id: The portal's OAuth client id, which its ID tokens have as `aud`.
     """
 
     url: Annotated[str, Meta(min_length=9, max_length=200, pattern=r"\Ahttps://[!-~]+\Z")]
     person_claim: Annotated[str, Meta(min_length=1, max_length=100)]
     represented_claim: Claim
     represented_until_claim: Claim
-    portals: Annotated[tuple[Portal, ...], Meta(min_length=1, max_length=PORTALS_MAX)]
+    client_id: Annotated[str, Meta(min_length=1, max_length=200)]
+
+    def keeps_identities_of(self, previous: "Issuer") -> bool:
+        """Return True if a token's claims name the same people as before this update."""
+        return replace(self, client_id=previous.client_id) == previous
 
 
-_ISSUERS: Decoder[tuple[Issuer, ...]] = Decoder(
-    tuple[Issuer, ...], what="sign-in issuers", bytes_max=256 * 1024
-)
+class RegisteredIssuer(Format, frozen=True):
+    """A trusted issuer.
+
+    Attributes:
+        registration: The number of its current `Registration`.
+    """
+
+    issuer: Issuer
+    registration: Natural
+
+
+class Portal(Format, frozen=True):
+    """The department at which data subjects sign in, and its issuers.
+
+    Attributes:
+        department: None while there is no issuer.
+        issuers: Sorted by URL.
+        registration_count: Number of registrations so far. They are numbered from 1.
+    """
+
+    department: Identifier | None
+    issuers: Annotated[tuple[RegisteredIssuer, ...], Meta(max_length=ISSUERS_MAX)]
+    registration_count: Natural
+
+    def find_issuer(self, url: str) -> RegisteredIssuer | None:
+        """Return the trusted issuer with a URL, or None."""
+        return next((each for each in self.issuers if each.issuer.url == url), None)
+
+
+class Registration(Format, frozen=True):
+    """A period in which one issuer signs people in at one portal under the same identifiers.
+
+    Attributes:
+        ended_ms: The time of the block that ended it, or None.
+    """
+
+    ended_ms: Natural | None
+
+
+_PORTAL: Decoder[Portal] = Decoder(Portal, what="portal", bytes_max=64 * 1024)
+_REGISTRATION: Decoder[Registration] = Decoder(Registration, what="registration", bytes_max=64)
+
+
+def get_portal(view: View) -> Portal:
+    """Return the portal. Its department is None if the consortium has none."""
+    return read(view, PORTAL, _PORTAL) or Portal(None, (), 0)
 
 
 def get_issuers(view: View) -> tuple[Issuer, ...]:
     """Return the trusted issuers, sorted by URL."""
-    return read(view, ISSUERS, _ISSUERS) or ()
+    return tuple(each.issuer for each in get_portal(view).issuers)
 
 
-def get_portal_departments(view: View) -> frozenset[str]:
-    """Return the departments that have a portal registered with a trusted issuer."""
-    return frozenset(portal.department for issuer in get_issuers(view) for portal in issuer.portals)
+def get_registration(view: View, number: int) -> Registration | None:
+    """Return a registration, even one that has ended, or None if it does not exist."""
+    return read(view, registration_key(number), _REGISTRATION)
 
 
-def get_portal_client_ids(view: View, department: str) -> dict[str, str]:
-    """Return the client ids of a department's portal, by the URL of each trusted issuer."""
-    return {
-        issuer.url: portal.client_id
-        for issuer in get_issuers(view)
-        for portal in issuer.portals
-        if portal.department == department
-    }
-
-
-def add_issuer(context: Context, issuer: Issuer) -> Refusal | None:
-    """Add an issuer, replacing any existing one with the same URL."""
-    problem = _find_issuer_error(issuer)
-    if problem is not None:
-        return Refusal("invalid-issuer", problem)
-    for entry in issuer.portals:
-        if get_member(context.state, entry.department) is None:
-            return Refusal("unknown-department", entry.department)
-    current = get_issuers(context.state)
-    if issuer in current:
-        return Refusal("nothing-to-change", f"{issuer.url} is already registered like this")
-    others = [entry for entry in current if entry.url != issuer.url]
+def add_issuer(context: Context, department: str, issuer: Issuer) -> Refusal | None:
+    """Add an issuer or update the one with its URL, and make `department` the portal."""
+    if bool(issuer.represented_claim) != bool(issuer.represented_until_claim):
+        detail = "represented_claim and represented_until_claim must be given together"
+        return Refusal("invalid-issuer", detail)
+    if get_member(context.state, department) is None:
+        return Refusal("unknown-department", department)
+    if is_retired(context.state, department):
+        return Refusal("department-retired", department)
+    portal = get_portal(context.state)
+    is_same_portal = department == portal.department
+    previous = portal.find_issuer(issuer.url)
+    others = [each for each in portal.issuers if each != previous]
+    if others and not is_same_portal:
+        return Refusal("portal-exists", f"{portal.department} is the portal")
     if len(others) >= ISSUERS_MAX:
         return Refusal("limit-reached", f"there are already {ISSUERS_MAX} issuers")
-    _put_issuers(context, [*others, issuer])
+
+    count = portal.registration_count
+    if previous is not None and is_same_portal and issuer.keeps_identities_of(previous.issuer):
+        if issuer == previous.issuer:
+            return Refusal("nothing-to-change", f"{issuer.url} is already registered like this")
+        registered = replace(previous, issuer=issuer)
+    else:
+        if previous is not None:
+            _end_registration(context, previous)
+        count += 1
+        context.state.put_value(registration_key(count), Registration(ended_ms=None))
+        registered = RegisteredIssuer(issuer, registration=count)
+    issuers = sorted([*others, registered], key=lambda each: each.issuer.url)
+    context.state.put_value(PORTAL, Portal(department, tuple(issuers), count))
     return None
 
 
 def remove_issuer(context: Context, url: str) -> Refusal | None:
-    """Remove an issuer. Its ID tokens are rejected from now on."""
-    current = get_issuers(context.state)
-    remaining = [issuer for issuer in current if issuer.url != url]
-    if len(remaining) == len(current):
+    """Remove an issuer. Its ID tokens are rejected from now on, and its consents end."""
+    portal = get_portal(context.state)
+    removed = portal.find_issuer(url)
+    if removed is None:
         return Refusal("unknown-issuer", url)
-    _put_issuers(context, remaining)
+    _end_registration(context, removed)
+    remaining = tuple(each for each in portal.issuers if each != removed)
+    department = portal.department if remaining else None
+    context.state.put_value(PORTAL, replace(portal, department=department, issuers=remaining))
     return None
 
 
-def _put_issuers(context: Context, trusted: list[Issuer]) -> None:
-    context.state.put(ISSUERS, encode(tuple(sorted(trusted, key=lambda issuer: issuer.url))))
+def remove_portal(context: Context) -> None:
+    """Remove the portal with all its issuers, which ends every consent."""
+    for issuer in get_issuers(context.state):
+        remove_issuer(context, issuer.url)
 
 
-def _find_issuer_error(issuer: Issuer) -> str | None:
-    names = [entry.department for entry in issuer.portals]
-    if names != sorted(set(names)):
-        return "the portals must be sorted by department, with one per department"
-    if len({entry.client_id for entry in issuer.portals}) < len(issuer.portals):
-        return "two portals have the same client id, so each could use the other's ID tokens"
-    if bool(issuer.represented_claim) != bool(issuer.represented_until_claim):
-        return "represented_claim and represented_until_claim must be given together"
-    return None
+def _end_registration(context: Context, registered: RegisteredIssuer) -> None:
+    ended = Registration(ended_ms=context.time_ms)
+    context.state.put_value(registration_key(registered.registration), ended)
 
 
 def issuer_from_json(values: Mapping[str, Any]) -> Issuer:
-    """Build an issuer from its JSON form."""
-    portals = [Portal(entry["department"], entry["client_id"]) for entry in values["portals"]]
+    """Build an issuer from its JSON form, with the defaults of the HTTP API."""
     return Issuer(
         values["url"],
-        values["person_claim"],
-        values["represented_claim"],
-        values["represented_until_claim"],
-        tuple(sorted(portals, key=lambda entry: entry.department)),
+        values.get("person_claim", "sub"),
+        values.get("represented_claim", ""),
+        values.get("represented_until_claim", ""),
+        values["client_id"],
     )
-
-
-def issuer_to_json(issuer: Issuer) -> dict[str, Any]:
-    """Convert an issuer to its JSON form. The inverse of `issuer_from_json`."""
-    return {
-        "url": issuer.url,
-        "person_claim": issuer.person_claim,
-        "represented_claim": issuer.represented_claim,
-        "represented_until_claim": issuer.represented_until_claim,
-        "portals": [
-            {"department": entry.department, "client_id": entry.client_id}
-            for entry in issuer.portals
-        ],
-    }

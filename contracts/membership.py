@@ -12,7 +12,7 @@ Every action preserves these invariants:
    greater than `byzantine-voters`. The target does not change during a joint configuration.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -96,7 +96,7 @@ class ResumeDepartment(Format, frozen=True, tag=3):
 
 
 class RetireDepartment(Format, frozen=True, tag=4):
-    """Action that permanently removes a department and its nodes."""
+    """Action that permanently removes a department, its nodes and, if it runs it, the portal."""
 
     department: Identifier
 
@@ -185,13 +185,18 @@ class UpgradeRules(Format, frozen=True, tag=12):
 
 
 class AddIssuer(Format, frozen=True, tag=13):
-    """Action that adds a sign-in issuer, or replaces its claims and portals."""
+    """Action that adds a sign-in issuer, or updates the one with the same URL.
 
+    Attributes:
+        portal: The portal's department. It can change only if there is no other issuer.
+    """
+
+    portal: Identifier
     issuer: Issuer
 
 
 class RemoveIssuer(Format, frozen=True, tag=14):
-    """Action that removes a sign-in issuer."""
+    """Action that removes a sign-in issuer, and ends the consents given through it."""
 
     url: Annotated[str, Meta(max_length=200)]
 
@@ -286,6 +291,29 @@ def _parse_field(name: str, value: Any) -> Any:
     return bytes.fromhex(value) if name in ("node_id", "key", "document") else value
 
 
+def list_deregistered_issuers(
+    action: Action, *, portal: str | None, trusted: Sequence[Issuer]
+) -> list[str]:
+    """Return the URLs of the issuers whose consents an action would end, to warn the voters.
+
+    Args:
+        portal: The department that is the portal now.
+        trusted: Its issuers.
+    """
+
+    def is_deregistered(issuer: Issuer) -> bool:
+        match action:
+            case RetireDepartment():
+                return action.department == portal
+            case RemoveIssuer():
+                return action.url == issuer.url
+            case AddIssuer() if action.issuer.url == issuer.url:
+                return action.portal != portal or not action.issuer.keeps_identities_of(issuer)
+        return False
+
+    return [issuer.url for issuer in trusted if is_deregistered(issuer)]
+
+
 def execute_action(context: Context, action: Action) -> Refusal | None:
     """Apply an action to the state, or return a refusal if it is not currently possible."""
     match action:
@@ -315,7 +343,7 @@ def execute_action(context: Context, action: Action) -> Refusal | None:
             handler = cancel_rules_upgrade if action.cancel else schedule_rules_upgrade
             return handler(context, action.number)
         case AddIssuer():
-            return issuers.add_issuer(context, action.issuer)
+            return issuers.add_issuer(context, action.portal, action.issuer)
         case RemoveIssuer():
             return issuers.remove_issuer(context, action.url)
         case RemoveCoApprover(publisher, name, department):
@@ -380,6 +408,8 @@ def _retire_department(context: Context, name: str) -> Refusal | None:
         return refusal
     for node_id in current.nodes:
         _mark_node_retired(context, node_id)
+    if issuers.get_portal(context.state).department == name:
+        issuers.remove_portal(context)
     updated = _get_unretired_member(context, name)
     assert isinstance(updated, Member)
     changed = msgspec.structs.replace(updated, status="retired", changed_height=context.height)

@@ -204,11 +204,14 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "invalid-issuer": Explanation(
         "The description of the sign-in issuer is inconsistent.",
-        "List each department once, with its own client id, and give both or neither of the "
-        "claims for representatives.",
+        "Give both or neither of the claims for representatives.",
+    ),
+    "portal-exists": Explanation(
+        "A consortium has one portal, and another department runs it with other issuers.",
+        "Name that department. To move the portal, remove its other issuers first.",
     ),
     "unknown-issuer": Explanation(
-        "No trusted sign-in issuer has this URL.",
+        "No trusted sign-in issuer has this URL or registration.",
         "Compare it with `issuers` in GET /v1/consortium.",
     ),
     "unknown-dataset": Explanation(
@@ -271,11 +274,12 @@ REFUSALS: dict[str, Explanation] = {
         "There is no such consent.", "List the person's consents, and use one of their ids."
     ),
     "consent-withdrawn": Explanation(
-        "The consent was already withdrawn.", "To consent again, start with new terms."
+        "The consent was already withdrawn, or its portal or issuer was deregistered.",
+        "To consent again, start with new terms.",
     ),
     "not-the-portal": Explanation(
-        "Only a portal records a consent, and only that portal or the provider withdraws it.",
-        "Use the portal at which the person signed in.",
+        "Only the portal records a consent, and only that portal or the provider withdraws it.",
+        "Use the department that is the `portal` in GET /v1/consortium.",
     ),
     "invalid-applications": Explanation(
         "The applications of a grant are not sorted, or one is listed twice.",
@@ -367,33 +371,6 @@ REFUSALS: dict[str, Explanation] = {
     "review-missing": Explanation(
         "An emergency was not reviewed in time.",
         "Ask any other department to review it: `concordat emergency review`.",
-    ),
-    "unknown-inquiry": Explanation(
-        "There is no such inquiry.", "Check the inquiry's id: `GET /v1/inquiries` lists them."
-    ),
-    "not-the-addressee": Explanation(
-        "The inquiry or request is addressed to a different department.",
-        "Leave the reply to that department.",
-    ),
-    "already-replied": Explanation(
-        "The inquiry already has a reply.", "Open a new inquiry to follow up."
-    ),
-    "addressee-retired": Explanation(
-        "The department has left the consortium, and no longer receives requests through it.",
-        "Write to the department or its legal successor directly.",
-    ),
-    "unknown-subject-request": Explanation(
-        "There is no such request.", "Check the request's id: `concordat subject-request list`."
-    ),
-    "duplicate-subject-request": Explanation(
-        "The request is already on the ledger.", "Wait for the decision on it."
-    ),
-    "subject-request-decided": Explanation(
-        "The request has already been decided.", "Read the decision. To follow up, open a new one."
-    ),
-    "notices-not-due": Explanation(
-        "The notices of this request cannot be recorded now.",
-        "Record them once, after fulfilling the request and publishing the next usage index.",
     ),
     "invalid-write": Explanation(
         "The write's operation, node or status does not match the service, the provider or the "
@@ -525,7 +502,7 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "consent-required": Explanation(
         "A person whom the request names has not consented to the grant's current fields and "
-        "purpose, or her consent was withdrawn or has expired.",
+        "purpose, or her consent was withdrawn or has ended.",
         "Send the person to `consent_url`, then send a new request.",
     ),
     "delivered-externally": Explanation(

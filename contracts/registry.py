@@ -19,12 +19,10 @@ from contracts import (
     governance,
     grant_lifecycle,
     grants,
-    inquiries,
     keys,
     policies,
     retention,
     shared_documents,
-    subject_requests,
     subjects,
     usage_index,
     writes,
@@ -132,19 +130,6 @@ CONTRACTS: Mapping[str, Contract] = {
     "emergency.start": _contract(emergencies.EmergencyStart, emergencies.start),
     "emergency.confirm": _contract(emergencies.EmergencyConfirm, emergencies.confirm),
     "emergency.review": _contract(emergencies.EmergencyReview, emergencies.review),
-    "inquiry.open": _contract(inquiries.InquiryOpen, inquiries.open_inquiry),
-    "inquiry.reply": _contract(
-        inquiries.InquiryReply, inquiries.reply_to_inquiry, while_suspended=True
-    ),
-    "subject-request.open": _contract(
-        subject_requests.SubjectRequestOpen, subject_requests.open_request, while_suspended=True
-    ),
-    "subject-request.decide": _contract(
-        subject_requests.SubjectRequestDecide, subject_requests.decide_request, while_suspended=True
-    ),
-    "subject-request.notify": _contract(
-        subject_requests.SubjectRequestNotify, subject_requests.record_notices, while_suspended=True
-    ),
     "subjects.key": _contract(subjects.SubjectsKey, subjects.begin_epoch),
     "subjects.index": _contract(
         usage_index.SubjectsIndex, usage_index.publish, while_suspended=True

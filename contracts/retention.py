@@ -92,9 +92,9 @@ def retention_min_ms(view: View) -> int:
     return RETENTION_INTERVALS_MIN * get_setting(view, "index-interval-ms")
 
 
-def get_document_retention_ms(view: View) -> int:
-    """Return the time from the end of a request or consent until its destruction is due."""
-    return get_setting(view, "request-retention-ms") + get_margin_ms(view)
+def get_consent_retention_ms(view: View) -> int:
+    """Return the time from the end of a consent until its destruction is due."""
+    return get_setting(view, "consent-retention-ms") + get_margin_ms(view)
 
 
 def list_earlier_retentions(

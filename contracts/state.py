@@ -16,7 +16,8 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `roster/nodes`                                  | ids of the active nodes, sorted         |
 | `roster/departing`                              | ids of retired nodes, oldest first      |
 | `roster/target`                                 | ids of the target voters, sorted        |
-| `roster/issuers`                                | trusted Issuers, sorted by URL          |
+| `roster/portal`                                 | Portal, once an issuer was added        |
+| `registration/` number, 8 bytes                 | Registration                            |
 | `rules/next`                                    | ScheduledUpgrade, once an upgrade is scheduled |
 | `proposal/` proposal id                         | Proposal                                |
 | `open/` name                                    | ids of its proposals that may be open   |
@@ -36,21 +37,15 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `in-force/vocabulary`                           | Terms, once a vocabulary is adopted     |
 | `candidate/` kind `/` department                | CandidateDocument                       |
 | `emergencies/` consumer                         | UnreviewedEmergencies                   |
-| `question/` inquiry id                          | InquiryState                            |
-| `subject-request/` request id                   | SubjectRequestState                     |
 | `write/` consumer `/` write id                  | WriteState                              |
 | `write-count/` grant id                         | number of write requests, 8 bytes       |
 | `list/proposals`                                | ListHead of proposal ids                |
-| `list/datasets/` publisher                      | ListHead of names                       |
 | `list/grants/` publisher `/` dataset            | ListHead of grant ids                   |
 | `list/held/` consumer `/` publisher `/` dataset | ListHead of grant ids                   |
 | `list/emergencies`                              | ListHead of grant ids                   |
 | `list/withdrawals`                              | ListHead of withdrawn consents' ids     |
 | `list/providers`                                | ListHead of providers that had a period |
 | `list/period/` provider `/` period, 8 bytes     | ListHead of the grants used in it       |
-| `list/questions`                                | ListHead of inquiry ids                 |
-| `list/questions/` department                    | ListHead of the inquiries it opened     |
-| `list/subject-requests/` department             | ListHead of requests from or to it      |
 | `list/consents/` department                     | ListHead of consents given at or to it  |
 
 The heads of the lists `list/receipts/` and `list/acts/`, each followed by a grant id, are embedded
@@ -80,7 +75,7 @@ ACTIVE_DEPARTMENTS = b"roster/departments"
 NODES = b"roster/nodes"
 DEPARTING_NODES = b"roster/departing"
 TARGET_VOTERS = b"roster/target"
-ISSUERS = b"roster/issuers"
+PORTAL = b"roster/portal"
 PROPOSALS_LIST = b"list/proposals"
 PROVIDERS_LIST = b"list/providers"
 WITHDRAWALS_LIST = b"list/withdrawals"
@@ -355,6 +350,11 @@ def grant_key(grant_id: bytes) -> bytes:
     return b"grant/" + grant_id
 
 
+def registration_key(number: int) -> bytes:
+    """Return the key of an issuer's registration."""
+    return b"registration/" + number.to_bytes(8, "big")
+
+
 def consent_key(consent_id: bytes) -> bytes:
     """Return the key of a consent."""
     return b"consent/" + consent_id
@@ -430,21 +430,6 @@ def write_count_key(grant_id: bytes) -> bytes:
     return b"write-count/" + grant_id
 
 
-def inquiry_key(inquiry_id: bytes) -> bytes:
-    """Return the key of an inquiry."""
-    return b"question/" + inquiry_id
-
-
-def subject_request_key(request_id: bytes) -> bytes:
-    """Return the key of a data subject's request."""
-    return b"subject-request/" + request_id
-
-
-def datasets_list(publisher: str) -> bytes:
-    """Return the key of the list of a department's datasets."""
-    return f"list/datasets/{publisher}".encode()
-
-
 def grants_list(publisher: str, name: str) -> bytes:
     """Return the key of the list of all grants on a dataset, of any status."""
     return f"list/grants/{publisher}/{name}".encode()
@@ -468,21 +453,6 @@ def grant_events_list(grant_id: bytes) -> bytes:
 def emergencies_list() -> bytes:
     """Return the key of the list of all emergency grants."""
     return b"list/emergencies"
-
-
-def inquiries_list() -> bytes:
-    """Return the key of the list of all inquiries."""
-    return b"list/questions"
-
-
-def opened_inquiries_list(department: str) -> bytes:
-    """Return the key of the list of inquiries that a department opened."""
-    return f"list/questions/{department}".encode()
-
-
-def subject_requests_list(department: str) -> bytes:
-    """Return the key of the list of subject requests that a department opened or must decide."""
-    return f"list/subject-requests/{department}".encode()
 
 
 def consents_list(department: str) -> bytes:

@@ -281,8 +281,8 @@ def get_recounters(
 ) -> Sequence[str]:
     """Return the departments eligible to recount a provider's index, in order of assignment.
 
-    They are active, have a node, and have no signer in common with the provider. Portal operators
-    come last: they have seen people's tags, so they could tell whom a receipt is about.
+    They are active, have a node, and have no signer in common with the provider. Those who run or
+    ran the portal come last: they have seen people's tags, and could tell whom a receipt is about.
 
     Args:
         block_hash: Hash of the block after that of the draw. It seeds the order, so that the

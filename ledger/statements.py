@@ -12,7 +12,6 @@ purpose or ledger is not valid for another:
 |                       |                              | ‖ SHA-256(entry)                          |
 | `term`                | voter, proposal key          | the term that may begin                   |
 | `exchange-request`    | consumer, record key         | exchange request                          |
-| `notice-confirmation` | recipient, record key        | notice id ‖ time of the confirmation      |
 | `genesis`             | founder, record key          | none: the ledger id is the genesis hash   |
 | `enrolment`           | every key in the enrolment   | enrolment; a founder's ledger id is zero  |
 | `record-key`          | the new record key           | the key ‖ the department's short name     |
@@ -89,11 +88,6 @@ def term_statement(ledger_id: bytes, term: int) -> bytes:
 def exchange_request_statement(ledger_id: bytes, request: bytes) -> bytes:
     """Return the bytes that a consumer's node signs to request data from a provider's node."""
     return _preimage("exchange-request", ledger_id, request)
-
-
-def notice_confirmation_statement(ledger_id: bytes, notice_id: bytes, confirmed_ms: int) -> bytes:
-    """Return the bytes that a recipient signs to confirm a notice of a correction."""
-    return _preimage("notice-confirmation", ledger_id, notice_id + confirmed_ms.to_bytes(8, "big"))
 
 
 def genesis_statement(ledger_id: bytes) -> bytes:

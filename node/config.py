@@ -8,7 +8,7 @@ import ipaddress
 import os
 import re
 import tomllib
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import MISSING, dataclass, field, fields, replace
 from operator import attrgetter
 from pathlib import Path
@@ -206,7 +206,7 @@ class ConsoleSection:
         "", "private file or `env:NAME` with the client secret of /my-data"
     )
     my_data_issuer: str = _setting(
-        "", "URL of the issuer that this secret is for; empty: the portal's only issuer"
+        "", "URL of the issuer of /my-data, the only one to get that secret; required at the portal"
     )
     return_origins: str = _setting(
         "",
@@ -229,12 +229,6 @@ class ConsoleSection:
         """The sub-path of `public_url`, such as "/housing", or "" if it has none."""
         return urlsplit(self.base_url).path
 
-    def is_my_data_secret_for(self, issuer: str, issuers: Collection[str]) -> bool:
-        """Return True if `issuer`, one of the portal's `issuers`, may be sent its client secret."""
-        if self.my_data_issuer:
-            return issuer == self.my_data_issuer
-        return len(issuers) == 1
-
 
 @dataclass(frozen=True, slots=True)
 class MailSection:
@@ -248,7 +242,6 @@ class MailSection:
     stewards: str = _setting(
         "", "comma-separated addresses of the stewards, who decide on requests"
     )
-    dpos: str = _setting("", "comma-separated addresses of the data protection officers")
     delegates: str = _setting(
         "", "comma-separated addresses of the delegates, who vote on proposals"
     )
@@ -606,6 +599,11 @@ def _check_console(path: Path, config: Config) -> None:
         raise ConfigInvalid(
             f"{path}: console.issuer requires console.client_id and console.public_url"
         )
+    if console.my_data_secret_file and not console.my_data_issuer:
+        raise ConfigInvalid(
+            f"{path}: console.my_data_secret_file requires console.my_data_issuer, the URL of the "
+            "issuer that the secret is for"
+        )
     for origin in console.return_origin_list:
         if not re.fullmatch(r"https?://[\w.:\[\]-]+", origin, re.ASCII):
             raise ConfigInvalid(
@@ -637,15 +635,14 @@ def split_email_addresses(value: str) -> tuple[str, ...]:
 def _check_mail(path: Path, config: Config) -> None:
     mail = config.mail
     parse_address(f"{path}: mail.server", mail.server)
-    for name in ("sender", "stewards", "dpos", "delegates"):
+    for name in ("sender", "stewards", "delegates"):
         for address in split_email_addresses(getattr(mail, name)):
             if not (address.isascii() and _MAIL_ADDRESS.fullmatch(address)):
                 raise ConfigInvalid(f"{path}: mail.{name}: {address!r} is not an email address")
-    has_recipients = mail.stewards or mail.dpos or mail.delegates
+    has_recipients = mail.stewards or mail.delegates
     if len(split_email_addresses(mail.sender)) != 1 or not has_recipients:
         raise ConfigInvalid(
-            f"{path}: mail.server requires one mail.sender, and mail.stewards, mail.dpos or "
-            "mail.delegates"
+            f"{path}: mail.server requires one mail.sender, and mail.stewards or mail.delegates"
         )
     if bool(mail.user) != bool(mail.password_file):
         raise ConfigInvalid(f"{path}: mail.user and mail.password_file must be set together")

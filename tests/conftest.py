@@ -9,7 +9,6 @@ from collections.abc import Generator
 from pathlib import Path
 
 import pytest
-from demo import cluster
 from hypothesis import HealthCheck, settings
 
 PROJECT = Path(__file__).resolve().parent.parent
@@ -47,9 +46,10 @@ def pytest_configure() -> None:
 
     Otherwise one worker could take a port that another has picked for a node it has yet to start.
     """
+    from support.ports import partition_ports  # only after `register_assert_rewrite`
+
     worker_index = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    ports_per_worker = len(cluster.PORTS) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    cluster.PORTS = cluster.PORTS[worker_index * ports_per_worker :][:ports_per_worker]
+    partition_ports(worker_index, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
 
 
 def pytest_collection_finish() -> None:

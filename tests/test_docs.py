@@ -383,7 +383,7 @@ def test_package_diagram_matches_the_import_contract() -> None:
     contracts = {each["name"]: each for each in project["tool"]["importlinter"]["contracts"]}
     node_box = section(read("internals/architecture.md"), "Packages").partition("\n└")[0]
     rows = re.findall(r"^│.*", node_box, re.M)
-    drawn = [" | ".join(re.findall(r"([a-z]+)(?:/|\.py)", row)) for row in rows]
+    drawn = [" | ".join(re.findall(r"([a-z_]+)(?:/|\.py)", row)) for row in rows]
     assert drawn == contracts["layers of node"]["layers"]
 
 

@@ -118,6 +118,24 @@ def test_banned_calls_are_absent() -> None:
     assert violations == []
 
 
+def test_blocking_work_outside_the_http_layer_uses_in_thread() -> None:
+    """The alternatives abandon their thread on cancellation; see `node.system.threads`."""
+    http_layer = ("node/http/", "node/console/", "node/server/http_server.py")
+    exempt = (
+        *http_layer,
+        "node/system/threads.py",
+        "node/runtime/signature_pool.py",  # uses callbacks, so it has no caller to cancel
+        "node/sources/base.py",  # a source that hangs must not delay the shutdown
+    )
+    alternatives = re.compile(r"\b(to_thread|run_sync|run_in_executor|run_in_threadpool)\b")
+    violations = [
+        relative(path)
+        for path in source_files("node")
+        if not relative(path).startswith(exempt) and alternatives.search(path.read_text("utf-8"))
+    ]
+    assert violations == []
+
+
 def test_cores_never_iterate_over_unsorted_sets() -> None:
     violations = []
     for path in source_files(*CORES):
@@ -214,6 +232,38 @@ def test_no_module_imports_a_test_module() -> None:
             for name in test_modules.intersection(re.findall(r"\w+", statement)):
                 violations.append(f"{relative(path)} imports {name}: use a module in tests/support")
     assert violations == []
+
+
+def find_importers(paths: list[Path], packages: set[str]) -> set[str]:
+    """Return the files that import from any of these top-level packages."""
+    importers = set()
+    for path in paths:
+        for statement in IMPORT_STATEMENT.findall(path.read_text(encoding="utf-8")):
+            _keyword, *names = re.findall(r"\w+", statement)
+            if names and names[0] in packages:
+                importers.add(relative(path))
+    return importers
+
+
+DEMO_IMPORTERS = {
+    "tests/integration/getting_started/test_demo.py",
+    "tests/support/cluster.py",
+    "tests/support/demo_scenes.py",
+    "tests/support/ports.py",
+    "tests/unit/examples/demo/test_cluster.py",
+    "tests/unit/examples/demo/test_sources.py",
+}
+"""The demo's own tests, and the modules through which all other tests use its code."""
+
+
+def test_tests_use_the_demo_only_through_support_modules() -> None:
+    importers = find_importers(source_files("tests", "docs/generate", "scripts"), {"demo"})
+    assert importers == DEMO_IMPORTERS, "use support.cluster, support.ports or support.demo_scenes"
+
+
+def test_examples_do_not_import_test_code() -> None:
+    packages = {path.parent.name for path in (ROOT / "tests").glob("*/__init__.py")}
+    assert find_importers(source_files("examples"), {"tests", *packages}) == set()
 
 
 def test_annotations_with_duckdb_classes_are_not_evaluated() -> None:

@@ -131,6 +131,6 @@ def _describe_alert(alert: Alert, day: int) -> MonitorFinding:
         (alert.responsible,),
         f"{RULES[alert.topic].condition} Observed for {names.dataset or 'unknown grants'}: "
         f"{alert.number} {comparison}.",
-        "Ask the department to explain: `concordat inquiry open`.",
+        "Ask the department to explain, then acknowledge this finding.",
         {"grant_id": names.grant_id} if names.grant_id else {},
     )

@@ -8,10 +8,7 @@
     access_log       verifies a person's access log
     bundle           verifies an evidence bundle, the full account of one exchange
     consent          verifies a consent and its withdrawal
-    notices          verifies that the notices of a correction omit no recipient
     omission         verifies that a usage index omits an exchange
-    subject_request  verifies the deadline and outcome of a data subject's request
-    timelines        verifies that a grant's timeline is complete
 
 The chain of trust starts at the genesis, and every link is in the file:
 

@@ -45,24 +45,12 @@ def describe_access_log(statement: AccessLogStatement, certified: CertifiedView)
     Raises:
         LedgerError: A log is malformed or incomplete, or does not match its index.
     """
-    _, facts = verify_access_log(statement, certified)
-    return tuple(_to_sentences(facts)), facts
-
-
-def verify_access_log(
-    statement: AccessLogStatement, certified: CertifiedView, dataset: str | None = None
-) -> tuple[Logs, _Facts]:
-    """Verify a statement, and return its logs and facts. Raises LedgerError.
-
-    Args:
-        dataset: If given, the logs may omit the grants on other datasets.
-    """
     logs = _verify_state(statement, certified)
     identifiers = next((log.identifiers for log in logs.values()), ())
     is_log_whole = {}
     for (provider, number), log in logs.items():
         index = get_index(certified, provider, number, log.until_ms)
-        is_log_whole[provider, number] = log.check(certified, provider, identifiers, index, dataset)
+        is_log_whole[provider, number] = log.check(certified, provider, identifiers, index)
     names = (entry.provider for entry in statement.providers)
     periods = AccessLogPeriods(certified, names, certified.header.time_ms)
     covered = [each for each in periods.summarize() if statement.period in (None, each.number)]
@@ -84,7 +72,7 @@ def verify_access_log(
         for each in providers
     )
     is_confirmed = all(each["is_newest"] and each["confirmed"] for each in providers)
-    return logs, {
+    facts: _Facts = {
         "identifiers": list(identifiers),
         "period": covered[0].number if len(covered) == 1 else statement.period,
         "periods": [each._asdict() for each in periods.summarize()],
@@ -96,6 +84,7 @@ def verify_access_log(
         "is_whole": is_whole,
         "is_complete": bool(providers) and is_whole and is_confirmed,
     }
+    return tuple(_to_sentences(facts)), facts
 
 
 def _verify_state(statement: AccessLogStatement, certified: CertifiedView) -> Logs:

@@ -1,6 +1,6 @@
 """Derives the periods of an access log from the ledger's state. Performs no I/O.
 
-Portals and verifiers use the same rules, so a page that leaves out a period contradicts its proof.
+The portal and verifiers use the same rules, so a page that omits a period contradicts its proof.
 A period that only deferred grants have used is treated as unused until a deferral ends.
 """
 

@@ -15,33 +15,23 @@ import msgspec
 
 from audit.evidence.forks import KeyValueReader, compute_roots
 from audit.ledger_reader import read_item, read_items_by_line
-from audit.notices import NoticeOpening, NoticeReport
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
-    AbsenceStatement,
     AccessLogStatement,
     AnchorPart,
     BlockPart,
     BundleOpenings,
     BundleStatement,
     CertificatePart,
-    ConfirmationPart,
     ConsentStatement,
     ConsistencyPart,
-    DatasetsStatement,
-    EmergenciesStatement,
-    GrantsStatement,
     GrantStatement,
-    InvalidProof,
     ItemPart,
-    ListedDataset,
     ListedGrant,
     ListedIndex,
-    ListedNotice,
     ListedProvider,
     NeighbourLeafPart,
     NodePart,
-    NoticesStatement,
     OmissionStatement,
     Path,
     Proof,
@@ -52,19 +42,16 @@ from audit.proofs.format import (
     RecordStatement,
     Statement,
     StatePart,
-    SubjectRequestStatement,
-    TimelineStatement,
     UsageIndexEntries,
     VoterChain,
     VoterChange,
 )
-from audit.proofs.timelines import find_grant_line
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof, receipt_lines
 from audit.usage_index import AccessListProof, OmittedAccess, OpenedTags, VerifiableAccessLog
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import with_attachment
-from contracts.consents import ConsentTerms
+from contracts.consents import ConsentTerms, parse_consent
 from contracts.exchanges import (
     Acknowledgement,
     Receipt,
@@ -73,29 +60,22 @@ from contracts.exchanges import (
     subject_blinding,
     subject_leaves,
 )
-from contracts.grants import Grant, find_grant_usability_refusal, get_grant
+from contracts.grants import Grant, get_grant
 from contracts.periods import get_provider_periods
 from contracts.registry import CONTRACTS
 from contracts.state import (
     PROVIDERS_LIST,
     consent_key,
-    consumer_grants_list,
     dataset_key,
-    datasets_list,
-    department_key,
-    emergencies_list,
     grant_events_list,
     grant_key,
-    grants_list,
     index_key,
     node_key,
     provider_periods_key,
     receipts_list,
-    record_key_key,
-    subject_request_key,
+    registration_key,
 )
 from contracts.state_machine import parse_tip
-from contracts.subject_requests import SubjectRequestState
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, VoterSets, parse_any_leaf, parse_block_header
@@ -499,14 +479,17 @@ class Prover:
 
     @_as_proof
     def consent(self, terms: ConsentTerms) -> ConsentStatement:
-        """Prove when the consent with these terms was given, and whether it was withdrawn."""
+        """Prove when the consent with these terms was given, and whether it has ended."""
         state = self._state_part(consent_key(terms.consent_id))
         if state.value is None:
             raise Unprovable(
                 f"there is no consent {terms.consent_id.hex()}",
                 "A new consent can be proved once it is certified.",
             )
-        return ConsentStatement(encode(terms), state, self._grant_part(terms.grant_id))
+        registration = self._state_part(registration_key(parse_consent(state.value).registration))
+        return ConsentStatement(
+            encode(terms), state, self._grant_part(terms.grant_id), registration
+        )
 
     @_as_proof
     def receipt(self, exchange_id: bytes, record_id: bytes | None = None) -> ReceiptStatement:
@@ -595,7 +578,7 @@ class Prover:
             block=self._containing_block_part(record.record_id),
             grant=self._grant_part(grant.grant_id),
             events=tuple(map(self._record_part, event_ids)),
-            dataset=self._dataset_part(grant.request.provider, grant.request.dataset),
+            dataset=self._state_part(dataset_key(grant.request.provider, grant.request.dataset)),
             acknowledgement=acknowledgement,
             void=void,
             outcome=outcome,
@@ -667,89 +650,6 @@ class Prover:
             for position in range(head.count)
         ]
 
-    def _department_part(self, department: str) -> StatePart:
-        if self._get_state().get(department_key(department)) is None:
-            raise Unprovable(
-                f"{department} is not a department of this ledger",
-                "Check the department's short name.",
-            )
-        return self._state_part(department_key(department))
-
-    def _dataset_part(self, publisher: str, dataset: str) -> StatePart:
-        if self._get_state().get(dataset_key(publisher, dataset)) is None:
-            raise Unprovable(
-                f"there is no dataset {publisher}/{dataset}",
-                "`concordat dataset list` shows all datasets.",
-            )
-        return self._state_part(dataset_key(publisher, dataset))
-
-    @_as_proof
-    def absence(self, consumer: str, publisher: str, dataset: str) -> AbsenceStatement:
-        """Prove that no grant lets the consumer read the dataset at the certified block's time."""
-        state = self._get_state()
-        department_part = self._department_part(consumer)
-        dataset_part = self._dataset_part(publisher, dataset)
-        if consumer == publisher:
-            raise Unprovable(
-                f"{consumer} publishes {publisher}/{dataset} and needs no grant to read it",
-                "Specify a different consumer.",
-            )
-        list_key = consumer_grants_list(consumer, publisher, dataset)
-        ids = self._read_list(list_key)
-        header = parse_block_header(self._read_leaf(self._size - 1))
-        for grant_id in ids:
-            grant = get_grant(state, grant_id)
-            if grant is None:
-                raise Malformed("state", f"grant {grant_id.hex()} is listed but missing")
-            if find_grant_usability_refusal(state, grant, time_ms=header.time_ms) is None:
-                raise Unprovable(
-                    f"grant {grant_id.hex()} lets {consumer} read {publisher}/{dataset}",
-                    f"Prove that grant instead: `concordat audit prove grant {grant_id.hex()}`.",
-                )
-        return AbsenceStatement(
-            consumer=consumer,
-            publisher=publisher,
-            dataset=dataset,
-            consumer_state=department_part,
-            publisher_state=self._state_part(department_key(publisher)),
-            dataset_state=dataset_part,
-            head=self._state_part(list_key),
-            grants=tuple(
-                ListedGrant(grant_id.hex(), self._grant_part(grant_id)) for grant_id in ids
-            ),
-        )
-
-    @_as_proof
-    def grants(self, publisher: str, dataset: str) -> GrantsStatement:
-        """Prove the complete list of a dataset's grants."""
-        key = grants_list(publisher, dataset)
-        return GrantsStatement(
-            publisher=publisher,
-            dataset=dataset,
-            dataset_state=self._dataset_part(publisher, dataset),
-            head=self._state_part(key),
-            grants=tuple(
-                ListedGrant(grant_id.hex(), self._grant_part(grant_id))
-                for grant_id in self._read_list(key)
-            ),
-        )
-
-    @_as_proof
-    def datasets(self, department: str) -> DatasetsStatement:
-        """Prove the complete list of a department's datasets."""
-        department_part = self._department_part(department)
-        key = datasets_list(department)
-        names = [item.decode("ascii") for item in self._read_list(key)]
-        return DatasetsStatement(
-            department=department,
-            department_state=department_part,
-            head=self._state_part(key),
-            datasets=tuple(
-                ListedDataset(name, self._state_part(dataset_key(department, name)))
-                for name in names
-            ),
-        )
-
     @_as_proof
     def receipts(self, grant_id: bytes) -> ReceiptsStatement:
         """Prove the complete list of a grant's receipts."""
@@ -758,54 +658,6 @@ class Prover:
             grant_id=grant_id.hex(),
             state=self._grant_part(grant_id),
             records=tuple(self._record_part(item[:32]) for item in items),
-        )
-
-    @_as_proof
-    def timeline(self, grant_id: bytes) -> TimelineStatement:
-        """Prove the complete list of records about a grant."""
-        grant = self._get_grant(grant_id)
-        event_ids = frozenset(self._read_list_items(grant_events_list(grant_id), grant.events))
-        return TimelineStatement(
-            grant_id=grant_id.hex(),
-            state=self._grant_part(grant_id),
-            records=tuple(self._timeline_records(grant, event_ids)),
-        )
-
-    def _timeline_records(self, grant: Grant, event_ids: frozenset[bytes]) -> Iterator[RecordPart]:
-        """Yield the records of a grant's timeline, given the record ids in its list of events."""
-        request_part = self._record_part(grant.grant_id)
-        yield request_part
-        for index in range(request_part.leaf_index + 1, self._size):
-            data = self._read_leaf(index)
-            if grant.grant_id not in data or isinstance(parse_any_leaf(data), BlockHeader):
-                continue
-            record = parse_leaf(data)
-            if record.header.kind.startswith("exchange."):
-                try:
-                    find_grant_line(grant, record)
-                except InvalidProof:
-                    continue
-            elif record.record_id not in event_ids:
-                continue
-            yield RecordPart(data, index, self._inclusion_path(index))
-
-    @_as_proof
-    def subject_request(self, request_id: bytes) -> SubjectRequestStatement:
-        """Prove a request's deadline, and its decision or that it has none."""
-        state = self._state_part(subject_request_key(request_id))
-        if state.value is None:
-            raise Unprovable(f"there is no request {request_id.hex()}", "Check the request's id.")
-        return SubjectRequestStatement(request_id.hex(), state)
-
-    @_as_proof
-    def emergencies(self) -> EmergenciesStatement:
-        """Prove the complete list of grants that began as an emergency."""
-        return EmergenciesStatement(
-            head=self._state_part(emergencies_list()),
-            grants=tuple(
-                ListedGrant(grant_id.hex(), self._grant_part(grant_id))
-                for grant_id in self._read_list(emergencies_list())
-            ),
         )
 
     def access_log(
@@ -820,39 +672,6 @@ class Prover:
             logs: The verified logs that each department has supplied, newest period first.
         """
         return self._build_proof(lambda: self._access_log_statement(period, logs), verify=False)
-
-    def notices(
-        self,
-        request: SubjectRequestState,
-        report: NoticeReport,
-        logs: Sequence[VerifiableAccessLog],
-    ) -> bytes:
-        """Build the proof of a request's notices from the holder's report and access logs.
-
-        It is not verified: if the holder cheated, the file is what shows it.
-        """
-        return self._build_proof(
-            lambda: NoticesStatement(
-                request.request_id.hex(),
-                self._state_part(subject_request_key(request.request_id)),
-                encode(report.content),
-                report.leaves,
-                tuple(map(self._list_notice, report.openings)),
-                self._access_log_statement(None, {request.body.addressee: logs}),
-            ),
-            verify=False,
-        )
-
-    def _list_notice(self, opening: NoticeOpening) -> ListedNotice:
-        grant_id, signed = opening.notice.grant_id, opening.confirmation
-        return ListedNotice(
-            encode(opening.notice),
-            self._grant_part(grant_id),
-            self._department_part(self._get_grant(grant_id).consumer),
-            None
-            if signed is None
-            else ConfirmationPart(encode(signed), self._state_part(record_key_key(signed.key))),
-        )
 
     def _access_log_statement(
         self, period: int | None, logs: Mapping[str, Sequence[VerifiableAccessLog]]

@@ -1,4 +1,4 @@
-"""Verifies the proof of a consent and its withdrawal. Performs no I/O.
+"""Verifies the proof of a consent and of its end. Performs no I/O.
 
 The state has the times and a commitment, and the file has the terms that open it. Nothing in the
 file identifies the person. `client/concordat_client/browser/verify.js` derives the same facts.
@@ -6,9 +6,9 @@ file identifies the person. `client/concordat_client/browser/verify.js` derives 
 
 from audit.proofs.certified_view import CertifiedView, Description, format_term
 from audit.proofs.format import ConsentStatement, InvalidProof
-from contracts.consents import ConsentTerms, get_consent
+from contracts.consents import Consent, ConsentTerms, get_consent, get_deregistered_ms
 from contracts.refusals import escape_control_characters
-from contracts.state import consent_key
+from contracts.state import consent_key, registration_key
 from ledger.codec import Decoder
 from ledger.records import HEADER_BYTES_MAX
 from ledger.timestamps import format_time
@@ -33,6 +33,10 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
     if not is_opened or consent.grant_id != terms.grant_id:
         raise InvalidProof("consent", "it was given on other terms")
     grant, withdrawn = certified.verify_grant(terms.grant_id, statement.grant), consent.withdrawn
+    key = registration_key(consent.registration)
+    if certified.verify_state(key, statement.registration) is None:
+        raise InvalidProof("consent", "the proof shows that its registration does not exist")
+    deregistered_ms = get_deregistered_ms(certified, consent)
     facts = {
         "consent_id": terms.consent_id.hex(),
         "grant_id": terms.grant_id.hex(),
@@ -46,6 +50,7 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
         "portal": consent.given.department,
         "given_ms": consent.given.time_ms,
         "withdrawn_ms": None if withdrawn is None else withdrawn.time_ms,
+        "deregistered_ms": deregistered_ms,
     }
     purpose = " ".join(format_term(terms.purpose, terms.description).splitlines())
     return (
@@ -54,8 +59,17 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
         f"It lets {grant.consumer} look up {', '.join(terms.fields)} in {facts['provider']}/"
         f"{facts['dataset']} until {format_time(terms.valid_until_ms)}.",
         f"Purpose: {escape_control_characters(purpose)}.",
-        "It had not been withdrawn as of this proof."
-        if withdrawn is None
-        else f"It was withdrawn on {format_time(withdrawn.time_ms)}, at height {withdrawn.height}.",
+        _describe_end(consent, deregistered_ms),
         "This file does not say whose consent it is.",
     ), facts
+
+
+def _describe_end(consent: Consent, deregistered_ms: int | None) -> str:
+    if (event := consent.withdrawn) is not None:
+        return f"It was withdrawn on {format_time(event.time_ms)}, at height {event.height}."
+    if deregistered_ms is not None:
+        return (
+            "It is no longer in force: its portal or identity provider was deregistered on "
+            f"{format_time(deregistered_ms)}."
+        )
+    return "It had not been withdrawn as of this proof."

@@ -212,50 +212,20 @@ class GrantStatement(JsonObject, frozen=True, tag_field="kind", tag="grant"):
     state: StatePart
 
 
-class SubjectRequestStatement(JsonObject, frozen=True, tag_field="kind", tag="subject-request"):
-    """Proves the deadline of a data subject's request, and whether it has been decided.
-
-    Attributes:
-        state: The request's `subject-request/` key.
-    """
-
-    request_id: HexId
-    state: StatePart
-
-
 class ConsentStatement(JsonObject, frozen=True, tag_field="kind", tag="consent"):
-    """Proves on which terms a consent was given, when, and whether and when it was withdrawn.
+    """Proves on which terms a consent was given, when, and whether and when it was ended.
 
     Attributes:
         terms: The encoded `ConsentTerms`, which open the commitment in the consent's state.
         state: The `consent/` key of the consent id in the terms.
         grant: The `grant/` key of the grant id in the terms.
+        registration: The `registration/` key of the number in the consent's state.
     """
 
     terms: bytes
     state: StatePart
     grant: StatePart
-
-
-class AbsenceStatement(JsonObject, frozen=True, tag_field="kind", tag="absence"):
-    """Proves that no grant lets a consumer read a dataset at the block's time.
-
-    Attributes:
-        consumer_state: The consumer's `department/` key.
-        publisher_state: The publisher's `department/` key.
-        dataset_state: The dataset's `dataset/` key.
-        head: The `list/held/` key, which is absent if there has never been a grant.
-        grants: All grants in that list, in order.
-    """
-
-    consumer: Identifier
-    publisher: Identifier
-    dataset: Identifier
-    consumer_state: StatePart
-    publisher_state: StatePart
-    dataset_state: StatePart
-    head: StatePart
-    grants: tuple[ListedGrant, ...]
+    registration: StatePart
 
 
 class ReceiptsStatement(JsonObject, frozen=True, tag_field="kind", tag="receipts"):
@@ -269,66 +239,6 @@ class ReceiptsStatement(JsonObject, frozen=True, tag_field="kind", tag="receipts
     grant_id: HexId
     state: StatePart
     records: tuple[RecordPart, ...]
-
-
-class GrantsStatement(JsonObject, frozen=True, tag_field="kind", tag="grants"):
-    """Proves the complete list of grants on a dataset, regardless of status.
-
-    Attributes:
-        dataset_state: The dataset's `dataset/` key.
-        head: The `list/grants/` key, which is absent if there has never been a grant.
-    """
-
-    publisher: Identifier
-    dataset: Identifier
-    dataset_state: StatePart
-    head: StatePart
-    grants: tuple[ListedGrant, ...]
-
-
-class ListedDataset(JsonObject, frozen=True):
-    """One dataset in a list, with its state."""
-
-    dataset: Identifier
-    state: StatePart
-
-
-class DatasetsStatement(JsonObject, frozen=True, tag_field="kind", tag="datasets"):
-    """Proves the complete list of a department's datasets, including withdrawn ones.
-
-    Attributes:
-        department_state: The department's `department/` key.
-        head: The `list/datasets/` key, which is absent if there has never been a dataset.
-    """
-
-    department: Identifier
-    department_state: StatePart
-    head: StatePart
-    datasets: tuple[ListedDataset, ...]
-
-
-class TimelineStatement(JsonObject, frozen=True, tag_field="kind", tag="timeline"):
-    """Proves the complete list of a grant's records, from request to last receipt, void or denial.
-
-    Attributes:
-        state: The grant's `grant/` key, which contains its list heads and counters.
-        records: Each record once, in ledger order (`audit.proofs.timelines`).
-    """
-
-    grant_id: HexId
-    state: StatePart
-    records: tuple[RecordPart, ...]
-
-
-class EmergenciesStatement(JsonObject, frozen=True, tag_field="kind", tag="emergencies"):
-    """Proves the complete list of grants that began as an emergency, regardless of status.
-
-    Attributes:
-        head: The `list/emergencies` key, which is absent if there has never been an emergency.
-    """
-
-    head: StatePart
-    grants: tuple[ListedGrant, ...]
 
 
 class ListedIndex(JsonObject, frozen=True):
@@ -370,42 +280,6 @@ class AccessLogStatement(JsonObject, frozen=True, tag_field="kind", tag="access-
     head: StatePart
     providers: tuple[ListedProvider, ...]
     grants: tuple[ListedGrant, ...]
-
-
-class ConfirmationPart(JsonObject, frozen=True):
-    """An encoded `Confirmation`, and the `key/` key of the record key that signed it."""
-
-    content: bytes
-    key: StatePart
-
-
-class ListedNotice(JsonObject, frozen=True):
-    """An encoded `Notice`, with the `grant/` and `department/` keys of its recipient."""
-
-    notice: bytes
-    grant: StatePart
-    department: StatePart
-    confirmation: ConfirmationPart | None
-
-
-class NoticesStatement(JsonObject, frozen=True, tag_field="kind", tag="notices"):
-    """Proves that a correction left out none of its recipients (`audit.proofs.notices`).
-
-    Attributes:
-        request: The `subject-request/` key.
-        content: The encoded `RequestContent`, which opens the request's commitment.
-        leaves: The concatenated leaves of the root that the holder recorded.
-        notices: The notices, except those under grants that are still deferred.
-        access_log: The person's access log. Only the holder's periods up to the notices' cutoff are
-            needed, and in them only the grants on the corrected dataset.
-    """
-
-    request_id: HexId
-    request: StatePart
-    content: bytes
-    leaves: bytes
-    notices: tuple[ListedNotice, ...]
-    access_log: AccessLogStatement
 
 
 class UsageIndexEntries(JsonObject, frozen=True):
@@ -529,16 +403,9 @@ Statement: TypeAlias = (
     | ReceiptStatement
     | GrantStatement
     | ConsentStatement
-    | AbsenceStatement
     | ReceiptsStatement
-    | GrantsStatement
-    | DatasetsStatement
-    | TimelineStatement
-    | EmergenciesStatement
     | AccessLogStatement
-    | NoticesStatement
     | OmissionStatement
-    | SubjectRequestStatement
     | BundleStatement
 )
 

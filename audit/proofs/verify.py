@@ -31,43 +31,25 @@ from audit.proofs.certified_view import (
 )
 from audit.proofs.consent import verify_consent
 from audit.proofs.format import (
-    AbsenceStatement,
     AccessLogStatement,
     BundleStatement,
     ConsentStatement,
-    DatasetsStatement,
-    EmergenciesStatement,
-    GrantsStatement,
     GrantStatement,
     InvalidProof,
-    NoticesStatement,
     OmissionStatement,
     Proof,
     ReceiptsStatement,
     ReceiptStatement,
     RecordPart,
     RecordStatement,
-    SubjectRequestStatement,
-    TimelineStatement,
     parse_proof,
 )
-from audit.proofs.notices import describe_notices
 from audit.proofs.omission import check_covered, check_omitted
-from audit.proofs.subject_request import verify_subject_request
-from audit.proofs.timelines import check_timeline
 from audit.proofs.trust import TrustRoot, UnconfirmedProof
-from contracts.catalogue import get_dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
-from contracts.grants import Grant, find_grant_usability_refusal
 from contracts.refusals import format_count
 from contracts.row_filters import format_row_filter
 from contracts.state import (
-    consumer_grants_list,
-    dataset_key,
-    datasets_list,
-    department_key,
-    emergencies_list,
-    grants_list,
     index_key,
 )
 from contracts.usage_index import parse_index
@@ -309,11 +291,6 @@ def receipt_lines(record: Record) -> tuple[ReceiptLine, ...]:
 
 def _verify_grant(statement: GrantStatement, certified: CertifiedView) -> Description:
     grant = certified.verify_grant(bytes.fromhex(statement.grant_id), statement.state)
-    sentences, facts = _describe_grant(grant)
-    return (f"Grant {statement.grant_id} is {grant.status}.", *sentences), facts
-
-
-def _describe_grant(grant: Grant) -> Description:
     request = grant.request
     reason = f" for the reason: {grant.reason}" if grant.reason else ""
     # The structs convert to arrays, so the field names have to be added back.
@@ -324,6 +301,7 @@ def _describe_grant(grant: Grant) -> Description:
     facts["events"], facts["receipts"] = grant.events.count, grant.receipts.count
     facts["request"] = dict(zip(request.__struct_fields__, facts["request"], strict=True))
     return (
+        f"Grant {statement.grant_id} is {grant.status}.",
         f"{grant.consumer} asked to read {', '.join(request.fields)} of {request.provider}/"
         f"{request.dataset} from {format_time(request.valid_from_ms)} "
         f"until {format_time(request.valid_until_ms)}.",
@@ -345,50 +323,6 @@ def _describe_grant(grant: Grant) -> Description:
         f"at most {grant.rows} rows, at most {grant.size_bytes} bytes; "
         f"{grant.acknowledged} acknowledged, {grant.voided} voided, {grant.denied} denied.",
     ), facts
-
-
-def _verify_absence(statement: AbsenceStatement, certified: CertifiedView) -> Description:
-    consumer, publisher, name = statement.consumer, statement.publisher, statement.dataset
-    if certified.verify_state(department_key(consumer), statement.consumer_state) is None:
-        raise InvalidProof("absence", f"{consumer} is not a department of this ledger")
-    certified.verify_state(department_key(publisher), statement.publisher_state)
-    if consumer == publisher:
-        raise InvalidProof("absence", f"{consumer} needs no grant to read its own dataset")
-    if certified.verify_state(dataset_key(publisher, name), statement.dataset_state) is None:
-        raise InvalidProof("absence", f"there is no dataset {publisher}/{name}")
-    head = certified.verify_list_head(
-        consumer_grants_list(consumer, publisher, name), statement.head
-    )
-    ids = [bytes.fromhex(entry.grant_id) for entry in statement.grants]
-    if not matches_head(head, ids):
-        raise InvalidProof("absence", "its list of the consumer's grants is incomplete")
-    reasons: dict[str, str] = {}
-    for grant_id, entry in zip(ids, statement.grants, strict=True):
-        grant = certified.verify_grant(grant_id, entry.state)
-        reasons[entry.grant_id] = _get_refusal_code(certified, grant)
-    dataset_state = get_dataset(certified, publisher, name)
-    assert dataset_state is not None
-    facts: dict[str, Any] = {
-        "consumer": consumer,
-        "dataset": f"{publisher}/{name}",
-        "dataset_status": dataset_state.status,
-        "grants": reasons,
-    }
-    return (
-        f"No grant lets {consumer} read {publisher}/{name} (which is {dataset_state.status}).",
-        f"It requested {len(ids)} grants on this dataset in total."
-        if ids
-        else "It never requested one.",
-        *(f"Grant {grant_id}: {reason}." for grant_id, reason in reasons.items()),
-    ), facts
-
-
-def _get_refusal_code(certified: CertifiedView, grant: Grant) -> str:
-    """Return the refusal code that makes the grant unusable at the certified block's time."""
-    refusal = find_grant_usability_refusal(certified, grant, time_ms=certified.header.time_ms)
-    if refusal is None:
-        raise InvalidProof("absence", f"grant {grant.grant_id.hex()} does let the consumer read")
-    return refusal.code
 
 
 def _verify_receipts(statement: ReceiptsStatement, certified: CertifiedView) -> Description:
@@ -450,112 +384,6 @@ def _verify_receipts(statement: ReceiptsStatement, certified: CertifiedView) -> 
     ), facts
 
 
-def _verify_grants(statement: GrantsStatement, certified: CertifiedView) -> Description:
-    publisher, name = statement.publisher, statement.dataset
-    if certified.verify_state(dataset_key(publisher, name), statement.dataset_state) is None:
-        raise InvalidProof("grants", f"there is no dataset {publisher}/{name}")
-    head = certified.verify_list_head(grants_list(publisher, name), statement.head)
-    if not matches_head(head, [bytes.fromhex(entry.grant_id) for entry in statement.grants]):
-        raise InvalidProof("grants", "its list of the dataset's grants is incomplete")
-    grants = [
-        certified.verify_grant(bytes.fromhex(entry.grant_id), entry.state)
-        for entry in statement.grants
-    ]
-    facts: dict[str, Any] = {
-        "dataset": f"{publisher}/{name}",
-        "grants": [_describe_grant(grant)[1] for grant in grants],
-    }
-    return (
-        f"These are all {len(grants)} grants on {publisher}/{name}, regardless of status.",
-        *(
-            f"Grant {grant.grant_id.hex()} of {grant.consumer} is {grant.status}: "
-            f"{format_count(grant.exchanges, 'exchange')}, at most {grant.rows} rows."
-            for grant in grants
-        ),
-    ), facts
-
-
-def _verify_datasets(statement: DatasetsStatement, certified: CertifiedView) -> Description:
-    department = statement.department
-    if certified.verify_state(department_key(department), statement.department_state) is None:
-        raise InvalidProof("datasets", f"{department} is not a department of this ledger")
-    names = [entry.dataset for entry in statement.datasets]
-    head = certified.verify_list_head(datasets_list(department), statement.head)
-    if not matches_head(head, [name.encode("ascii") for name in names]):
-        raise InvalidProof("datasets", "its list of the department's datasets is incomplete")
-    datasets = []
-    for entry in statement.datasets:
-        if certified.verify_state(dataset_key(department, entry.dataset), entry.state) is None:
-            raise InvalidProof("datasets", f"there is no dataset {department}/{entry.dataset}")
-        dataset = get_dataset(certified, department, entry.dataset)
-        assert dataset is not None
-        datasets.append(dataset)
-    facts: dict[str, Any] = {
-        "department": department,
-        "datasets": [
-            {
-                "dataset": f"{department}/{dataset.offer.name}",
-                "title": dataset.title,
-                "status": dataset.status,
-                "classification": dataset.offer.classification,
-                "sharing": dataset.offer.sharing,
-                "fields": [name for name, _ in dataset.fields],
-                "version": dataset.version,
-            }
-            for dataset in datasets
-        ],
-    }
-    return (
-        f"These are all {len(datasets)} datasets of {department}.",
-        *(
-            (
-                f"{department}/{dataset.offer.name} is {dataset.status}, "
-                f"{dataset.offer.classification}, with {len(dataset.fields)} fields."
-            )
-            for dataset in datasets
-        ),
-    ), facts
-
-
-def _verify_timeline(statement: TimelineStatement, certified: CertifiedView) -> Description:
-    grant_id = bytes.fromhex(statement.grant_id)
-    grant = certified.verify_grant(grant_id, statement.state)
-    records = [(part, certified.verify_record(part)) for part in statement.records]
-    check_timeline(grant, [(part.leaf_index, record) for part, record in records])
-    sentences, grant_facts = _describe_grant(grant)
-    facts = grant_facts | {"records": [_record_facts(part, record) for part, record in records]}
-    return (
-        f"These are all {len(records)} records about grant {statement.grant_id}, in ledger order.",
-        *sentences,
-        *(
-            f"Leaf {part.leaf_index}, dated {format_time(record.header.created_ms)}: "
-            f"{record.header.kind} by {record.header.department} ({record.header.actor}), "
-            f"record {record.record_id.hex()}."
-            for part, record in records
-        ),
-    ), facts
-
-
-def _verify_emergencies(statement: EmergenciesStatement, certified: CertifiedView) -> Description:
-    head = certified.verify_list_head(emergencies_list(), statement.head)
-    if not matches_head(head, [bytes.fromhex(entry.grant_id) for entry in statement.grants]):
-        raise InvalidProof("emergencies", "its list of emergency grants is incomplete")
-    grants = [
-        certified.verify_grant(bytes.fromhex(entry.grant_id), entry.state)
-        for entry in statement.grants
-    ]
-    return (
-        f"These are all {len(grants)} emergencies, regardless of status.",
-        *(
-            f"Grant {grant.grant_id.hex()} of {grant.consumer} on {grant.request.provider}/"
-            f"{grant.request.dataset}, declared {format_time(grant.requested.time_ms)}, is "
-            f"{grant.status}: {format_count(grant.exchanges, 'exchange')}, "
-            f"at most {grant.rows} rows."
-            for grant in grants
-        ),
-    ), {"grants": [_describe_grant(grant)[1] for grant in grants]}
-
-
 def _verify_omission(statement: OmissionStatement, certified: CertifiedView) -> Description:
     _, facts = _verify_receipt(statement.receipt, certified)
     record, receipt = parse_leaf(statement.receipt.record.leaf), parse_item(statement.receipt.item)
@@ -593,15 +421,8 @@ _VERIFIERS: dict[type, Callable[[Any, CertifiedView], Description]] = {
     ReceiptStatement: _verify_receipt,
     GrantStatement: _verify_grant,
     ConsentStatement: verify_consent,
-    AbsenceStatement: _verify_absence,
     ReceiptsStatement: _verify_receipts,
-    GrantsStatement: _verify_grants,
-    DatasetsStatement: _verify_datasets,
-    TimelineStatement: _verify_timeline,
-    EmergenciesStatement: _verify_emergencies,
     AccessLogStatement: describe_access_log,
-    NoticesStatement: describe_notices,
     OmissionStatement: _verify_omission,
-    SubjectRequestStatement: verify_subject_request,
 }
 """The verifier for each other type of statement. Each raises LedgerError if it is invalid."""

@@ -2,7 +2,7 @@
 
 `detect_alerts` compares each grant's local day with the same hours in previous weeks. `RULES`
 describes each threshold and its rationale. An alert is not an accusation: the responsible
-department can explain it by replying to an inquiry (`contracts.inquiries`).
+department may have a legitimate reason.
 
 A grant that is less than a week old has no baseline, and its provider has only just reviewed it.
 The rules that compare with previous weeks skip such a grant.
@@ -14,7 +14,6 @@ from typing import Literal, NamedTuple
 
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts.calendars import WorkingDays
-from contracts.inquiries import InquiryState
 
 HOUR_MS = 3_600_000
 DAY_HOURS = 24
@@ -267,38 +266,6 @@ def find_new_fields(
         else NewField(name, time_ms, number + sum(exchanges for _, exchanges in others))
         for name, (time_ms, number) in first.items()
     )
-
-
-def filter_open_alerts(
-    alerts: Iterable[Alert], inquiries: Iterable[InquiryState], *, own_department: str
-) -> list[Alert]:
-    """Return the alerts that no inquiry covers yet, from one department's point of view.
-
-    An inquiry with a grant covers that grant and topic. An inquiry without a grant covers all
-    alerts of the addressed department. Either way, it covers only anomalies that began before it.
-
-    Only inquiries from `own_department` or the provider count. Otherwise the responsible
-    department, or an ally, could hide an alert by opening an inquiry.
-    """
-    newest: dict[tuple[str, ...], int] = {}
-    for inquiry in inquiries:
-        body = inquiry.body
-        grant = () if body.grant_id is None else (body.topic, body.grant_id.hex())
-        key = inquiry.event.department, body.department, *grant
-        newest[key] = max(newest.get(key, 0), inquiry.event.time_ms)
-
-    def is_covered(alert: Alert) -> bool:
-        names, department = alert.grant, alert.responsible
-        senders = (
-            {own_department} if names.provider == department else {own_department, names.provider}
-        )
-        scopes = ((), (alert.topic, names.grant_id))
-        opened_ms = max(
-            newest.get((sender, department, *scope), -1) for sender in senders for scope in scopes
-        )
-        return opened_ms >= max(alert.since_ms, alert.last_ms)
-
-    return [alert for alert in alerts if not is_covered(alert)]
 
 
 class _RuleEvaluator:

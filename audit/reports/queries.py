@@ -244,17 +244,12 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         ("grant",),
     ),
     "overdue": NamedQuery(
-        "Decisions on grants and data subjects' requests, and reviews of emergencies, that are "
-        "past their deadline.",
-        f"""SELECT *, (getvariable('now_ms') - due_ms) // 86400000 AS days_overdue FROM (
-              SELECT grant_id, consumer, dataset, next_action, next_action_by, due_ms, {_WHY}
-              FROM grants v
-              WHERE next_action IN ('decide', 'review') AND due_ms <= getvariable('now_ms')
-              UNION ALL BY NAME
-              SELECT request_id, 'decide-subject-request' AS next_action,
-                     addressee AS next_action_by, deadline_ms AS due_ms
-              FROM subject_requests WHERE outcome IS NULL AND deadline_ms < getvariable('now_ms'))
-            ORDER BY due_ms, grant_id, request_id""",
+        "Decisions on grants and reviews of emergencies that are past their deadline.",
+        f"""SELECT grant_id, consumer, dataset, next_action, next_action_by, due_ms, {_WHY},
+                   (getvariable('now_ms') - due_ms) // 86400000 AS days_overdue
+            FROM grants v
+            WHERE next_action IN ('decide', 'review') AND due_ms <= getvariable('now_ms')
+            ORDER BY due_ms, grant_id""",
     ),
     "writes": NamedQuery(
         "Each attempt to change something through a service, and its outcome.",

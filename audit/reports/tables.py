@@ -36,12 +36,10 @@ from contracts.grants import (
     parse_grant,
     serves_my_data,
 )
-from contracts.inquiries import InquiryState, parse_inquiry
 from contracts.periods import get_next_cutoff_ms, get_provider_periods
 from contracts.registry import CONTRACTS
 from contracts.row_filters import format_row_filter
 from contracts.state import View
-from contracts.subject_requests import SubjectRequestState, parse_subject_request
 from contracts.usage_index import IndexState, parse_index
 from contracts.vocabularies import get_current_terms, term_title
 from contracts.writes import WriteOutcome, WriteRequest
@@ -239,29 +237,6 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("language", _TEXT, "language tag, such as zh-Hans"),
         ("title", _TEXT, "the title in that language"),
     ),
-    "inquiries": (
-        ("inquiry_id", _ID, "id of the record that opened the inquiry"),
-        ("department", _TEXT, "the department that is asked to explain"),
-        ("topic", _TEXT, "alert topic, such as rate"),
-        ("grant_id", _ID, "the grant concerned, if any"),
-        ("since_ms", _INT, "start of the anomaly"),
-        ("opened_by", _TEXT, "the department that opened the inquiry"),
-        ("opened_ms", _INT, "time of the inquiry"),
-        ("text", _TEXT, "text of the inquiry"),
-        ("replied_ms", _INT, "time of the reply, if any"),
-        ("reply", _TEXT, "text of the reply"),
-    ),
-    "subject_requests": (
-        ("request_id", _ID, "id of the data subject's request"),
-        ("kind", _TEXT, "explanation, access, rectification, erasure or objection"),
-        ("author", _TEXT, "the portal, or the department that entered or made the request"),
-        ("addressee", _TEXT, "the department that must decide"),
-        ("opened_ms", _INT, "time of the request"),
-        ("deadline_ms", _INT, "last time at which a decision is on time"),
-        ("outcome", _TEXT, "fulfilled or rejected, once decided"),
-        ("decided_ms", _INT, "time of the decision, if any"),
-        ("notified_ms", _INT, "when the notices to the recipients were recorded, if they were"),
-    ),
     "periods": (
         ("provider", _TEXT, "a department with unexpired receipts for personal data in the period"),
         ("start_ms", _INT, "start of the retention period"),
@@ -292,8 +267,6 @@ STATE_PREFIXES = (
     b"grant/",
     b"dataset/",
     b"department/",
-    b"question/",
-    b"subject-request/",
     b"index/",
     b"periods/",
     b"setting/",
@@ -451,10 +424,6 @@ class TableWriter:
                 name = key.removeprefix(b"department/").decode("ascii")
                 self._rows["departments"].append((name, member.title, member.status))
                 self._add_translations("department", name, member.translations)
-            elif key.startswith(b"question/"):
-                self._rows["inquiries"].append(_inquiry_row(parse_inquiry(value)))
-            elif key.startswith(b"subject-request/"):
-                self._rows["subject_requests"].append(_request_row(parse_subject_request(value)))
             elif key.startswith(b"index/"):
                 self._rows["indexes"].append(_index_row(parse_index(value)))
             elif key.startswith(b"periods/"):
@@ -640,18 +609,3 @@ def _index_row(state: IndexState) -> Row:
     recounts = (",".join(state.confirmed), ",".join(state.differing))
     times = (state.start_ms, state.end_ms, index.until_ms, event.time_ms)
     return (event.department, *times, index.unopened, *recounts)
-
-
-def _request_row(request: SubjectRequestState) -> Row:
-    body, event, decision, notices = request.body, request.event, request.decision, request.notices
-    opened = (body.kind, event.department, body.addressee, event.time_ms, request.deadline_ms)
-    ended = (decision and decision.outcome, request.ended_ms, notices and notices.event.time_ms)
-    return (request.request_id.hex(), *opened, *ended)
-
-
-def _inquiry_row(inquiry: InquiryState) -> Row:
-    body, event, reply = inquiry.body, inquiry.event, inquiry.reply
-    grant_id = None if body.grant_id is None else body.grant_id.hex()
-    subject = (inquiry.inquiry_id.hex(), body.department, body.topic, grant_id, body.since_ms)
-    reply_columns = (None, None) if reply is None else (reply.event.time_ms, reply.reason)
-    return (*subject, event.department, event.time_ms, body.reason, *reply_columns)

@@ -98,8 +98,7 @@ def check(
     The keys of former voters can forge both, so FILE must be confirmed by every trust anchor at
     hand: --voters or --ledger, and the checkpoint that `audit verify` saved. Without any, the
     anchor is the genesis. Exits with 0 if FILE is confirmed, 4 if it is unconfirmed, and 1 if it is
-    invalid or its content does not match. An access log that is not proven complete is unconfirmed,
-    and so are notices that rest on an incomplete one.
+    invalid or its content does not match. An access log that is not proven complete is unconfirmed.
 
     \b
     concordat audit check record.json --genesis genesis.json \\
@@ -143,8 +142,6 @@ def check(
     if status == "does-not-match":
         raise SystemExit(ExitCode.FINDING)
     if verified.kind == "access-log" and not verified.facts["is_complete"]:
-        raise SystemExit(ExitCode.UNCONFIRMED)
-    if verified.kind == "notices" and not verified.facts["is_whole"]:
         raise SystemExit(ExitCode.UNCONFIRMED)
 
 
@@ -287,13 +284,10 @@ def _print_proof(file: Path, proof: VerifiedProof) -> None:
 
 def _rounding_notes(proof: VerifiedProof) -> list[str]:
     """Return the note on rounding if the proof states amounts."""
-    match proof.kind:
-        case "grants" | "emergencies":
-            has_amounts = bool(proof.facts["grants"])
-        case "bundle":
-            has_amounts = bool(proof.facts["rows"])
-        case kind:
-            has_amounts = kind in ("receipt", "receipts", "grant", "timeline")
+    if proof.kind == "bundle":
+        has_amounts = bool(proof.facts["rows"])
+    else:
+        has_amounts = proof.kind in ("receipt", "receipts", "grant")
     if not has_amounts:
         return []
     return [f"Rows, bytes and data subjects are upper bounds. {ROUNDING_NOTE}"]

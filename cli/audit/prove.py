@@ -21,9 +21,7 @@ from cli.client import (
     Client,
     ReasonOption,
     connect,
-    parse_dataset_name,
     target_options,
-    validate_short_name,
 )
 from cli.output import CommandError, Output, console, format_option
 from cli.proof_files import check_path_is_free, read_genesis, write_new_file
@@ -40,12 +38,7 @@ KINDS = {
     "tlog-proof": (("RECORD_ID",), "the same, as a C2SP tlog-proof"),
     "receipt": (("EXCHANGE_ID",), "the exchange has this receipt"),
     "grant": (("GRANT_ID",), "the grant's terms and status"),
-    "absence": (("CONSUMER", "PUBLISHER/DATASET"), "no grant lets CONSUMER read it"),
     "receipts": (("GRANT_ID",), "all receipts under the grant"),
-    "grants": (("PUBLISHER/DATASET",), "all grants on the dataset"),
-    "datasets": (("DEPARTMENT",), "all datasets of the department"),
-    "timeline": (("GRANT_ID",), "all records about the grant"),
-    "emergencies": ((), "all grants that began as an emergency"),
     "voters": ((), "the voters since genesis, up to a trust anchor"),
     "consistency": (("OLD_SIZE", "NEW_SIZE"), "one tree is a prefix of the other"),
 }
@@ -109,8 +102,6 @@ def prove(
 
     \b
     concordat audit prove bundle 5b88423e… audit-mirror -o bundle.json
-    concordat audit prove absence housing health/vaccinations data \\
-        --genesis genesis.json -o none.json
     concordat audit prove grant $GRANT https://node.example:8400 \\
         --token @auditor.token --genesis genesis.json -o grant.json
     """
@@ -167,12 +158,8 @@ def _parse_arguments(
     for name, text in zip(argument_names, texts, strict=True):
         if name.endswith("_ID"):
             yield _resolve_id(source, normalize_id(text), kind=name.removesuffix("_ID").lower())
-        elif name.endswith("_SIZE"):
-            yield click.IntRange(min=1)(text)
-        elif name == "PUBLISHER/DATASET":
-            yield from parse_dataset_name(text)
         else:
-            yield validate_short_name(text)
+            yield click.IntRange(min=1)(text)
 
 
 def _resolve_id(source: KeyValueReader, text: str, *, kind: str) -> bytes:

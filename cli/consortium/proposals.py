@@ -1,6 +1,7 @@
 """`concordat consortium` commands for governance: proposals, votes, status and record keys."""
 
 import json
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,14 @@ from cli.write_options import Writer, governance_command, write_command
 from common.click_help import SectionedGroup
 from common.click_types import ExistingFile
 from common.text_files import read_text_file
+from contracts.issuers import issuer_from_json
+from contracts.membership import (
+    Action,
+    AddIssuer,
+    RemoveIssuer,
+    RetireDepartment,
+    list_deregistered_issuers,
+)
 from ledger.timestamps import format_time
 
 ReasonOption = click.option("--reason", required=True, help="The reason; visible to all members.")
@@ -65,6 +74,24 @@ def _propose(writer: Writer, reason: str, action: str, **arguments: Any) -> None
     result = writer.post("/v1/proposals", body)
     if result is not None:
         _print_proposal_status(writer.client, result["record_id"])
+
+
+def _warn_proposer(client: Client, action: Action) -> None:
+    """Print a warning if the action would end consents."""
+    consortium = client.get("/v1/consortium")
+    trusted = [issuer_from_json(each) for each in consortium["issuers"]]
+    _warn_of_ended_consents(
+        list_deregistered_issuers(action, portal=consortium["portal"], trusted=trusted)
+    )
+
+
+def _warn_of_ended_consents(issuers: list[str], *, subject: str = "this proposal") -> None:
+    if issuers:
+        error_console.print(
+            f"warning: if adopted, {subject} permanently ends every consent given by signing in "
+            f"with {', '.join(issuers)}. People will have to consent again.",
+            markup=False,
+        )
 
 
 def _print_proposal_status(client: Client, proposal_id: str) -> None:
@@ -122,7 +149,11 @@ def resume_department(writer: Writer, department: str, reason: str) -> None:
 @ReasonOption
 @governance_command
 def retire_department(writer: Writer, department: str, reason: str) -> None:
-    """Permanently retire DEPARTMENT and its nodes."""
+    """Permanently retire DEPARTMENT and its nodes.
+
+    If it is the portal, all identity providers are removed, and every consent ends permanently.
+    """
+    _warn_proposer(writer.client, RetireDepartment(department))
     _propose(writer, reason, "retire-department", department=department)
 
 
@@ -269,10 +300,21 @@ def add_issuer(writer: Writer, file: Path, reason: str) -> None:
     """Trust an OpenID Connect provider, or update it.
 
     FILE is its description in JSON. Data subjects sign in there to see who accessed their data.
-    FILE contains `url`, `person_claim` and `portals` (a list of `department` and `client_id`).
+    FILE contains `url`, `person_claim`, `portal` (the portal's department) and its `client_id`.
     Nodes fetch the provider's keys themselves.
+
+    Changing the portal, or a claim that identifies people, permanently ends the consents given
+    through this provider. Use --dry-run to see whether an update would.
     """
-    _propose(writer, reason, "add-issuer", issuer=_read_json(file))
+    issuer = _read_json(file)
+    if not isinstance(issuer, dict) or not {"url", "portal", "client_id"} <= issuer.keys():
+        raise CommandError(
+            f"{file} does not describe an identity provider",
+            "Pass a JSON object with `url`, `person_claim`, `portal` and `client_id`.",
+        )
+    portal = issuer.pop("portal")
+    _warn_proposer(writer.client, AddIssuer(portal, issuer_from_json(issuer)))
+    _propose(writer, reason, "add-issuer", portal=portal, issuer=issuer)
 
 
 @propose.command("remove-co-approver")
@@ -297,8 +339,9 @@ def remove_co_approver(writer: Writer, dataset_name: str, department: str, reaso
 def remove_issuer(writer: Writer, issuer: str, reason: str) -> None:
     """Stop trusting an OpenID Connect provider.
 
-    ISSUER is its URL.
+    ISSUER is its URL. Every consent that was given through it ends permanently.
     """
+    _warn_proposer(writer.client, RemoveIssuer(issuer))
     _propose(writer, reason, "remove-issuer", url=issuer)
 
 
@@ -332,6 +375,9 @@ def vote(writer: Writer, proposal: str, ballot: str) -> None:
     fingerprint that `consortium status PROPOSAL` shows.
     """
     proposal_id = _resolve_proposal_id(writer.client, proposal)
+    with suppress(CommandError):  # the ballot reports an unknown proposal or an outage
+        details = writer.client.get(f"/v1/proposals/{proposal_id}", consistent=True)
+        _warn_of_ended_consents(details["ends_consents_of"])
     result = writer.post(f"/v1/proposals/{proposal_id}/ballot", {"approves": ballot == "yes"})
     if result is not None:
         _print_proposal_status(writer.client, proposal_id)
@@ -401,6 +447,7 @@ def status(
         output.result(
             details, lambda: print_fields(details["proposal_id"], _format_proposal(details))
         )
+        _warn_of_ended_consents(details["ends_consents_of"])
         return
     consortium = client.get("/v1/consortium")
     proposals = list(client.pages("/v1/proposals", status=None if include_closed else "open"))
@@ -429,6 +476,9 @@ def _print_status(
             for entry in proposals
         ],
     )
+    for entry in proposals:
+        subject = f"proposal {entry['proposal_id'][:16]}"
+        _warn_of_ended_consents(entry["ends_consents_of"], subject=subject)
 
 
 def _print_consortium(consortium: dict[str, Any]) -> None:
@@ -487,6 +537,7 @@ def _format_proposal(proposal: dict[str, Any]) -> dict[str, Any]:
             for ballot in proposal["ballots"]
         ],
     }
+    del display["ends_consents_of"]  # printed as a warning
     if enrolment is not None:
         display["compare by telephone"] = enrolment["fingerprint"]
         display["nodes"] = [

@@ -7,7 +7,7 @@ import ssl
 import time
 import warnings
 from asyncio import Lock, sleep, to_thread
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import date
@@ -608,52 +608,6 @@ class AsyncClient:
         await self.get_grant(grant_id)  # fail fast if unknown
         return await self._fetch_proof(f"/v1/grants/{grant_id}/proof", "grant", grant_id)
 
-    async def submit_subject_request(
-        self,
-        id_token: str,
-        *,
-        kind: str,
-        addressee: str,
-        text: str,
-        dataset: str | None = None,
-        fields: Sequence[str] = (),
-        access: Mapping[str, Any] | None = None,
-    ) -> dict[str, Any]:
-        """Submit a person's request, as a portal. While an equal one is open, that is returned.
-
-        Args:
-            id_token: Her ID token, issued for this portal within the last few minutes.
-            kind: `explanation`, `access`, `rectification`, `erasure` or `objection`.
-            addressee: For an explanation, the consumer of `access`. Otherwise the data's holder.
-            dataset: The addressee's dataset, without the publisher. The last three kinds need it.
-            access: The `grant_id`, `record_id`, `exchange_id` and `time_ms` of an access.
-        """
-        body = {"id_token": id_token, "kind": kind, "addressee": addressee, "text": text}
-        about = {"dataset": dataset, "fields": list(fields), "access": access and dict(access)}
-        return await self._post("/v1/my-data/requests", {**body, **about}, None)
-
-    async def list_subject_requests(self, id_token: str) -> list[dict[str, Any]]:
-        """Return the requests that a person sent through this portal, with status and reply."""
-        page = await self._post("/v1/my-data/requests/list", {"id_token": id_token}, None)
-        return list(page["items"])
-
-    async def request_rectification(
-        self,
-        exchange_id: str,
-        *,
-        text: str,
-        fields: Sequence[str] = (),
-        identifier: str | None = None,
-    ) -> dict[str, Any]:
-        """Ask the provider to rectify data from one of this application's exchanges.
-
-        Args:
-            identifier: Whose data it is. Required if the dataset has a subject field.
-        """
-        body = {"text": text, "fields": list(fields), "identifier": identifier}
-        path = f"/v1/exchanges/{quote(exchange_id, safe='')}/rectification-requests"
-        return await self._post(path, body, None)
-
     async def get_write(self, idempotency_key: str) -> dict[str, Any]:
         """Return the state of this application's write to a service, from `GET /v1/writes`."""
         return await self._get_json(f"/v1/writes/{quote(idempotency_key, safe='')}")
@@ -857,40 +811,12 @@ class AsyncClient:
             await self._post(f"/v1/emergencies/{grant_id}/review", body, idempotency_key)
         )
 
-    # Notices.
-
-    async def list_notices(
-        self, *, unconfirmed: bool = False, grant_id: str | None = None
-    ) -> AsyncIterator[dict[str, Any]]:
-        """List the notices that data which this application received was corrected, oldest first.
-
-        A notice never contains the new value. Request the data again, then call `confirm_notice`.
-        If `is_incomplete` is true, it may concern more of your cases than it lists.
-
-        Args:
-            grant_id: List only the notices about data that was received under this grant.
-        """
-        filters = {"unconfirmed": str(unconfirmed).lower(), "grant_id": grant_id}
-        async for item in self._paginate("/v1/notices", **filters):
-            yield item
-
-    async def get_notice(self, notice_id: str) -> dict[str, Any]:
-        """Return a notice with its `identifiers`, `fields` and `cases`, as in http-api.md."""
-        return await self._get_json(f"/v1/notices/{quote(notice_id, safe='')}")
-
-    async def confirm_notice(self, notice_id: str) -> None:
-        """Confirm that the department has acted on a notice. The person sees the confirmation."""
-        await self._post(f"/v1/notices/{quote(notice_id, safe='')}/confirm", None, None)
-
     # Events.
 
     async def stream_events(
         self, after: str | int = 0, kind: str | None = None
     ) -> AsyncIterator[Event]:
         """Yield certified records indefinitely, reconnecting without gaps or duplicates.
-
-        Without `kind`, an application also gets an event whose `record` has the kind `notice` and a
-        `notice_id` for each of its unconfirmed notices. These repeat after a reconnection.
 
         Args:
             after: An event ID or a block height to resume after.

@@ -138,33 +138,19 @@ REQUEST = fields(
     ),
     applications=array(NAME),
 )
-
-
-def _body_with_lines(**validators: Validator) -> Validator:
-    return fields(lines=array(fields(**validators), minimum=1, maximum=16))
-
-
-_LINE_COUNT = number(1, 10_000)
-_LINES = _body_with_lines(grant_id=HASH, count=_LINE_COUNT, items_root=HASH)
-EXCHANGE_BODIES = {
-    "exchange.receipts": _body_with_lines(
-        grant_id=HASH,
-        version=natural,
-        purpose=TERM,
-        legal_basis=TERM,
-        count=_LINE_COUNT,
-        rows=natural,
-        size_bytes=natural,
-        items_root=HASH,
-        subjects_epoch=natural,
-        mode=_MODE,
-    ),
-    "exchange.acknowledgements": _LINES,
-    "exchange.denials": _body_with_lines(
-        grant_id=HASH, count=_LINE_COUNT, items_root=HASH, requests=number(1, 2**32)
-    ),
-    "exchange.voids": _LINES,
-}
+_RECEIPT_LINE = fields(
+    grant_id=HASH,
+    version=natural,
+    purpose=TERM,
+    legal_basis=TERM,
+    count=number(1, 10_000),
+    rows=natural,
+    size_bytes=natural,
+    items_root=HASH,
+    subjects_epoch=natural,
+    mode=_MODE,
+)
+RECEIPTS = fields(lines=array(_RECEIPT_LINE, minimum=1, maximum=16))
 RECEIPT = fields(
     tag=literal(1),
     exchange_id=HASH,
@@ -232,97 +218,11 @@ GRANT = fields(
     searches=natural,
     exports=natural,
     exported_ms=natural,
-    first_exported_ms=natural,
     normalization=NORMALIZATION,
     tag_epochs=array(fields(period=natural, until_ms=natural), maximum=100),
     expiry=optional(fields(period=natural, epoch=natural, until_ms=natural, event=_EVENT)),
     holds=array(fields(reason=REASON, event=_EVENT), maximum=2),
     margin_ms=natural,
-)
-_EXPRESSION = text(maximum=500)
-_NAMES = array(text(minimum=1, maximum=200), maximum=64)
-_LOCATORS = array(
-    fields(
-        location=literal("path", "query", "header", "json", "xml"),
-        expression=_EXPRESSION,
-        fields=array(FIELD_NAME, maximum=256),
-    ),
-    maximum=64,
-)
-_OPERATION = fields(
-    name=text(r"[a-z][a-z0-9_]{0,62}"),
-    effect=literal("read", "write"),
-    method=literal("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"),
-    path=_EXPRESSION,
-    parameters=array(
-        fields(name=TITLE, repeatable=boolean, delimiter=literal("", ",", " ", "|")), maximum=256
-    ),
-    headers=_NAMES,
-    request_types=_NAMES,
-    response_headers=_NAMES,
-    request_subjects=_LOCATORS,
-    response_subjects=_LOCATORS,
-    response_fields=array(fields(name=FIELD_NAME, path=_EXPRESSION), maximum=256),
-    discriminator=optional(
-        fields(member=_EXPRESSION, values=array(_EXPRESSION, minimum=1, maximum=64))
-    ),
-    soap_action=_EXPRESSION,
-    idempotent=boolean,
-    closed=boolean,
-    paging_members=array(_EXPRESSION, maximum=64),
-    document_types=_NAMES,
-)
-_SERVICE = fields(
-    protocol=literal("rest", "soap"),
-    description_digest=HASH,
-    operations=array(_OPERATION, minimum=1, maximum=256),
-    xroad_id=_EXPRESSION,
-    unpublished_paths=array(_EXPRESSION, maximum=1024),
-)
-DATASET = fields(
-    publisher=NAME,
-    offer=fields(
-        name=NAME,
-        classification=literal("public", "internal", "personal", "sensitive"),
-        sharing=_SHARING,
-        authoritative=boolean,
-        co_approvers=array(NAME, maximum=8),
-        derived_from=array(HASH, maximum=2),
-        delivery=literal("nodes", "external"),
-        retention_ms=number(0, 36_525 * 86_400_000),  # a century
-    ),
-    title=text(),
-    fields=array(
-        fields(
-            name=FIELD_NAME,
-            type=literal(
-                "text", "integer", "decimal", "date", "boolean", "timestamp", "operation", "json"
-            ),
-        )
-    ),
-    subject_field=optional(FIELD_NAME),
-    document=HASH,
-    version=natural,
-    status=literal("offered", "withdrawn"),
-    changed_height=natural,
-    derivations=natural,
-    about=array(fields(name=FIELD_NAME, subject_field=FIELD_NAME)),
-    normalization=NORMALIZATION,
-    change_field=optional(FIELD_NAME),
-    pinned=array(fields(name=FIELD_NAME, grants=natural)),
-    service=optional(_SERVICE),
-    earlier_retentions=array(fields(until_ms=natural, retention_ms=natural), maximum=16),
-    translations=TRANSLATIONS,
-)
-MEMBER = fields(
-    title=text(maximum=200),
-    status=literal("active", "suspended", "retired"),
-    nodes=array(HASH, maximum=8),
-    record_keys=array(HASH, maximum=32),
-    changed_height=natural,
-    recovery_key=optional(HASH),
-    host=optional(fields(department=NAME, key=HASH)),
-    translations=TRANSLATIONS,
 )
 NODE_STATE = fields(
     department=NAME, description=NODE, since_height=natural, retired_height=optional(natural)
@@ -338,7 +238,6 @@ STATE_PART = members(
     siblings=base64_bytes(octets(0, 256 * 32)),
     other=optional(members(key_hash=base64_bytes(HASH), value_hash=base64_bytes(HASH))),
 )
-_GRANT_STATES = array(members(grant_id=HEX_ID, state=STATE_PART))
 STATEMENTS: dict[str, dict[str, Validator]] = {
     "record": {"record": RECORD_PART},
     "receipt": {
@@ -349,32 +248,7 @@ STATEMENTS: dict[str, dict[str, Validator]] = {
         "record": RECORD_PART,
     },
     "grant": {"grant_id": HEX_ID, "state": STATE_PART},
-    "absence": {
-        "consumer": NAME,
-        "publisher": NAME,
-        "dataset": NAME,
-        "consumer_state": STATE_PART,
-        "publisher_state": STATE_PART,
-        "dataset_state": STATE_PART,
-        "head": STATE_PART,
-        "grants": _GRANT_STATES,
-    },
     "receipts": {"grant_id": HEX_ID, "state": STATE_PART, "records": array(RECORD_PART)},
-    "grants": {
-        "publisher": NAME,
-        "dataset": NAME,
-        "dataset_state": STATE_PART,
-        "head": STATE_PART,
-        "grants": _GRANT_STATES,
-    },
-    "datasets": {
-        "department": NAME,
-        "department_state": STATE_PART,
-        "head": STATE_PART,
-        "datasets": array(members(dataset=NAME, state=STATE_PART)),
-    },
-    "timeline": {"grant_id": HEX_ID, "state": STATE_PART, "records": array(RECORD_PART)},
-    "emergencies": {"head": STATE_PART, "grants": _GRANT_STATES},
 }
 
 

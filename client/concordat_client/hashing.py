@@ -139,31 +139,17 @@ def _key_hash(key: bytes) -> bytes:
     return key[-32:-30] + hashed[2:] if key[-33:-32] == b"/" else hashed
 
 
-def verify_state_proof(
-    root: bytes, key: bytes, value: bytes | None, siblings: Sequence[bytes], other: Any
-) -> None:
-    """Verify a state tree proof that `key` has `value`, or is absent if `value` is None.
+def verify_state_proof(root: bytes, key: bytes, value: bytes, siblings: Sequence[bytes]) -> None:
+    """Verify a state tree proof that `key` has `value`.
 
     Args:
         siblings: Sibling hashes, from the root downwards.
-        other: For an absent key, the `key_hash` and `value_hash` of the leaf that occupies its
-            position, or None if the position is empty.
 
     Raises:
-        InvalidProof: The proof is malformed or leads to another root.
+        InvalidProof: The proof leads to another root.
     """
     key_hash, depth = _key_hash(key), len(siblings)
-    if value is not None:
-        if other is not None:
-            raise InvalidProof("an absence proof contains a value")
-        current = digest(b"\x01", key_hash, digest(value))
-    elif other is None:
-        current = bytes(HASH_BYTES)
-    else:
-        differing_bits = int.from_bytes(other["key_hash"], "big") ^ int.from_bytes(key_hash, "big")
-        if differing_bits == 0 or differing_bits >> (256 - depth):
-            raise InvalidProof("an absence proof's leaf is not at the position of the absent key")
-        current = digest(b"\x01", other["key_hash"], other["value_hash"])
+    current = digest(b"\x01", key_hash, digest(value))
     bits = int.from_bytes(key_hash, "big")
     for level in range(depth - 1, -1, -1):
         is_right = bits >> (255 - level) & 1

@@ -12,7 +12,6 @@ shares no code with the node or the auditor, so each implementation can expose b
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import Any
 
 from . import formats
@@ -101,12 +100,11 @@ def verify_record_signature(leaf: bytes, *ledger_ids: bytes) -> dict[str, Any]:
     return record
 
 
-def exchange_lines(record: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the lines of an `exchange.*` record. Raises `InvalidProof` for other kinds."""
-    body = formats.EXCHANGE_BODIES.get(record["kind"])
-    if body is None:
-        raise InvalidProof(f"a {record['kind']} record has no exchange lines")
-    lines: list[dict[str, Any]] = unpack(record["body"], body)["lines"]
+def receipt_lines(record: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the lines of an `exchange.receipts` record. Raises `InvalidProof` for others."""
+    if record["kind"] != "exchange.receipts":
+        raise InvalidProof(f"a {record['kind']} record has no receipts")
+    lines: list[dict[str, Any]] = unpack(record["body"], formats.RECEIPTS)["lines"]
     return lines
 
 
@@ -127,7 +125,6 @@ class _CertifiedBlock:
         self._ledger_ids = trust.ledger_ids
         self._header = header
         self._checkpoint = checkpoint
-        self.time_ms: int = header["time_ms"]
 
     def verify_record(self, part: Any) -> dict[str, Any]:
         """Verify a record's inclusion and signature, and return it with its `leaf_index`."""
@@ -137,33 +134,14 @@ class _CertifiedBlock:
             "leaf_index": part["leaf_index"]
         }
 
-    def verify_state(self, key: str, part: Any) -> bytes | None:
-        """Verify and return the state value at `key`, or None if the key is absent."""
-        return verify_state_value(self._header, key.encode("ascii"), part)
-
     def verify_grant(self, entry: Any) -> Any:
         """Verify and return a grant. `entry` has its `grant_id` and its `state` proof."""
         key = b"grant/" + bytes.fromhex(entry["grant_id"])
         value = verify_state_value(self._header, key, entry["state"])
-        if value is None:
-            raise InvalidProof(f"there is no grant {entry['grant_id']}")
         grant = unpack(value, formats.GRANT, bytes_max=128 * 1024)
         for head in (grant["events"], grant["receipts"]):
             _validate_list_head(head)
         return grant
-
-    def verify_list(self, key: str, part: Any, items: Sequence[bytes]) -> None:
-        """Verify that `items` is the complete list whose head is stored at `key`."""
-        value = self.verify_state(key, part)
-        head = list_head(()) if value is None else unpack(value, formats.LIST_HEAD, bytes_max=4096)
-        _validate_list_head(head)
-        if list_head(items) != head:
-            raise InvalidProof(f"it does not contain all items of {key}")
-
-    def verify_grant_list(self, key: str, part: Any, entries: Any) -> list[Any]:
-        """Verify and return all grants of the list at `key`."""
-        self.verify_list(key, part, [bytes.fromhex(entry["grant_id"]) for entry in entries])
-        return [self.verify_grant(entry) for entry in entries]
 
 
 def _validate_list_head(head: Any) -> None:
@@ -171,24 +149,16 @@ def _validate_list_head(head: Any) -> None:
         raise InvalidProof("a list head must have one hash for each set bit of its count")
 
 
-def _record_facts(record: dict[str, Any]) -> dict[str, Any]:
+def _verify_record(block: _CertifiedBlock, statement: Any) -> Any:
+    record = block.verify_record(statement["record"])
     names = ("record_id", "leaf_index", "department", "actor", "created_ms")
     return {name: record[name] for name in names} | {"record_kind": record["kind"]}
 
 
-def _grant_facts(grant: Any) -> dict[str, Any]:
-    counts = {"events": grant["events"]["count"], "receipts": grant["receipts"]["count"]}
-    return dict(grant) | counts
-
-
-def _verify_record(block: _CertifiedBlock, statement: Any) -> Any:
-    return _record_facts(block.verify_record(statement["record"]))
-
-
 def _verify_receipt(block: _CertifiedBlock, statement: Any) -> Any:
     record = block.verify_record(statement["record"])
-    lines = exchange_lines(record)
-    if record["kind"] != "exchange.receipts" or statement["line"] >= len(lines):
+    lines = receipt_lines(record)
+    if statement["line"] >= len(lines):
         raise InvalidProof("its record has no such receipt line")
     line, item = lines[statement["line"]], statement["item"]
     index = statement["item_index"]
@@ -197,72 +167,14 @@ def _verify_receipt(block: _CertifiedBlock, statement: Any) -> Any:
 
 
 def _verify_grant(block: _CertifiedBlock, statement: Any) -> Any:
-    return _grant_facts(block.verify_grant(statement))
-
-
-def _verify_absence(block: _CertifiedBlock, statement: Any) -> Any:
-    consumer, publisher = statement["consumer"], statement["publisher"]
-    name = f"{publisher}/{statement['dataset']}"
-    parties = [
-        block.verify_state(f"department/{publisher}", statement["publisher_state"]),
-        block.verify_state(f"department/{consumer}", statement["consumer_state"]),
-    ]
-    stored = block.verify_state(f"dataset/{name}", statement["dataset_state"])
-    if parties[1] is None or stored is None or consumer == publisher:
-        raise InvalidProof(
-            f"{consumer} is unknown or is the publisher, or dataset {name} is unknown"
-        )
-    dataset = unpack(stored, formats.DATASET)
-    grants = block.verify_grant_list(
-        f"list/held/{consumer}/{name}", statement["head"], statement["grants"]
-    )
-    reasons = {}
-    for grant in grants:
-        reason = _get_grant_denial(grant, block.time_ms) or _get_party_denial(dataset, parties)
-        if reason is None:
-            raise InvalidProof(f"grant {grant['grant_id'].hex()} does allow the consumer access")
-        reasons[grant["grant_id"].hex()] = reason
-    return {
-        "consumer": consumer,
-        "dataset": name,
-        "dataset_status": dataset["status"],
-        "grants": reasons,
-    }
-
-
-def _get_grant_denial(grant: Any, time_ms: int) -> str | None:
-    """Return the error code with which the grant itself denies exchanges, or None."""
-    request, status, emergency = grant["request"], grant["status"], grant["emergency"]
-    if status != "approved":
-        return "grant-not-active" if status in ("requested", "refused") else f"grant-{status}"
-    if time_ms < request["valid_from_ms"]:
-        return "grant-not-started"
-    if time_ms >= request["valid_until_ms"]:
-        return "grant-expired"
-    if emergency and emergency["review"] is None and time_ms >= emergency["review_due_ms"]:
-        return "review-missing"
-    used = grant["total"]["exchanges"] - grant["before"]["exchanges"]
-    if 0 < request["limits"]["exchanges_max"] <= used:
-        return "exchanges-exhausted"
-    return None
-
-
-def _get_party_denial(dataset: Any, parties: Sequence[bytes | None]) -> str | None:
-    """Return the error code with which the dataset or a party (provider first) denies exchanges."""
-    if dataset["status"] == "withdrawn":
-        return "dataset-withdrawn"
-    for value in parties:
-        if value is None:
-            return "unknown-department"
-        status = unpack(value, formats.MEMBER, bytes_max=16_384)["status"]
-        if status != "active":
-            return f"department-{status}"
-    return None
+    grant = block.verify_grant(statement)
+    counts = {"events": grant["events"]["count"], "receipts": grant["receipts"]["count"]}
+    return dict(grant) | counts
 
 
 def _find_grant_line(grant: Any, record: dict[str, Any]) -> tuple[bytes, Any]:
     """Return the record's entry in the grant's receipt list, and its line for the grant."""
-    for index, line in enumerate(exchange_lines(record)):
+    for index, line in enumerate(receipt_lines(record)):
         if line["grant_id"] == grant["grant_id"]:
             return record["record_id"] + index.to_bytes(2, "big"), line
     raise InvalidProof(f"record {record['record_id'].hex()} has no line for the grant")
@@ -282,8 +194,6 @@ def _verify_receipt_lines(grant: Any, lines: Sequence[tuple[bytes, Any]]) -> dic
 def _verify_receipts(block: _CertifiedBlock, statement: Any) -> Any:
     grant = block.verify_grant(statement)
     records = [block.verify_record(entry) for entry in statement["records"]]
-    if any(entry["kind"] != "exchange.receipts" for entry in records):
-        raise InvalidProof("one of its records is not a receipts record")
     lines = [_find_grant_line(grant, entry) for entry in records]
     totals = _verify_receipt_lines(grant, lines)
     line_fields = ("count", "rows", "size_bytes", "items_root")
@@ -301,84 +211,9 @@ def _verify_receipts(block: _CertifiedBlock, statement: Any) -> Any:
     }
 
 
-def _verify_grants(block: _CertifiedBlock, statement: Any) -> Any:
-    name = f"{statement['publisher']}/{statement['dataset']}"
-    if block.verify_state(f"dataset/{name}", statement["dataset_state"]) is None:
-        raise InvalidProof(f"there is no dataset {name}")
-    grants = block.verify_grant_list(f"list/grants/{name}", statement["head"], statement["grants"])
-    return {"dataset": name, "grants": [_grant_facts(grant) for grant in grants]}
-
-
-def _verify_datasets(block: _CertifiedBlock, statement: Any) -> Any:
-    department, entries = statement["department"], statement["datasets"]
-    if block.verify_state(f"department/{department}", statement["department_state"]) is None:
-        raise InvalidProof(f"{department} is not a department of this ledger")
-    names = [entry["dataset"].encode("ascii") for entry in entries]
-    block.verify_list(f"list/datasets/{department}", statement["head"], names)
-    datasets = []
-    for entry in entries:
-        stored = block.verify_state(f"dataset/{department}/{entry['dataset']}", entry["state"])
-        if stored is None:
-            raise InvalidProof(f"there is no dataset {department}/{entry['dataset']}")
-        value = unpack(stored, formats.DATASET)
-        offer = value["offer"]
-        datasets.append(
-            {
-                "dataset": f"{department}/{offer['name']}",
-                "title": value["title"],
-                "status": value["status"],
-                "classification": offer["classification"],
-                "sharing": offer["sharing"],
-                "fields": [field["name"] for field in value["fields"]],
-                "version": value["version"],
-            }
-        )
-    return {"department": department, "datasets": datasets}
-
-
-def _verify_timeline(block: _CertifiedBlock, statement: Any) -> Any:
-    grant = block.verify_grant(statement)
-    records = [block.verify_record(entry) for entry in statement["records"]]
-    if any(earlier["leaf_index"] >= later["leaf_index"] for earlier, later in pairwise(records)):
-        raise InvalidProof("its records are not in ledger order")
-    event_ids, receipts = [], []
-    counts = {"acknowledgements": 0, "voids": 0, "denials": 0}
-    for record in records:
-        namespace, _, action = record["kind"].partition(".")
-        if namespace != "exchange":
-            event_ids.append(record["record_id"])
-            continue
-        provider = grant["request"]["provider"]
-        author = grant["consumer"] if action == "acknowledgements" else provider
-        if record["department"] != author:
-            raise InvalidProof("a record is not signed by the responsible party of the grant")
-        item, line = _find_grant_line(grant, record)
-        if action == "receipts":
-            receipts.append((item, line))
-        else:
-            counts[action] += line["requests" if action == "denials" else "count"]
-    _verify_receipt_lines(grant, receipts)
-    if list_head(event_ids) != grant["events"]:
-        raise InvalidProof("it does not contain all events of the grant")
-    names = ("acknowledged", "voided", "denied")
-    if list(counts.values()) != [grant[name] for name in names]:
-        raise InvalidProof("its records do not add up to the grant's totals")
-    return _grant_facts(grant) | {"records": [_record_facts(entry) for entry in records]}
-
-
-def _verify_emergencies(block: _CertifiedBlock, statement: Any) -> Any:
-    grants = block.verify_grant_list("list/emergencies", statement["head"], statement["grants"])
-    return {"grants": [_grant_facts(grant) for grant in grants]}
-
-
 _VERIFIERS: dict[str, Callable[[_CertifiedBlock, Any], Any]] = {
     "record": _verify_record,
     "receipt": _verify_receipt,
     "grant": _verify_grant,
-    "absence": _verify_absence,
     "receipts": _verify_receipts,
-    "grants": _verify_grants,
-    "datasets": _verify_datasets,
-    "timeline": _verify_timeline,
-    "emergencies": _verify_emergencies,
 }

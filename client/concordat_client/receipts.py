@@ -20,7 +20,7 @@ from .encoding import (
 )
 from .errors import InvalidProof
 from .hashing import merkle_root, root_from_path
-from .proofs import exchange_lines, receipt_facts, verify_record_signature
+from .proofs import receipt_facts, receipt_lines, verify_record_signature
 from .trust import Checkpoint, Signer, TrustRoot, checkpoint_text
 
 NOTE_BYTES_MAX = 1024 * 1024
@@ -103,7 +103,7 @@ def find_receipt(
     record = verify_record_signature(leaf, *ledger_ids)
     items = unpack(attached, array(octets(maximum=4096), minimum=1, maximum=10_000))
     start = 0
-    for line in exchange_lines(record) if record["kind"] == "exchange.receipts" else ():
+    for line in receipt_lines(record) if record["kind"] == "exchange.receipts" else ():
         line_items = items[start : start + line["count"]]
         start += line["count"]
         for item in line_items:

@@ -290,8 +290,6 @@ class TrustRoot:
             for node in change["nodes"]:
                 node_id = bytes.fromhex(node["node_id"])
                 value = verify_state_value(header, b"node/" + node_id, node["state"])
-                if value is None:
-                    raise InvalidProof(f"the ledger has no node {node['node_id']}")
                 node_state = unpack(value, formats.NODE_STATE)
                 self._departments.setdefault(node_id, node_state["department"])
             self._changes.append((checkpoint.height, after))
@@ -317,15 +315,15 @@ def _attribute_errors(kind: str, file: File) -> Iterator[None]:
         ) from None
 
 
-def verify_state_value(header: Any, key: bytes, part: Any) -> bytes | None:
+def verify_state_value(header: Any, key: bytes, part: Any) -> bytes:
     """Verify the state proof `part` against a block header, and return the value at `key`.
 
-    Returns None if the key is absent. Raises `InvalidProof`.
+    Raises `InvalidProof`, also if the proof claims that the key is absent.
     """
     value: bytes | None = part["value"]
-    verify_state_proof(
-        header["state_root"], key, value, split_hashes(part["siblings"]), part["other"]
-    )
+    if value is None or part["other"] is not None:
+        raise InvalidProof("a state proof claims that a required key is absent")
+    verify_state_proof(header["state_root"], key, value, split_hashes(part["siblings"]))
     return value
 
 

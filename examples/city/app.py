@@ -329,21 +329,16 @@ async def show_application(request: Request, person: Person, number: str) -> Res
 
 
 @app.get("/applications/{number}/wrong")
-async def report_wrong_field(
-    request: Request, person: Person, number: str, dataset: str, field: str
-) -> Response:
-    """Redirect to the form in "My data" that asks a field's holder to correct it."""
+async def show_contact(request: Request, person: Person, number: str, dataset: str) -> Response:
+    """Redirect to the page in "My data" that says whom to contact about a register."""
     service = get_service(get_application(request, number=number, person=person)["service"])
     if not MY_DATA_URL or dataset not in service.datasets:
         raise HTTPException(404)
     query = {
-        "kind": "rectification",
-        "dataset": dataset,
-        "field": field,
         "return_to": request.url_for("show_application", number=number),
         "lang": get_translator(request).tag,
     }
-    return redirect(f"{MY_DATA_URL}/requests/new?{urlencode(query)}")
+    return redirect(f"{MY_DATA_URL}/contacts/{dataset}?{urlencode(query)}")
 
 
 @app.post("/applications/{number}")

@@ -101,7 +101,6 @@ class Department:
     """One department's node process.
 
     Attributes:
-        launcher: A prefix for the node's command line, such as `("env", "NAME=value")`.
         tokens: API tokens by role.
     """
 
@@ -110,7 +109,6 @@ class Department:
     http_port: int
     rpc_port: int
     host: str = "127.0.0.1"
-    launcher: tuple[str, ...] = ()
     process: subprocess.Popen[bytes] | None = None
     tokens: dict[str, str] = field(default_factory=dict)
     clients: dict[str, Client] = field(default_factory=dict)
@@ -128,18 +126,17 @@ class Department:
                 self.clients[role] = Client(self.url, self.tokens[role])
             return self.clients[role]
 
+    def build_start_command(self) -> list[str]:
+        """Build the command line that runs the node."""
+        return build_command("concordat-node", "run", "--config", str(self.folder / "node.toml"))
+
     def start(self) -> None:
         """Start the process, and append its output to `node.log`."""
         log_path = self.folder / "node.log"
         log_path.touch(mode=0o600)
         with log_path.open("ab") as log:
             self.process = subprocess.Popen(  # noqa: S603 - our own command
-                [
-                    *self.launcher,
-                    *build_command(
-                        "concordat-node", "run", "--config", str(self.folder / "node.toml")
-                    ),
-                ],
+                self.build_start_command(),
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
@@ -177,28 +174,25 @@ class Cluster:
 
     Args:
         titles: The departments' full names by short name.
-        launcher: A prefix for the commands that bootstrap the consortium and run its nodes.
         trust_clock: Set `node.trust_clock`, so that the nodes survive a laptop's long sleep.
     """
+
+    department_class = Department
 
     def __init__(
         self,
         folder: Path,
         titles: Mapping[str, str] = TITLES,
         *,
-        launcher: tuple[str, ...] = (),
         trust_clock: bool = False,
     ) -> None:
         self.folder = folder
-        self._launcher = launcher
         self._trust_clock = trust_clock
         self.titles = titles
         ports = free_ports(2 * len(titles) + 2)
         self.spare_ports = ports[-2:]
         self.departments = {
-            name: Department(
-                name, folder / name, ports[2 * index], ports[2 * index + 1], launcher=launcher
-            )
+            name: self.department_class(name, folder / name, ports[2 * index], ports[2 * index + 1])
             for index, name in enumerate(titles)
         }
         self.genesis = folder / "genesis.json"
@@ -210,7 +204,7 @@ class Cluster:
         return self.departments[name]
 
     def _run(self, name: str, *arguments: str) -> str:
-        return run([*self._launcher, *build_command(name, *arguments)])
+        return run(build_command(name, *arguments))
 
     def _get_title_options(self, title: str) -> list[str]:
         chinese = CHINESE_TITLES.get(title)

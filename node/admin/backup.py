@@ -19,7 +19,7 @@ The node may keep running during a backup. LevelDB tables are immutable, so the 
 them and copies only the logs. It is verified by opening it, and retried if files were deleted in
 the meantime. The scopes' keys are read afterwards and never staged, so that an interrupted backup
 leaves no copy of them. A key that has disappeared by then belongs to an expired scope, which a
-restored node destroys again (`node.privacy.retention`).
+restored node destroys again (`node.retention.enforcer`).
 """
 
 import fcntl
@@ -104,7 +104,7 @@ from node.system.files import (
 )
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
 
-VERSION = 2
+VERSION = 3
 """Version of the backup format. Other versions are rejected."""
 
 FILES_BYTES_MAX = 16 * 1024 * 1024

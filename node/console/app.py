@@ -39,7 +39,6 @@ from node.console.i18n import (
     nest_quotes,
     strip_bidi_controls,
 )
-from node.console.inquiry_cache import InquiryCache
 from node.console.oidc import ConsoleOpenIdClient
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, normalize_form
 from node.console.post_redirect import RenderedPage, RenderedPageStore
@@ -54,9 +53,9 @@ from node.console.views.grant_history import dataset_title, grant_purpose
 from node.console.widgets import Widgets
 from node.errors import StatsNotReady, Unavailable, describe_unavailable
 from node.handlers.context import DepartmentContext
+from node.handlers.grant_descriptions import get_department_title, load_field_titles
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import PROBLEMS, Problem
-from node.privacy.grant_descriptions import get_department_title, load_field_titles
 from node.runtime.ledger_time import get_standstill_end_ms
 from node.storage.leveldb import StateView
 
@@ -109,7 +108,6 @@ class Console:
         sessions = Sessions(department)
         self._pseudonyms = Pseudonyms(config.path(config.node.spool), department.signer.identity)
         self._open_grants = GrantCache()
-        self._inquiries = InquiryCache()
         self._rendered_pages = RenderedPageStore()
         self._anonymous_threads = CapacityLimiter(ANONYMOUS_THREADS_MAX)
         provider = None
@@ -195,7 +193,6 @@ class Console:
             translator,
             self._pseudonyms,
             self._open_grants,
-            self._inquiries,
         )
         ctx.is_halted = self._department.health.not_ready_reason() is not None
         session: Session | None = request.scope.get("state", {}).get("session")

@@ -24,7 +24,7 @@ from contracts.state import View
 from ledger.blocks import find_block_time
 from node.console.page_context import PageContext
 from node.errors import StatsNotReady
-from node.usage.reader import Dimension, FailingService, Selection, UsageStatsReader
+from node.statistics.reader import Dimension, FailingService, Selection, UsageStatsReader
 
 LAG_MS_MAX = 20_000
 """How far the statistics may lag the newest block before the status is unknown."""

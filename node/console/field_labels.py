@@ -9,7 +9,7 @@ from contracts.catalogue import Description, Field, get_dataset, parse_descripti
 from contracts.services import Service
 from ledger.store_keys import read_document
 from node.console.i18n import Translator
-from node.privacy.grant_descriptions import get_field_title
+from node.handlers.grant_descriptions import get_field_title
 from node.storage.leveldb import StateView
 
 

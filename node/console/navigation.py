@@ -41,7 +41,7 @@ SECTIONS = (
     Section(
         N_("Data protection"),
         {
-            "/console/data-protection": N_("People’s requests"),
+            "/console/data-protection": N_("Access report"),
             "/console/data-protection/processing": N_("Processing activities"),
             "/console/data-protection/retention": N_("Retention"),
         },

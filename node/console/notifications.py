@@ -1,4 +1,4 @@
-"""Email notifications about pending decisions, requests, inquiries, votes and changes of access.
+"""Email notifications about pending decisions, votes and changes of access.
 
 Each email is a digest of all new items. An item is announced once, and again shortly before its
 deadline. Titles are untrusted, so they are reduced to one short line and never appear in headers.
@@ -7,14 +7,12 @@ If a department has several nodes, the running node with the lowest id sends the
 track what it has announced, and take over a few minutes after it disappears.
 """
 
-import asyncio
 import json
 import re
 import time
 from collections.abc import Iterator, Sequence
 from email.message import EmailMessage
 from email.utils import localtime, make_msgid
-from itertools import product
 from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -25,28 +23,26 @@ from contracts import consortium
 from contracts.calendars import DAY_MS
 from contracts.consortium import get_active_departments
 from contracts.governance import get_open_proposals
-from contracts.grants import Grant, NextAction, get_grant, get_next_action
+from contracts.grants import Grant, NextAction, get_next_action
 from ledger.quotas import select_fairly
 from node.config import split_email_addresses
 from node.console.grant_cache import GrantCache
 from node.console.i18n import Translator
-from node.console.inquiry_cache import InquiryCache
 from node.console.views.access_changes import list_access_changes
 from node.console.views.consortium import DepartmentTitles
-from node.console.views.grant_history import dataset_title, grant_title
+from node.console.views.grant_history import grant_title
 from node.console.views.inbox import EXPIRING_MS, SHOWN_MAX
-from node.console.views.notices import NOTICES_PATH
-from node.console.views.subject_requests import KIND_LABELS, PATH, ROLES
 from node.handlers.consortium import action_to_json, list_members
 from node.handlers.context import DepartmentContext
+from node.handlers.grant_descriptions import get_department_title
 from node.handlers.ledger_reads import open_snapshot
 from node.outbound.mail import deliver
-from node.privacy.grant_descriptions import get_department_title
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
 from node.storage.leveldb import StateView
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
+from node.system.threads import in_thread
 
 POLL_INTERVAL_S = 300.0
 """Interval between polls for pending items. A poll sends at most one email per role."""
@@ -74,7 +70,6 @@ LINK_BREAKS = re.compile(r"://|(?<=[.。．｡:/@＠\\])(?=[^\W\d])|(?<=\d\.)(?=
 
 ROLE_PAGES = {
     "steward": "/console/inbox",
-    "dpo": "/console/data-protection",
     "delegate": "/console/consortium",
 }
 """The page that lists all pending items of each role."""
@@ -86,10 +81,6 @@ ANSWER = N_("A question about your request is awaiting your reply")
 CONFIRM = N_("An emergency request is awaiting your confirmation")
 REVIEW = N_("An emergency access is awaiting your review")
 EXPIRES = N_("Your grant expires soon, and no renewal has been requested")
-AUDITOR_INQUIRY = N_("An oversight inquiry is awaiting your reply")
-SUBJECT_REQUEST = N_("A request about personal data is awaiting your decision")
-NOTICE = N_("A notice of corrected data is awaiting your confirmation")
-EXCHANGES = N_("Exchanges")
 VOTE = N_("A proposal is awaiting your vote")
 EMAIL_SUBJECT = N_("Pending items")
 DEADLINE = N_("Deadline: %(day)s")
@@ -124,7 +115,6 @@ class Notification(NamedTuple):
 def pending_notifications(
     view: StateView,
     grants: GrantCache,
-    inquiries: InquiryCache,
     own_department: str,
     *,
     titles: DepartmentTitles,
@@ -148,14 +138,6 @@ def pending_notifications(
             path=f"/console/requests/{changed.grant_id.hex()}",
             detail=author and f"{author}: {change.reason}",
         )
-    for inquiry in inquiries.unanswered(view, own_department):
-        grant = None if inquiry.body.grant_id is None else get_grant(view, inquiry.body.grant_id)
-        title = translator(EXCHANGES) if grant is None else grant_title(view, grant, translator)
-        inquiry_id, origin = inquiry.inquiry_id.hex(), inquiry.event.department
-        page = f"/console/inquiries/{inquiry_id}"
-        yield Notification(
-            f"{inquiry_id[:32]} explain", origin, "steward", AUDITOR_INQUIRY, title, None, page
-        )
     active_departments = get_active_departments(view)
     for proposer in active_departments if own_department in active_departments else ():
         for proposal in get_open_proposals(view, proposer, time_ms=now_ms):
@@ -166,29 +148,6 @@ def pending_notifications(
                 yield Notification(
                     key, proposer, "delegate", VOTE, description, proposal.expires_ms, page
                 )
-
-
-def _data_protection_notifications(
-    department: DepartmentContext, translator: Translator
-) -> Iterator[Notification]:
-    """Yield the open requests and unconfirmed notices, without personal data. Blocks."""
-    for state, role in product(department.subject_requests.list_by_deadline(), ROLES):
-        request_id = state.request_id.hex()
-        yield Notification(
-            key=f"{request_id[:32]} {role}",
-            origin=state.event.department,
-            role=role,
-            sentence=SUBJECT_REQUEST,
-            title=translator(KIND_LABELS[state.body.kind]),
-            due_ms=state.deadline_ms + 1,
-            path=f"{PATH}/{request_id}",
-        )
-    for notice, role in product(department.notices.iter_received(unconfirmed=True), ROLES):
-        key, path = f"{notice.notice_id[:32]} {role}", f"{NOTICES_PATH}/{notice.notice_id}"
-        title = dataset_title(
-            department.node.view(), f"{notice.provider}/{notice.dataset}", translator
-        )
-        yield Notification(key, notice.provider, role, NOTICE, title, None, path)
 
 
 def _grant_notifications(
@@ -249,7 +208,6 @@ class Notifier:
         """
         self._department = department
         self._grants = grants
-        self._inquiries = InquiryCache()
         config = department.config
         zone = config.console.time_zone
         self._translator = Translator(config.mail.language, ZoneInfo(zone) if zone else None)
@@ -293,7 +251,7 @@ class Notifier:
         if department.health.not_ready_reason() is not None or sender == "unclear":
             return
         now_ms = department.node.ledger_clock.now_ms()
-        pending = await asyncio.to_thread(self._pending, now_ms)
+        pending = await in_thread(self._pending, now_ms)
         stages = {notification.key: _stage(notification, now_ms) for notification in pending}
         announced = {  # min() rearms the reminder if a deadline was postponed
             key: min(stage, self._announced[key])
@@ -333,7 +291,7 @@ class Notifier:
             if announced != self._announced:
                 self._announced = announced
                 content = json.dumps(announced, indent=1).encode()
-                await asyncio.to_thread(write_atomically, self._path, content, mode=0o600)
+                await in_thread(write_atomically, self._path, content, mode=0o600)
         if failure is not None:
             raise failure
 
@@ -341,19 +299,17 @@ class Notifier:
         """Return the pending items, earliest deadline first. Blocks."""
         own_department = self._department.name
         with open_snapshot(self._department) as view:
-            caches = self._grants, self._inquiries
             members = list_members(view, self._department.node.tip().voters)
             titles = DepartmentTitles(members, self._translator)
             pending = pending_notifications(
                 view,
-                *caches,
+                self._grants,
                 own_department,
                 titles=titles,
                 translator=self._translator,
                 now_ms=now_ms,
             )
-            personal = _data_protection_notifications(self._department, self._translator)
-            return sorted((*pending, *personal), key=_by_deadline)
+            return sorted(pending, key=_by_deadline)
 
     def _current_sender(self) -> Literal["this", "other", "unclear"]:
         """Determine which node sends the emails: "unclear" while a takeover is pending.

@@ -31,10 +31,10 @@ from node.console.sessions import SESSION_LIFETIME_MS, CookieSigner
 from node.errors import ConfigInvalid
 from node.exchange.errors import SignInRefused
 from node.handlers.problems import Problem
+from node.oidc.id_token import get_claim, validate_id_token
+from node.oidc.issuer_client import IssuerUnavailable, discover, request_json, request_token
+from node.oidc.issuer_keys import REFRESH_INTERVAL_S, IssuerKeys
 from node.outbound.http import Outgoing
-from node.privacy.id_token import get_claim, validate_id_token
-from node.privacy.issuer_client import IssuerUnavailable, discover, request_json, request_token
-from node.privacy.issuer_keys import REFRESH_INTERVAL_S, IssuerKeys
 
 STATE_COOKIE = "concordat-sign-in"
 

@@ -1,6 +1,5 @@
 """The interface between the console and its views, and helpers for form validation."""
 
-import re
 import secrets
 import unicodedata
 from collections.abc import Awaitable, Callable, Iterable
@@ -17,7 +16,6 @@ from contracts.consortium import get_setting
 from ledger.codec import has_long_marks, text_error
 from node.console.grant_cache import GrantCache
 from node.console.i18n import Translator
-from node.console.inquiry_cache import InquiryCache
 from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Session
 from node.credentials.tokens import Token
@@ -94,7 +92,6 @@ class PageContext:
     translator: Translator
     pseudonyms: Pseudonyms
     open_grants: GrantCache
-    inquiries: InquiryCache
     session: Session | None = None
     form: FormData = field(default_factory=FormData)
     submitted: bool = False
@@ -121,12 +118,6 @@ class PageContext:
     def path_params(self) -> dict[str, str]:
         """The path parameters, by name."""
         return self.request.path_params
-
-    def path_id(self, name: str) -> bytes:
-        """Return a path parameter that is a complete 32-byte id. Raises Problem if it is not."""
-        if re.fullmatch("[0-9a-f]{64}", self.path_params[name]) is None:
-            raise Problem("not-found", "")
-        return bytes.fromhex(self.path_params[name])
 
     def path_name(self, name: str) -> str:
         """Return a path parameter that is a name on the ledger. Raises Problem unless ASCII."""

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from cachetools import LRUCache
 
-from contracts.issuers import get_portal_client_ids
+from contracts.issuers import get_issuers, get_portal
 from ledger.quotas import FairEvictionIndex
 from node.console import csrf
 from node.console.oidc import ClientRegistration, OpenIdClient
@@ -31,8 +31,7 @@ from node.handlers.context import DepartmentContext, SharedComponents
 from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
-from node.privacy.document_sync import DocumentGaps
-from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
+from node.oidc.id_token import SIGN_IN_AGE_MS_MAX
 
 HOME = "/my-data"
 SESSION_COOKIE = "concordat-my-data"
@@ -92,7 +91,6 @@ class SubjectSession:
         history_task: The task that builds it.
         key: Secret session key, stored in the cookie.
         url_tag: Identifies the session in URLs. Not secret.
-        represented: Identifier of the person for whom the user acts, or an empty string.
     """
 
     name: str
@@ -109,7 +107,6 @@ class SubjectSession:
     key: str = field(default_factory=lambda: secrets.token_urlsafe(32))
     url_tag: str = field(default_factory=lambda: secrets.token_hex(4))
     csrf_token: str = field(default_factory=lambda: secrets.token_urlsafe(16))
-    represented: str = ""
 
     @property
     def size_bytes(self) -> int:
@@ -195,7 +192,9 @@ def get_sessions(ctx: PageContext) -> SubjectSessions:
     return sessions
 
 
-async def in_thread(ctx: PageContext, function: Callable[..., Result], *arguments: Any) -> Result:
+async def run_in_thread(
+    ctx: PageContext, function: Callable[..., Result], *arguments: Any
+) -> Result:
     """Run a function in one of the few worker threads for requests without a console session."""
     result: Result = await ctx.request.app.run_in_thread(ctx, function, *arguments)
     return result
@@ -263,22 +262,22 @@ def portal_token(now_ms: int) -> Token:
 
 
 def list_registrations(department: DepartmentContext) -> list[ClientRegistration]:
-    """Return this portal's registration at each issuer that the ledger lists for it.
+    """Return the portal's client at each issuer, or nothing if the department is not the portal.
 
-    It is a public client at every issuer but the one that its client secret is for.
+    It is a public client at every issuer but `console.my_data_issuer`.
     """
     config = department.node.config
-    if not config.console.public_url:
+    view = department.node.view()
+    if not config.console.public_url or get_portal(view).department != department.name:
         return []
-    client_ids = get_portal_client_ids(department.node.view(), department.name)
     read_secret = partial(config.read_secret, "console.my_data_secret_file")
     registrations = []
-    for issuer, client_id in client_ids.items():
-        has_secret = config.console.is_my_data_secret_for(issuer, client_ids)
+    for issuer in get_issuers(view):
+        has_secret = issuer.url == config.console.my_data_issuer
         registrations.append(
             ClientRegistration(
-                issuer=issuer,
-                client_id=client_id,
+                issuer=issuer.url,
+                client_id=issuer.client_id,
                 read_secret=read_secret if has_secret else lambda: "",
                 scope="openid profile",
                 base_url=config.console.base_url,
@@ -292,7 +291,11 @@ def list_registrations(department: DepartmentContext) -> list[ClientRegistration
 
 def get_client(ctx: PageContext, issuer: str) -> OpenIdClient:
     """Return the client for an issuer, or for the first if `issuer` is empty. Raises Problem."""
-    for registration in list_registrations(ctx.department):
+    registrations = list_registrations(ctx.department)
+    if registrations and not ctx.department.node.config.console.my_data_issuer:
+        detail = LocalizedText("the portal’s operator must first set console.my_data_issuer")
+        raise Problem("citizen-sign-in-failed", detail)
+    for registration in registrations:
         if issuer in ("", registration.issuer):
             return get_sessions(ctx).client(registration, ctx.department.shared)
     raise Problem("not-found", LocalizedText("sign-in to My data is not available on this node"))
@@ -312,24 +315,18 @@ def citizen_errors() -> Iterator[None]:
 async def render_sign_in(
     ctx: PageContext, status: int = 401, *, resume: bool = False
 ) -> PageResponse:
-    """Render the sign-in page, with any submitted text so that it is not lost.
+    """Render the sign-in page.
 
     Args:
         resume: Whether to return to the requested URL afterwards, instead of the main page.
     """
-    text = str(ctx.form.get("text", ""))
-    registrations = await in_thread(ctx, list_registrations, ctx.department)
+    registrations = await run_in_thread(ctx, list_registrations, ctx.department)
+    portal = await run_in_thread(ctx, get_portal, ctx.department.node.view())
     next_url = f"{ctx.request.url.path}?{ctx.request.url.query}" if resume else ""
     return ctx.render(
-        "my_data_sign_in.html", status=status, issuers=registrations, text=text, next_url=next_url
+        "my_data_sign_in.html",
+        status=status,
+        issuers=registrations,
+        portal=portal.department,
+        next_url=next_url,
     )
-
-
-def explain_unlisted(gaps: DocumentGaps, unknown: LocalizedText) -> Problem:
-    """Return why a consent or request is not in a person's list: `unknown`, if that is complete."""
-    if gaps.is_recovering:
-        detail = LocalizedText("this portal is still recovering its records; try again later")
-        return Problem("busy", detail)
-    if gaps.lost is not None:
-        return Problem("not-found", LocalizedText("this portal has no such record; it may be lost"))
-    return Problem("not-found", unknown)

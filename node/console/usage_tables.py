@@ -10,7 +10,7 @@ from node.console.page_context import PageContext
 from node.console.periods import PeriodChoice
 from node.console.tables import Cell, Table, Value
 from node.handlers.ledger_reads import open_snapshot
-from node.usage.reader import ROWS_MAX, Selection
+from node.statistics.reader import ROWS_MAX, Selection
 
 
 def build_usage_table(

@@ -194,7 +194,7 @@ class _Module:
             try:
                 future.set_result(job())
             except Exception as error:  # noqa: BLE001 - any failure of a module must reach the caller
-                self._disconnect(uri)
+                self._disconnect(uri, error)
                 future.set_exception(_describe_failure(uri, error))
             self._idle.release()
 
@@ -238,9 +238,13 @@ class _Module:
             ) from None
         return self._sessions[uri.token]
 
-    def _disconnect(self, uri: Pkcs11Uri) -> None:
+    def _disconnect(self, uri: Pkcs11Uri, error: Exception) -> None:
         """Forget a key after a failure, and its session unless another key still works."""
         self._keys.pop(uri, None)
+        if type(error).__name__ in ("ObjectHandleInvalid", "KeyHandleInvalid"):
+            # The token may have been removed so briefly that its other keys keep working. This
+            # key would then never be found again in the same session.
+            self._keys = {key: value for key, value in self._keys.items() if key.token != uri.token}
         if uri.token in self._sessions and all(key.token != uri.token for key in self._keys):
             with suppress(Exception):
                 self._sessions.pop(uri.token).close()

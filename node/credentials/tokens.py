@@ -6,7 +6,7 @@
 | `steward`  | publish datasets; request, decide and use grants                         |
 | `delegate` | propose, vote and change record keys on the department's behalf          |
 | `auditor`  | read everything on the ledger                                            |
-| `dpo`      | read like all staff; handle data subjects' requests and notices          |
+| `dpo`      | read like all staff; create access reports for data subjects             |
 | `operator` | read the node's status and metrics                                       |
 | `portal`   | show signed-in data subjects the access log of their data                |
 | `reporter` | report exchanges of datasets that are delivered outside the nodes        |

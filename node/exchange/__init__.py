@@ -20,7 +20,7 @@ The three subpackages do not import each other. The docstring of each lists its 
 - `consumer`: how the consumer sends a request and verifies the response.
 - `reported`: the import of exchanges that took place outside the nodes.
 
-They share the modules of this package, which import none of the three:
+`wiring` sets them up. They share the other modules of this package, which import none of the three:
 
 | purpose                          | modules                                                |
 |----------------------------------|--------------------------------------------------------|

@@ -1,4 +1,4 @@
-"""The vault's table of a provider's accesses by subject tag (`node.privacy.unindexed_accesses`).
+"""The vault's table of accesses by subject tag (`node.usage_index.unindexed_accesses`).
 
 A tag's rows are numbered from zero, in the scope of its tag key. Tag and number are hashed
 together, and no row is ever overwritten. Once the scope is destroyed, what remains on disk

@@ -77,7 +77,7 @@ FAILURES: dict[str, Explanation] = {
     ),
     "sign-in-expired": Explanation(
         "The person signed in too long ago, or the ID token has expired.",
-        "Sign in again. Portals should send `max_age` to the issuer.",
+        "Sign in again. The portal should send `max_age` to the issuer.",
     ),
     "representation-expired": Explanation(
         "The right to represent this person has expired.",

@@ -7,7 +7,6 @@
 | beforehand          | `provider.report_checker`  | also hours, rate, exact quotas, persons       |
 """
 
-import asyncio
 import hmac
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
@@ -36,6 +35,7 @@ from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.exchange.vault import PendingEntry, ProviderEntry, SubjectLimitExceeded, TagKey, Vault
 from node.peers.rpc import RpcError
 from node.runtime.node import Node
+from node.system.threads import in_thread
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +148,7 @@ class ReceiptPreparer:
         """
         try:
             key = await self._tag_keys.get_or_create(grant) if dataset.subject_field else None
-            return await asyncio.to_thread(self._prepare_all, grant, key, accesses, subjects_max)
+            return await in_thread(self._prepare_all, grant, key, accesses, subjects_max)
         except RpcError as error:
             raise ExchangeRefused(error.code, error.detail) from None
         except SubjectLimitExceeded as error:

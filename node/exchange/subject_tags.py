@@ -35,6 +35,7 @@ from node.exchange.vault import Scope, TagKey, Vault
 from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, first_chunk, method_name_at
 from node.replica import ports
 from node.runtime.node import Node, OutcomeUnknown
+from node.system.threads import in_thread
 
 NO_SUBJECTS = bytes(32)
 """The `subjects_root` of a receipt without subject tags."""
@@ -297,7 +298,7 @@ class TagVerifier:
 
         if len(unverified) > INLINE_PROOFS_MAX:
             async with self._thread_lock:
-                await asyncio.to_thread(check)
+                await in_thread(check)
         else:
             check()
         for cache_key in unverified:

@@ -14,7 +14,7 @@ commitments and tags can no longer be opened, but every proof on the ledger rema
 | `copied-tags`    | exchange id         | `ExchangeTags` from another node of the department     |
 | `write-call`     | commitment          | the call of a consumer's write, for its proof of filing |
 | `first-seen`     | empty               | when a sweep found the scope without its document      |
-| any other        | document id         | a document: a tag key, a request, a notice, a consent  |
+| any other        | document id         | a document: a tag key, a consent, or its loss marker   |
 
 The other entries say nothing about a person, and outlive the scopes. They are encrypted under the
 node's secret unless marked as plaintext. H() is a hash that is keyed with that secret.
@@ -104,7 +104,6 @@ class Listing(NamedTuple):
 
     name: str
     time_ms: int
-    is_listed: bool = True
 
 
 UNLOCK_TIMEOUT_S = 10.0
@@ -687,7 +686,7 @@ class Vault:
         Args:
             document_id: Unique within the kind. A document never changes its scope.
             index: Values by which `find_documents` finds it, such as a person's identifiers.
-            listings: The lists of `iter_documents` to add it to, or to remove it from.
+            listings: The lists of `iter_documents` to add it to.
         """
         terms = [_term(kind, document_id)]
         terms.extend(_term(kind, value) for value in index)
@@ -695,9 +694,8 @@ class Vault:
         changes: dict[bytes, bytes | None] = {}
         changes |= self._scoped.prepare(scope, kind, stored, terms=terms)
         if store_key := self._scoped.store_key(scope, kind, document_id):
-            for name, time_ms, is_listed in listings:
-                puts = self._scoped.prepare_list_entry(name, time_ms, store_key)
-                changes |= {key: value if is_listed else None for key, value in puts.items()}
+            for name, time_ms in listings:
+                changes |= self._scoped.prepare_list_entry(name, time_ms, store_key)
         return self._writer.write(changes)
 
     def get_document(self, kind: str, document_id: bytes) -> bytes | None:
@@ -714,9 +712,9 @@ class Vault:
                 if index_value in document.index:
                     yield document.content
 
-    def iter_documents(self, list_name: str, *, from_ms: int = 0) -> Iterator[bytes]:
-        """Yield the content of the documents in a list from a time on, oldest first. Blocking."""
-        for stored in self._scoped.iter_list(list_name, from_ms=from_ms):
+    def iter_documents(self, list_name: str) -> Iterator[bytes]:
+        """Yield the content of the documents in a list, oldest first. Blocking."""
+        for stored in self._scoped.iter_list(list_name):
             yield _DOCUMENT.decode(stored).content
 
     def is_used(self, scope: Scope) -> bool:
@@ -775,16 +773,13 @@ class Vault:
     def _field_usage_key(self, grant_id: bytes) -> bytes:
         return b"f" + self._identity.derive("fields", grant_id)
 
-    def wait_for_writes(self) -> asyncio.Future[None]:
-        """Return a future that is done once the writes that are queued now have ended."""
-        return self._writer.write({})
-
     async def flush(self) -> None:
         """Write all queued changes, as far as the disk allows."""
         await self._writer.flush()
 
     def close(self) -> None:
-        """Close the vault."""
+        """Close the vault. Changes that are written lazily are lost unless they were flushed."""
+        self._writer.close()
         self._store.close()
 
     def _prepare_entry(self, exchange_id: bytes, entry: Entry, period: int) -> dict[bytes, bytes]:

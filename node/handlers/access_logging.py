@@ -5,14 +5,13 @@ import unicodedata
 from collections.abc import Iterator
 from typing import Any
 
-from anyio.to_thread import run_sync
-
 from contracts.admin_events import AdminEvent
 from ledger.codec import text_error
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.handlers.submit import WriteOptions, write
+from node.system.threads import REQUEST_POOL, in_thread
 
 SECRET_LENGTH_MIN = 4
 """Minimum length of a value that counts as leaked if the reason for an access contains it."""
@@ -44,7 +43,7 @@ async def log_data_access(
     error = text_error(reason)
     if error is not None:
         raise Problem("invalid-request", f"reason: {error}")
-    if await run_sync(_contains_secret, reason, secret):
+    if await in_thread(_contains_secret, reason, secret, executor=REQUEST_POOL):
         reason = ""
     body = AdminEvent(act, () if about is None else (about.hex(),), reason)
     options = WriteOptions(wait="certified", dry_run=False, key=None)

@@ -1,6 +1,6 @@
 """Tells an application where to send a person whose consent it lacks."""
 
-from contracts.issuers import get_portal_departments
+from contracts.issuers import get_portal
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, refusal_problem
@@ -11,18 +11,17 @@ def exchange_problem(
 ) -> Problem:
     """Like `refusal_problem`, but add `consent_url` to the refusal `consent-required`.
 
-    It leads to the department's own portal, or else to the first portal in `[consoles]`. It is null
-    if the node knows the URL of none.
+    It is null if there is no portal, or if the node does not know the portal's URL.
     """
     problem = refusal_problem(error)
     if error.code == "consent-required":
-        own_url = department.config.console.base_url
-        consoles = [(department.name, own_url), *department.node.config.consoles.items()]
-        portals = get_portal_departments(department.node.view())
-        base = next((url for name, url in consoles if url and name in portals), None)
-        if base is None:
-            problem.extra["consent_url"] = None
-            problem.detail += "; add a portal to this node's [consoles]"
+        portal = get_portal(department.node.view()).department
+        own_url = department.config.console.base_url if portal == department.name else ""
+        problem.extra["consent_url"] = None
+        if portal is None:
+            problem.detail += "; nobody can consent until the consortium approves a portal"
+        elif not (base := own_url or department.node.config.consoles.get(portal)):
+            problem.detail += f"; add the portal, {portal}, to this node's [consoles]"
         else:
             url = f"{base}/my-data/consents/new?grant={grant_id.hex()}"
             problem.extra["consent_url"] = url

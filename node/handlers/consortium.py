@@ -3,6 +3,7 @@
 from typing import Any
 
 import msgspec
+from msgspec.structs import asdict
 
 from contracts import governance
 from contracts.consortium import (
@@ -17,8 +18,8 @@ from contracts.consortium import (
     settings_for_rules,
 )
 from contracts.governance import tally
-from contracts.issuers import Issuer, get_issuers, issuer_to_json
-from contracts.membership import ACTIONS, Action, action_from_json
+from contracts.issuers import Issuer, get_issuers, get_portal
+from contracts.membership import ACTIONS, Action, action_from_json, list_deregistered_issuers
 from ledger import store_keys
 from ledger.blocks import VoterSets
 from ledger.errors import LedgerError
@@ -55,7 +56,8 @@ def get_consortium(department: DepartmentContext) -> models.Consortium:
                 for name in settings_for_rules(get_setting(view, "rules"))
             },
             next_rules=_next_rules(view),
-            issuers=[models.IssuerJson(**issuer_to_json(issuer)) for issuer in get_issuers(view)],
+            portal=get_portal(view).department,
+            issuers=[models.IssuerJson(**asdict(issuer)) for issuer in get_issuers(view)],
             time_ms=local_node.tip().time_ms,
         )
 
@@ -144,6 +146,9 @@ def proposal_view(
     votes = tally(view, value)
     expired = value.status == "open" and time_ms >= value.expires_ms
     active_departments = get_active_departments(view)
+    deregistered = list_deregistered_issuers(
+        value.action, portal=get_portal(view).department, trusted=get_issuers(view)
+    )
     return models.ProposalView(
         proposal_id=value.proposal_id.hex(),
         proposer=value.proposer,
@@ -165,6 +170,7 @@ def proposal_view(
         rejections=votes.rejections,
         needed=votes.needed,
         departments=votes.departments,
+        ends_consents_of=deregistered if governance.is_open(value, time_ms=time_ms) else [],
     )
 
 
@@ -197,7 +203,7 @@ def _field_to_json(value: Any) -> Any:
             "recovery_key": _hex(applicant.recovery_key),
         }
     if isinstance(value, Issuer):
-        return issuer_to_json(value)
+        return asdict(value)
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, tuple):

@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any
 
 from audit.reports.anomalies import Alert
-from contracts.consents import Consent
+from node.access_logs.wiring import AccessLogComponents
 from node.config import Config
+from node.consent.wiring import ConsentComponents
 from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import TokenStore
 from node.exchange.consumer.client import Consumer
@@ -15,29 +15,19 @@ from node.exchange.consumer.export_jobs import ExportJobs
 from node.exchange.consumer.idempotency import IdempotentExchanges
 from node.exchange.consumer.write_sender import WriteSender
 from node.exchange.provider.server import Provider
-from node.exchange.reported.bulk import BulkImporter
-from node.exchange.reported.bulk_journal import BulkJournal
 from node.exchange.vault import Vault
+from node.exchange.wiring import BulkImportComponents
 from node.health.runtime_checks import Health
+from node.oidc.issuer_keys import IssuerKeys
 from node.outbound.http import Outgoing
 from node.policies.auto_approval import AutoApprover
-from node.privacy.access_history import AccessHistory
-from node.privacy.access_log import AccessLogService
-from node.privacy.consent_portal import ConsentPortal
-from node.privacy.consent_store import ConsentStore
-from node.privacy.document_sync import DocumentSync
-from node.privacy.issuer_keys import IssuerKeys
-from node.privacy.notice_sender import NoticeSender
-from node.privacy.notices import NoticeService
-from node.privacy.portal_grants import PortalGrantManager
-from node.privacy.retention import RetentionEnforcer
-from node.privacy.subject_requests import SubjectRequestService
-from node.privacy.usage_index import UsageIndexer
+from node.retention.enforcer import RetentionEnforcer
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
+from node.statistics.updater import UsageStats
 from node.sync.witness_client import WitnessClient
 from node.system.throttled_cache import ThrottledCache
-from node.usage.updater import UsageStats
+from node.usage_index.indexer import UsageIndexer
 
 
 @dataclass(slots=True, kw_only=True)
@@ -86,21 +76,12 @@ class DepartmentContext:
     idempotent_exchanges: IdempotentExchanges
     writes: WriteSender
     export_jobs: ExportJobs
-    bulk_journal: BulkJournal
-    bulk_receipts: BulkImporter
-    bulk_acknowledgements: BulkImporter
+    bulk_imports: BulkImportComponents
     approver: AutoApprover
     usage_indexer: UsageIndexer
     retention: RetentionEnforcer
-    access_log: AccessLogService
-    access_history: AccessHistory
-    consents: ConsentPortal
-    consent_store: ConsentStore
-    consent_sync: DocumentSync[Consent]
-    portals: PortalGrantManager
-    subject_requests: SubjectRequestService
-    notices: NoticeService
-    notice_sender: NoticeSender
+    access_logs: AccessLogComponents
+    consent: ConsentComponents
     hosted_departments: tuple["DepartmentContext", ...] = ()
     pending_sign_ins: set[tuple[str, str]] = field(default_factory=set)
 
@@ -128,11 +109,6 @@ class DepartmentContext:
     def usage_stats(self) -> UsageStats | None:
         """The node's usage statistics, or None if the console is disabled."""
         return self.shared.usage_stats
-
-    @property
-    def document_syncs(self) -> tuple[DocumentSync[Any], ...]:
-        """The components that fetch missing consents and requests."""
-        return self.consent_sync, self.subject_requests.store.sync
 
     @property
     def departments(self) -> tuple["DepartmentContext", ...]:

@@ -1,6 +1,5 @@
 """Drafts, publishes and changes a department's datasets."""
 
-import asyncio
 import hashlib
 
 import msgspec
@@ -27,6 +26,7 @@ from node.handlers.scope import check_scope
 from node.handlers.service_files import read_configured_file
 from node.handlers.submit import WriteOptions, write
 from node.sources.base import SourceDataError, SourceUnavailable, find_missing_indexes
+from node.system.threads import in_thread
 
 
 async def draft_dataset(department: DepartmentContext, token: Token, name: str) -> DatasetDraft:
@@ -122,7 +122,7 @@ async def _service_warnings(
         return [f"the node cannot read the description file: {error.strerror}"]
     if data is None:
         return ["the source in node.toml is a table, not a service"]
-    if (await asyncio.to_thread(hashlib.sha256, data)).digest() != service.description_digest:
+    if (await in_thread(hashlib.sha256, data)).digest() != service.description_digest:
         return ["the description file that node.toml names is another one; replace it"]
     return []
 
@@ -170,7 +170,7 @@ async def _write_dataset(
     kind: str,
     offer: DatasetBody,
 ) -> PublishResult | PublishDryRunResult:
-    service = await asyncio.to_thread(_convert_service, offer.service) if offer.service else None
+    service = await in_thread(_convert_service, offer.service) if offer.service else None
     description = catalogue.Description(
         title=offer.title,
         description=offer.description,

@@ -3,8 +3,6 @@
 import json
 from functools import partial
 
-from anyio.to_thread import run_sync
-
 from contracts.grants import get_grant
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
@@ -19,6 +17,7 @@ from node.handlers.problems import Problem, explain_failure
 from node.handlers.schemas.sharing import ExchangePage, ExchangeSummary
 from node.handlers.scope import check_scope
 from node.storage.leveldb import StateView
+from node.system.threads import REQUEST_POOL, in_thread
 
 
 async def list_exchanges(
@@ -40,8 +39,9 @@ async def list_exchanges(
     limit = min(limit, department.node.config.http.page_max)
     after = bytes.fromhex(cursor or "")
     await department.vault.ready()
-    page = await run_sync(
-        partial(search_exchanges, department, token, case, actor, after=after, limit=limit)
+    page = await in_thread(
+        partial(search_exchanges, department, token, case, actor, after=after, limit=limit),
+        executor=REQUEST_POOL,
     )
     secret = (case, actor, [_sensitive_values(item) for item in page.items])
     await log_data_access(department, token, reason, act="exchanges-shown", secret=secret)
@@ -131,7 +131,9 @@ async def get_exchange(
 ) -> ExchangeSummary:
     """Get one exchange that this node requested, with the blindings that open its receipt."""
     await department.vault.ready()
-    summary, is_own = await run_sync(load_exchange, department, token, exchange_id)
+    summary, is_own = await in_thread(
+        load_exchange, department, token, exchange_id, executor=REQUEST_POOL
+    )
     if not is_own:
         about = bytes.fromhex(exchange_id)
         secret = _sensitive_values(summary)

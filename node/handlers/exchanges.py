@@ -1,7 +1,5 @@
 """Fetches another department's rows for an application, and returns them in pages."""
 
-import asyncio
-
 from contracts.access_modes import find_query_refusal
 from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, find_request_refusal
@@ -19,6 +17,7 @@ from node.handlers.id_resolution import resolve_id
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
 from node.handlers.scope import check_is_table, check_may_use
+from node.system.threads import in_thread
 
 PAGE_CHUNKS = 16
 """Maximum chunks in one response, about 4 MiB."""
@@ -141,7 +140,7 @@ async def _get_page(received: DataResponse, start: int) -> ExchangeResult:
     """
     if received.result.is_small:
         return _read_page(received, start)
-    return await asyncio.to_thread(_read_page, received, start)
+    return await in_thread(_read_page, received, start)
 
 
 def _read_page(received: DataResponse, start: int) -> ExchangeResult:

@@ -1,15 +1,13 @@
-"""Assembles a person's access log at a portal, from all providers (`node.privacy.access_log`)."""
+"""Assembles a person's access log at a portal, from all providers (`node.access_logs`)."""
 
 import asyncio
 import base64
 import heapq
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
-
-from anyio.to_thread import run_sync
 
 from audit.proofs.access_log import list_noticed_grants
 from audit.proofs.access_log_periods import AccessLogPeriods
@@ -26,7 +24,7 @@ from audit.usage_index import (
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset, parse_dataset
 from contracts.consortium import get_member, get_setting
-from contracts.exchanges import AccessLogScope, Receipt
+from contracts.exchanges import Receipt
 from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_tag_key
 from contracts.periods import Period, get_provider_periods, period_end_ms, period_of
 from contracts.refusals import REFUSALS
@@ -40,6 +38,16 @@ from ledger.codec import encode
 from ledger.errors import LedgerError
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
+from node.access_logs.access_log import (
+    ACCESS_LOG_RESPONSE,
+    DETAILS_EXCHANGES_MAX,
+    DETAILS_METHOD,
+    DETAILS_RESPONSE,
+    AccessDetails,
+    AccessDetailsRequest,
+    AccessLogResponse,
+)
+from node.access_logs.portal_grants import latest_portal_grant
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
 from node.exchange.consumer.client import DataRequest, DataResponse
@@ -64,24 +72,13 @@ from node.handlers.schemas.my_data import (
     ReceiptView,
 )
 from node.handlers.schemas.sharing import RowFilterCondition
+from node.oidc.id_token import VerifiedSubject, verify_id_token
 from node.peers.rpc import RpcError
-from node.privacy.access_log import (
-    ACCESS_LOG_RESPONSE,
-    DETAILS_EXCHANGES_MAX,
-    DETAILS_METHOD,
-    DETAILS_RESPONSE,
-    AccessDetails,
-    AccessDetailsRequest,
-    AccessLogResponse,
-)
-from node.privacy.department_rpc import call_department
-from node.privacy.id_token import VerifiedSubject, verify_id_token
-from node.privacy.portal_grants import latest_portal_grant
-from node.privacy.request_documents import Access
+from node.runtime.department_rpc import call_department
 from node.runtime.ledger_time import was_skipped_by_clock_jump
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.leveldb import StateView
-from node.system.threads import CancellationToken
+from node.system.threads import REQUEST_POOL, CancellationToken, in_thread
 
 PROVIDER_TIMEOUT_S = 10.0
 """Time for which a department may be silent. One that is still working gets three times as long."""
@@ -124,17 +121,17 @@ async def get_access_log(
     """Get one period of the signed-in person's access log, with proofs that it is complete."""
     subject = await authenticate_person(department, payload.id_token)
     person = SignedInPerson(token, payload.id_token, subject)
-    periods = await run_sync(_load_periods, department)
+    periods = await in_thread(_load_periods, department, executor=REQUEST_POOL)
     period = _select_period(department, periods, payload)
     results = await _query_period(department, person, periods, period.number)
-    log = await run_sync(_build_entries, department, results, payload)
+    log = await in_thread(_build_entries, department, results, payload, executor=REQUEST_POOL)
     await _add_consumer_details(department, payload.id_token, log.named)
     logs = {each.provider: [each.response] for each in results if each.response is not None}
     proven = await _prove_access_log(department, period.number, logs)
     by_provider = {result.provider: result for result in results}
     providers = [
         by_provider.get(name, _ProviderResult(name)).to_view(department)
-        for name in await run_sync(_list_providers, department)
+        for name in await in_thread(_list_providers, department, executor=REQUEST_POOL)
     ]
     return AccessLogView(
         is_incomplete=any(x.missing or (x.index and x.index.disputed_by) for x in providers),
@@ -147,7 +144,7 @@ async def get_access_log(
         providers=providers,
         entries=log.entries,
         notices=proven.notices,
-        holds=await run_sync(_list_holds, department, results),
+        holds=await in_thread(_list_holds, department, results, executor=REQUEST_POOL),
         has_more=log.has_more,
         proof=None if proven.file is None else proven.file.decode(),
     )
@@ -162,7 +159,7 @@ async def list_accesses(
         Problem: The person's rate limit is exceeded.
     """
     request = AccessLogRequest(id_token=person.id_token, since_ms=since_ms, until_ms=until_ms)
-    periods = await run_sync(_load_periods, department)
+    periods = await in_thread(_load_periods, department, executor=REQUEST_POOL)
     entries: list[AccessLogEntry] = []
     notices: dict[str, GrantNotice] = {}
     missing: set[str] = set()
@@ -170,10 +167,10 @@ async def list_accesses(
         if period.end_ms <= since_ms or (until_ms is not None and until_ms <= period.start_ms):
             continue
         results = await _query_period(department, person, periods, period.number)
-        log = await run_sync(_build_entries, department, results, request)
+        log = await in_thread(_build_entries, department, results, request, executor=REQUEST_POOL)
         entries += log.entries
         logs = [each.response for each in results if each.response is not None]
-        for notice in await run_sync(_load_notices, department, logs):
+        for notice in await in_thread(_load_notices, department, logs, executor=REQUEST_POOL):
             notices[notice.grant_id] = notice
         missing.update(each.provider for each in results if each.missing is not None)
         if log.has_more or len(entries) >= ENTRIES_MAX:
@@ -196,8 +193,8 @@ async def prove_history(department: DepartmentContext, token: Token, id_token: s
             large, or the ledger is not certified.
     """
     person = SignedInPerson(token, id_token, await authenticate_person(department, id_token))
-    check_rate_limit(department, person.subject)
-    periods = await run_sync(_load_periods, department)
+    _check_rate_limit(department, person.subject)
+    periods = await in_thread(_load_periods, department, executor=REQUEST_POOL)
     logs: dict[str, list[VerifiableAccessLog]] = {}
     missing: set[str] = set()
     size_bytes = 0
@@ -217,67 +214,6 @@ async def prove_history(department: DepartmentContext, token: Token, id_token: s
     return History(proven.file, sorted(missing))
 
 
-async def fetch_dataset_log(
-    department: DepartmentContext,
-    person: SignedInPerson,
-    provider: str,
-    period: Period,
-    dataset: str | None,
-) -> VerifiableAccessLog | None:
-    """Return the verified accesses to one dataset in a period, or None if they are unavailable."""
-    return (await _query_provider(department, person, provider, period, dataset)).response
-
-
-async def verify_own_access(
-    department: DepartmentContext, token: Token, id_token: str, access: Access
-) -> Access:
-    """Find an access in the signed-in person's access log, and return it with its exact time.
-
-    The ids of all receipts are public, so knowing them proves nothing. This counts as a lookup.
-
-    Raises:
-        Problem: Her log has no such access, or its provider does not supply the log.
-    """
-    person = SignedInPerson(token, id_token, await authenticate_person(department, id_token))
-    not_listed = Problem("invalid-request", "access: it is not in this person's access log")
-    view = department.node.view()
-    grant = get_grant(view, access.grant_id)
-    if grant is None:
-        raise not_listed
-    provider = grant.request.provider
-    periods = await run_sync(_load_periods, department)
-    period = periods.get_required(period_of(view, access.time_ms)).get(provider)
-    if period is None or not period.indexed_until_ms:
-        raise not_listed
-    check_rate_limit(department, person.subject, period.number)
-    log = await fetch_dataset_log(department, person, provider, period, grant.request.dataset)
-    if log is None:
-        detail = f"{provider} has not confirmed the access; retry, or send the request without it"
-        raise Problem("busy", detail, retry_after_ms=60_000)
-    time_ms = await run_sync(_find_access_time_ms, department, log, access)
-    if time_ms is None:
-        raise not_listed
-    return Access(access.grant_id, access.record_id, access.exchange_id, time_ms)
-
-
-def _find_access_time_ms(
-    department: DepartmentContext, log: VerifiableAccessLog, access: Access
-) -> int | None:
-    """Return the Unix time of an access, or None if it is not in the log. Blocks."""
-    in_record = [
-        indexed
-        for grant_id, accesses in log.list_accesses()
-        for indexed in accesses
-        if grant_id == access.grant_id and indexed.access.startswith(access.record_id)
-    ]
-    with open_snapshot(department) as view:
-        for _, indexed, receipt in _iter_accesses(view, access.grant_id, in_record, None):
-            exchange_id = None if receipt is None else receipt.exchange_id
-            if access.exchange_id in (None, exchange_id):
-                return indexed.time_ms
-    return None
-
-
 async def authenticate_person(department: DepartmentContext, id_token: str) -> VerifiedSubject:
     """Verify an ID token for this department's portal. Raises Problem if it is not accepted."""
     now_ms = department.node.clock.now_ms()
@@ -294,11 +230,11 @@ async def authenticate_person(department: DepartmentContext, id_token: str) -> V
         raise Problem("sign-in-refused", error.detail, code=error.code) from None
 
 
-def check_rate_limit(
+def _check_rate_limit(
     department: DepartmentContext, person: VerifiedSubject, period: int | None = None
 ) -> None:
     """Count a lookup against the person's rate limit. Raises Problem if the limit is exceeded."""
-    wait_ms = department.access_log.portal_rate_limiter.acquire(
+    wait_ms = department.access_logs.service.portal_rate_limiter.acquire(
         person.principal, department.node.clock.now_ms(), period
     )
     if wait_ms:
@@ -421,7 +357,7 @@ async def _query_period(
     department: DepartmentContext, person: SignedInPerson, periods: AccessLogPeriods, number: int
 ) -> list[_ProviderResult]:
     """Query the departments whose data was used in a period. Raises Problem if rate-limited."""
-    check_rate_limit(department, person.subject, number)
+    _check_rate_limit(department, person.subject, number)
     required = periods.get_required(number)
     if _is_too_new(department, required.values()):
         return []
@@ -439,14 +375,13 @@ async def _query_provider(
     person: SignedInPerson,
     provider: str,
     period: Period,
-    dataset: str | None = None,
 ) -> _ProviderResult:
     """Query one department, through an exchange under the portal's grant."""
     view, portal = department.node.view(), department.name
     if not period.indexed_until_ms:
         detail = f"{provider} has not published a usage index for this period"
         return _ProviderResult(provider, missing=_index_late(detail))
-    scope, identifiers = AccessLogScope(period.number, dataset), person.subject.identifiers
+    identifiers = person.subject.identifiers
     portal_grant = latest_portal_grant(department.node, portal, provider)
     membership = get_member(view, provider)
     if membership is not None and membership.status == "retired":
@@ -463,7 +398,7 @@ async def _query_provider(
         fields=None,
         actor=person.token.name,
         id_token=person.id_token,
-        access_log=scope,
+        access_log_period=period.number,
     )
     try:
         refusal = find_grant_refusal(
@@ -474,13 +409,21 @@ async def _query_provider(
         async with asyncio.timeout(3 * PROVIDER_TIMEOUT_S):
             received = await department.consumer.exchange(request, timeout_s=PROVIDER_TIMEOUT_S)
         try:
-            text = await run_sync(_join_response, received)
+            text = await in_thread(_join_response, received, executor=REQUEST_POOL)
         finally:
             received.close()
-        with closing(CancellationToken()) as cancellation:
-            response, is_whole = await run_sync(
-                _verify_response, department, provider, scope, identifiers, text, cancellation
-            )
+        cancellation = CancellationToken()
+        response, is_whole = await in_thread(
+            _verify_response,
+            department,
+            provider,
+            period.number,
+            identifiers,
+            text,
+            cancellation,
+            executor=REQUEST_POOL,
+            on_cancel=cancellation.close,
+        )
     except ExchangeRefused as error:
         return _failed_result(provider, error.code, error.detail)
     except TimeoutError:
@@ -491,7 +434,10 @@ async def _query_provider(
         return _failed_result(provider, "malformed-response", str(error))
     missing = _find_gap(department, provider, period, response.log.until_ms, is_whole=is_whole)
     if missing is None or not is_whole:
-        missing = await run_sync(_find_unopened, department, provider, response) or missing
+        missing = (
+            await in_thread(_find_unopened, department, provider, response, executor=REQUEST_POOL)
+            or missing
+        )
     return _ProviderResult(provider, response.log, missing, frozenset(response.named))
 
 
@@ -561,7 +507,7 @@ def _join_response(received: DataResponse) -> str:
 def _verify_response(
     department: DepartmentContext,
     provider: str,
-    scope: AccessLogScope,
+    period: int,
     identifiers: Sequence[str],
     text: str,
     cancellation: CancellationToken,
@@ -576,11 +522,11 @@ def _verify_response(
     """
     response = ACCESS_LOG_RESPONSE.decode(base64.b64decode(text))
     view, log = department.node.view(), response.log
-    if log.period != scope.period:
-        raise ValueError(f"the response is for period {log.period} instead of {scope.period}")
+    if log.period != period:
+        raise ValueError(f"the response is for period {log.period} instead of {period}")
     _check_not_superseded(view, provider, log, department.node.ledger_clock.now_ms())
     index = get_index(view, provider, log.period, log.until_ms)
-    is_whole = log.check(view, provider, identifiers, index, scope.dataset, cancellation.check)
+    is_whole = log.check(view, provider, identifiers, index, cancellation.check)
     for (grant_id, epoch), tag_key in log.tag_keys.items():
         if get_subject_tag_key(view, grant_id, epoch) != tag_key:
             raise ValueError(f"grant {grant_id.hex()} has a different tag key")
@@ -848,7 +794,10 @@ async def _prove_access_log(
 
     try:
         await wait_until_certified(department.node)
-        return await run_sync(prove, limiter=department.access_log.proofs)
+        async with department.access_logs.service.proof_lock:
+            return await in_thread(prove)
     except (NotCertified, Problem, Unprovable):
-        notices = await run_sync(_load_notices, department, all_logs)
-        return _ProvenLog(None, notices, await run_sync(_load_periods, department))
+        notices = await in_thread(_load_notices, department, all_logs, executor=REQUEST_POOL)
+        return _ProvenLog(
+            None, notices, await in_thread(_load_periods, department, executor=REQUEST_POOL)
+        )

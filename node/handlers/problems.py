@@ -49,16 +49,6 @@ PROBLEMS: dict[str, ProblemType] = {
         "The same person has requested the access log 30 times within an hour.",
         "Try again one hour after the first request.",
     ),
-    "too-many-subject-requests": ProblemType(
-        429,
-        "Too many requests about this person are open or were sent recently.",
-        "Wait for the decisions on them, and try again later.",
-    ),
-    "request-not-verified": ProblemType(
-        409,
-        "This node has not received the request, or could not verify who made it.",
-        "Try again later. Or reject it, confirm the person's identity, and enter it as a letter.",
-    ),
     "citizen-sign-in-failed": ProblemType(
         401,
         "Your sign-in failed.",

@@ -1,4 +1,4 @@
-"""Exports a department's record of processing activities (`node.privacy.processing_record`)."""
+"""Exports a department's record of processing activities (`node.handlers.processing_record`)."""
 
 from typing import Literal
 
@@ -6,10 +6,10 @@ from common.i18n import Language
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
 from node.handlers.downloads import Download, render_sheet
+from node.handlers.grant_descriptions import iter_grants
 from node.handlers.ledger_reads import open_snapshot
+from node.handlers.processing_record import build_processing_record
 from node.handlers.scope import check_unscoped
-from node.privacy.grant_descriptions import iter_grants
-from node.privacy.processing_record import build_processing_record
 
 
 def get_processing_record(

@@ -6,16 +6,12 @@
 - An application's token is limited to the grants of its department that name its application.
 """
 
-from collections.abc import Iterator
-
 from contracts.catalogue import Dataset, DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.emergencies import EmergencyStart
 from contracts.grants import Grant, GrantRequest, get_grant
-from contracts.inquiries import InquiryReply, get_inquiry
 from contracts.policies import PolicyPublish, PolicyWithdraw
 from contracts.registry import CONTRACTS
 from contracts.state import View
-from contracts.subject_requests import SubjectRequestDecide, SubjectRequestOpen, get_subject_request
 from contracts.writes import WriteOutcome
 from ledger.codec import Format
 from ledger.errors import Malformed
@@ -25,7 +21,6 @@ from node.credentials.tokens import Token
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
-from node.privacy.notices import ReceivedNotice
 
 
 def check_scope(token: Token, dataset: str) -> None:
@@ -105,8 +100,7 @@ def may_see_record(token: Token, department: str, view: View, leaf: bytes) -> bo
     """Return whether a token of `department` may see the record in a leaf.
 
     A batch of receipts is visible if one of its grants is, because it can only be verified whole.
-    Records about no dataset, such as ballots, are hidden only from applications. These do see
-    the subject requests from or to their department, which name neither person nor dataset.
+    Records about no dataset, such as ballots, are hidden only from applications.
     """
     if not token.is_restricted:
         return True
@@ -115,15 +109,10 @@ def may_see_record(token: Token, department: str, view: View, leaf: bytes) -> bo
     if token.application is None:
         datasets = _list_datasets(view, record.header.department, body)
         return not datasets or any(map(token.covers, datasets))
-    if isinstance(body, SubjectRequestOpen):
-        return department in (record.header.department, body.addressee)
-    if isinstance(body, SubjectRequestDecide):
-        request = get_subject_request(view, body.request_id)
-        return request is not None and department in request.parties
     creates_grant = isinstance(body, GrantRequest | EmergencyStart)
     if not record.header.kind.startswith(("grant.", "emergency.", "exchange.", "write.")):
         return False
-    grant_ids = [record.record_id] if creates_grant else _list_grant_ids(view, body)
+    grant_ids = [record.record_id] if creates_grant else _list_grant_ids(body)
     return any(may_see_grant_id(token, department, view, grant_id) for grant_id in grant_ids)
 
 
@@ -131,16 +120,6 @@ def may_see_grant_id(token: Token, department: str, view: View, grant_id: bytes)
     """Return whether a grant exists and a token of `department` may see it."""
     grant = get_grant(view, grant_id)
     return grant is not None and may_see_grant(token, department, grant)
-
-
-def iter_unconfirmed_notices(
-    department: DepartmentContext, token: Token
-) -> Iterator[ReceivedNotice]:
-    """Yield the unconfirmed notices of the grants that a token may see, oldest first. Blocks."""
-    view = department.node.view()
-    for notice in department.notices.iter_received(unconfirmed=True):
-        if may_see_grant_id(token, department.name, view, bytes.fromhex(notice.grant_id)):
-            yield notice
 
 
 def check_write_scope(department: DepartmentContext, token: Token, record: Record) -> None:
@@ -170,17 +149,14 @@ def _list_datasets(view: View, author: str, body: Format) -> list[str]:
             return [f"{author}/{body.name}"]
         case PolicyPublish() | PolicyWithdraw():
             return [f"{author}/{body.dataset}"]
-    grants = (get_grant(view, grant_id) for grant_id in _list_grant_ids(view, body))
+    grants = (get_grant(view, grant_id) for grant_id in _list_grant_ids(body))
     return ["" if grant is None else grant.request.dataset_name for grant in grants]
 
 
-def _list_grant_ids(view: View, body: Format) -> list[bytes]:
+def _list_grant_ids(body: Format) -> list[bytes]:
     """List the grants that a record body refers to, directly or in its lines."""
     if isinstance(body, WriteOutcome):
         return [body.request.grant_id]
-    if isinstance(body, InquiryReply):
-        inquiry = get_inquiry(view, body.inquiry_id)
-        return [] if inquiry is None else _list_grant_ids(view, inquiry.body)
     parts = getattr(body, "lines", (body,))
     grant_ids = (getattr(part, "grant_id", None) for part in parts)
     return [grant_id for grant_id in grant_ids if grant_id is not None]

@@ -20,8 +20,10 @@ from node.handlers.downloads import Download
 from node.handlers.problems import Problem
 from node.handlers.scope import check_scope
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.runtime.lifecycle import Lifecycle
 from node.runtime.node import Node
 from node.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
+from node.system.threads import in_thread
 
 SERVICE_FILE_METHOD = "service-file"
 
@@ -43,7 +45,7 @@ async def read_configured_file(department: DepartmentContext, name: str) -> byte
     source = (await department.sources_after_reload()).for_dataset(name)
     if not isinstance(source, ServiceSource):
         return None
-    return await asyncio.to_thread(_read_file, source.description_path)
+    return await in_thread(_read_file, source.description_path)
 
 
 def _read_file(path: Path) -> bytes:
@@ -52,7 +54,7 @@ def _read_file(path: Path) -> bytes:
 
 
 async def _is_published(data: bytes, dataset: Dataset) -> bool:
-    digest = await asyncio.to_thread(hashlib.sha256, data)
+    digest = await in_thread(hashlib.sha256, data)
     return dataset.service is not None and digest.digest() == dataset.service.description_digest
 
 
@@ -139,3 +141,9 @@ def get_file_name(name: str, service: Service, data: bytes) -> str:
         return f"{name}.wsdl"
     suffix = "json" if data[:100].lstrip().startswith(b"{") else "yaml"
     return f"{name}.{suffix}"
+
+
+def set_up_service_files(lifecycle: Lifecycle, department: DepartmentContext) -> None:
+    """Serve the descriptions of a department's services to other nodes."""
+    server = ServiceFileServer(department)
+    lifecycle.add_rpc_handlers({SERVICE_FILE_METHOD: server.serve}, department=department.name)

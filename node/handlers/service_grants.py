@@ -14,6 +14,7 @@ from node.handlers.ledger_reads import iter_latest_items
 from node.handlers.problems import Problem
 from node.handlers.scope import check_may_use, check_scope, may_see_grant
 from node.runtime.node import Node
+from node.system.threads import in_thread
 
 RECENT_GRANTS_MAX = 128
 """Only this many of a department's latest grants on a service are found without being named."""
@@ -147,7 +148,7 @@ class XRoadIndex:
         async with self._lock:
             height = node.tip().height
             if height != self._height:
-                self._names = await asyncio.to_thread(self._scan, node)
+                self._names = await in_thread(self._scan, node)
             self._height = height
             self._scanned_s = time.monotonic()
 

@@ -1,7 +1,5 @@
 """Finds the state of an application's write to a service, and the evidence that it was filed."""
 
-from anyio.to_thread import run_sync
-
 from audit.proofs.format import BundleOpenings, OpenedText
 from contracts.writes import WriteState
 from ledger.records import parse_leaf
@@ -16,6 +14,7 @@ from node.handlers.problems import Problem, refusal_problem
 from node.handlers.proofs import BUNDLE_LEAVES_MAX
 from node.handlers.schemas.service_writes import WriteStatus
 from node.handlers.scope import get_visible_grant
+from node.system.threads import REQUEST_POOL, in_thread
 
 
 async def get_write(department: DepartmentContext, token: Token, key: str) -> WriteStatus:
@@ -54,7 +53,7 @@ async def find_filing(
             "the write is completed, but its request went to another node or was lost in a "
             "restore; send it here with the same key, which does not call the service again",
         )
-    receipt_record = await run_sync(_find_receipt_record, department, write)
+    receipt_record = await in_thread(_find_receipt_record, department, write, executor=REQUEST_POOL)
     openings = BundleOpenings(call=OpenedText(call.decode(), blinding))
     return write.request.exchange_id, receipt_record, openings
 

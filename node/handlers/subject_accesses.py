@@ -1,25 +1,27 @@
-"""Finds all accesses to one person's data at a provider, for an auditor or an access request."""
+"""Finds all accesses to one person's data at a provider, for an auditor or an access report."""
 
 from collections.abc import Sequence
 
 from audit.usage_index import SubjectAccesses
+from node.access_logs.access_history import FoundAccesses
 from node.credentials.tokens import Token
 from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
-from node.privacy.access_history import FoundAccesses
+from node.handlers.scope import check_unscoped
 from node.sources.base import SourceUnavailable
 
 RETRY_AFTER_MS = 10_000
 
 
 async def find_subject_accesses(
-    department: DepartmentContext, token: Token, identifiers: Sequence[str], request_id: bytes
+    department: DepartmentContext, token: Token, identifiers: Sequence[str], reason: str
 ) -> FoundAccesses:
-    """Log the access, and return all retained accesses for a person's request. Raises Problem."""
-    await log_data_access(department, token, "", act="subject-shown", about=request_id)
+    """Log the access, and return all retained accesses to a person's data. Raises Problem."""
+    check_unscoped(token)
+    await log_data_access(department, token, reason, act="subject-shown")
     try:
-        return await department.access_history.find(identifiers)
+        return await department.access_logs.history.find(identifiers)
     except SourceUnavailable as error:
         raise Problem("busy", str(error), retry_after_ms=RETRY_AFTER_MS) from None
 
@@ -30,6 +32,6 @@ async def audit_subject_accesses(
     """Log the access, and return one period's accesses with their proofs. Raises Problem."""
     await log_data_access(department, token, reason, act="subject-shown")
     try:
-        return await department.access_history.audit_subject(identifier, period)
+        return await department.access_logs.history.audit_subject(identifier, period)
     except SourceUnavailable as error:
         raise Problem("busy", str(error), retry_after_ms=RETRY_AFTER_MS) from None

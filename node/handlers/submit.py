@@ -191,7 +191,7 @@ async def _submit(
 
 
 GRANT_STOPPING_KINDS = ("grant.revoke", "grant.suspend", "emergency.review")
-"""Record kinds that may end or suspend a grant. They cannot be submitted in a batch."""
+"""Record kinds that may end or suspend a grant."""
 
 
 @asynccontextmanager

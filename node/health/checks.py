@@ -33,8 +33,8 @@ from node.credentials.tls_certificate import create_tls_context, tls_files
 from node.credentials.tokens import Token, TokenStore
 from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, join_localized
 from node.exchange.vault import check_vault_exists
+from node.oidc.issuer_keys import IssuerStatus
 from node.peers import DialFailure
-from node.privacy.issuer_keys import IssuerStatus
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.runtime.clock_guard import HOLD_REMEDY, describe_hold

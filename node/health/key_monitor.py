@@ -1,11 +1,11 @@
 """Probes the keys that are in a PKCS#11 token, so that signing resumes when a token returns."""
 
-import asyncio
 from collections.abc import Sequence
 
 from node.credentials.pkcs11 import Pkcs11Signer
 from node.replica.ports import Alarm
 from node.system.alarms import Alarms
+from node.system.threads import in_thread
 
 PROBE_INTERVAL_S = 2.0
 """Seconds between two probes of each key."""
@@ -15,7 +15,7 @@ async def probe_keys(signers: Sequence[Pkcs11Signer], alarms: Alarms) -> None:
     """Probe every key, and raise or clear the alarm `signing-unavailable`."""
     _update_alarm(signers, alarms)  # logs a failure even if the probe is about to clear it
     for signer in signers:
-        await asyncio.to_thread(signer.probe)
+        await in_thread(signer.probe)
     _update_alarm(signers, alarms)
 
 

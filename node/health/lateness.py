@@ -21,14 +21,14 @@ from contracts.usage_index import IndexState, get_index, get_latest_index, get_r
 from ledger.timestamps import format_date, format_time
 from node.errors import LocalizedText, Unavailable
 from node.health.checks import HealthCheck, catch_as_failed_check, format_names
-from node.privacy.index_recounter import list_due_recounters
-from node.privacy.index_stores import StoreId
-from node.privacy.retention import RetentionEnforcer
-from node.privacy.usage_index import UsageIndexer
+from node.retention.enforcer import RetentionEnforcer
 from node.runtime.ledger_time import get_block_time_ms
 from node.runtime.node import Node
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
+from node.usage_index.indexer import UsageIndexer
+from node.usage_index.recounter import list_due_recounters
+from node.usage_index.stores import StoreId
 
 INTERVAL_S = 60.0
 """Time between measurements. Each reads one state value per period and a few per grant."""
@@ -99,7 +99,7 @@ class LatenessMonitor:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._stores_due_ms: dict[tuple[str, StoreId], int] = {}
-        self.departments: Sequence[ServedDepartment] = ()
+        self.departments: list[ServedDepartment] = []
         self.report = LatenessReport()
 
     async def run(self) -> None:

@@ -7,7 +7,7 @@ key, so it needs no token. Other members receive only the node's time, and wheth
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from importlib.metadata import PackageNotFoundError, version
-from typing import Annotated, Any, NamedTuple, get_args
+from typing import Annotated, NamedTuple, get_args
 
 import msgspec
 import structlog
@@ -18,6 +18,7 @@ from contracts.consortium import RULES_SUPPORTED, get_next_rules, get_supported_
 from ledger.checkpoints import signatures_needed
 from ledger.timestamps import LATEST_MS
 from ledger.types import NodeId
+from node.consent.sync import ConsentSync
 from node.errors import LocalizedText, join_localized
 from node.health.checks import (
     HealthCheck,
@@ -35,20 +36,22 @@ from node.health.checks import (
     sample_free_space,
 )
 from node.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
-from node.health.lateness import LatenessMonitor
-from node.health.missing_documents import check_missing_documents
+from node.health.lateness import LatenessMonitor, ServedDepartment
+from node.health.missing_consents import check_missing_consents
+from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls
 from node.peers import DialFailure, PeerUnavailable, RpcError
 from node.peers.dialer import KEY_MISMATCH
 from node.peers.rpc import read_response
-from node.privacy.document_sync import DocumentSync
-from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.replica.rollback_guard import ReplicaStatus
+from node.retention.enforcer import RetentionEnforcer
 from node.runtime.clock_guard import HOLD_REMEDY
 from node.runtime.node import Node
 from node.storage.sync_monitor import Store
 from node.system.periodic import run_periodically
+from node.system.threads import in_thread
+from node.usage_index.indexer import UsageIndexer
 
 HEALTH_METHOD = "health"
 """The RPC method. It returns a `HealthResponse` as JSON."""
@@ -121,12 +124,19 @@ class Health:
         self._local_checks: Sequence[HealthCheck] = ()
         self.local_stats = LocalStats(None, {}, None, ())
         self.lateness = LatenessMonitor(node)
-        self.document_syncs: Sequence[DocumentSync[Any]] = ()
+        self._consent_syncs: list[ConsentSync] = []
         self._installed = VERSION
         self._peer_syncs_ms: dict[str, int] = {}
         self._unresponsive_voters: set[NodeId] = set()
         self._is_healthy = False
         self._cache_expires_s = 0.0
+
+    def add_department(
+        self, name: str, indexer: UsageIndexer, retention: RetentionEnforcer, consents: ConsentSync
+    ) -> None:
+        """Include the background work of a department that this node serves in the checks."""
+        self.lateness.departments.append(ServedDepartment(name, indexer, retention))
+        self._consent_syncs.append(consents)
 
     @property
     def checks(self) -> list[HealthCheck]:
@@ -154,11 +164,11 @@ class Health:
     async def _check_files(self) -> None:
         config = self._node.config
         now_ms = self._node.clock.now_ms()
-        self._local_checks = await asyncio.to_thread(run_local_checks, config, now_ms=now_ms)
-        self.local_stats = await asyncio.to_thread(read_local_stats, config)
-        self._installed = await asyncio.to_thread(_installed_version)
+        self._local_checks = await in_thread(run_local_checks, config, now_ms=now_ms)
+        self.local_stats = await in_thread(read_local_stats, config)
+        self._installed = await in_thread(_installed_version)
         try:
-            await asyncio.to_thread(sample_free_space, config, now_ms=now_ms)
+            await in_thread(sample_free_space, config, now_ms=now_ms)
         except NodeError as error:
             log.warning("free disk space could not be recorded", error=str(error))
 
@@ -221,7 +231,7 @@ class Health:
             *self._check_maintenance(),
             *self._check_alarms(),
             *self.lateness.report.checks,
-            *check_missing_documents(self.document_syncs),
+            *check_missing_consents(self._consent_syncs),
         ]
 
     def _check_latency(self) -> list[HealthCheck]:

@@ -56,7 +56,6 @@ def require_role(*roles: str) -> Callable[[Request], Awaitable[Token]]:
 Reader = Annotated[Token, Depends(require_role(*READER_ROLES))]
 ReaderOrApp = Annotated[Token, Depends(require_role(*READER_ROLES, "app"))]
 ReaderOrReporter = Annotated[Token, Depends(require_role(*READER_ROLES, "reporter"))]
-ReaderOrPortal = Annotated[Token, Depends(require_role(*READER_ROLES, "portal"))]
 Verifier = Annotated[Token, Depends(require_role(*READER_ROLES, "app", "portal"))]
 AnyRole = Annotated[Token, Depends(require_role(*ROLES))]
 Portal = Annotated[Token, Depends(require_role("portal"))]
@@ -68,8 +67,6 @@ Submitter = Annotated[Token, Depends(require_role("steward", "delegate", "operat
 Auditor = Annotated[Token, Depends(require_role("auditor", "steward"))]
 AppOrAuditor = Annotated[Token, Depends(require_role("app", "steward", "auditor"))]
 AuditorOrDpo = Annotated[Token, Depends(require_role("auditor", "steward", "dpo"))]
-StewardOrDpo = Annotated[Token, Depends(require_role("steward", "dpo"))]
-Dpo = Annotated[Token, Depends(require_role("dpo"))]
 Operator = Annotated[Token, Depends(require_role("operator"))]
 
 
@@ -85,10 +82,6 @@ async def _resolve_proposal_id(request: Request, proposal_id: Annotated[ShortId,
     return resolve_id(get_department(request), proposal_id, what="proposal")
 
 
-async def _resolve_request_id(request: Request, request_id: Annotated[ShortId, Path()]) -> str:
-    return resolve_id(get_department(request), request_id, what="request")
-
-
 async def _resolve_key(request: Request, key: Annotated[ShortId, Path()]) -> str:
     return resolve_id(get_department(request), key, what="record key")
 
@@ -99,6 +92,5 @@ async def _resolve_record_id(request: Request, record_id: Annotated[ShortId, Pat
 
 GrantPath = Annotated[str, Depends(_resolve_grant_id)]
 ProposalPath = Annotated[str, Depends(_resolve_proposal_id)]
-RequestPath = Annotated[str, Depends(_resolve_request_id)]
 KeyPath = Annotated[str, Depends(_resolve_key)]
 RecordPath = Annotated[str, Depends(_resolve_record_id)]

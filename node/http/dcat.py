@@ -6,11 +6,12 @@ rdflib is slow to import, so `node.http.routes.dcat` imports this module on firs
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from rdflib import DCAT, DCTERMS, FOAF, RDF, SKOS, XSD, BNode, Graph, Literal, URIRef
-from rdflib.graph import _TripleType
+from rdflib import DCAT, DCTERMS, FOAF, RDF, SKOS, XSD, BNode, Graph, Literal, Node, URIRef
 
 from contracts.catalogue import Dataset, Description
 from ledger.timestamps import format_rfc3339
+
+_Triple = tuple[Node, Node, Node]
 
 _VERSION = URIRef("http://www.w3.org/ns/dcat#version")  # new in DCAT 3
 _RIGHTS = "http://publications.europa.eu/resource/authority/access-right"
@@ -79,7 +80,7 @@ def build_graph(title: str, base: str, datasets: Iterable[CatalogueEntry]) -> Gr
 
 def _dataset_triples(
     dataset_uri: URIRef, service: URIRef, base: str, entry: CatalogueEntry
-) -> Iterator[_TripleType]:
+) -> Iterator[_Triple]:
     """Yield the triples for one dataset. Every dataset needs a grant, so none is public in DCAT."""
     dataset, description = entry.dataset, entry.description
     publisher = URIRef(f"{base}/catalogue#{dataset.publisher}")
@@ -116,7 +117,7 @@ def _dataset_triples(
     )
 
 
-def _access_rights_triples(dataset_uri: URIRef, rights: str) -> Iterator[_TripleType]:
+def _access_rights_triples(dataset_uri: URIRef, rights: str) -> Iterator[_Triple]:
     """Yield a dataset's access rights as a term of the EU vocabulary, with its definition."""
     term = URIRef(f"{_RIGHTS}/{rights}")
     yield from (

@@ -66,7 +66,7 @@ def check_server(config: Config) -> None:
     mail = config.mail
     with _connect(config) as server:
         replies = [(mail.sender, server.mail(mail.sender))]
-        for address in split_email_addresses(f"{mail.stewards},{mail.dpos},{mail.delegates}"):
+        for address in split_email_addresses(f"{mail.stewards},{mail.delegates}"):
             replies.append((address, server.rcpt(address)))
         server.rset()
     for address, (code, reply) in replies:

@@ -35,6 +35,7 @@ from node.errors import SigningUnavailable
 from node.replica.chain import GRANT_REQUEST_KINDS
 from node.replica.ports import Rejected
 from node.runtime.node import Node, OutcomeUnknown
+from node.system.threads import in_thread
 
 _AMEND: Decoder[GrantAmend] = Decoder(GrantAmend, what="amendment", bytes_max=HEADER_BYTES_MAX)
 
@@ -190,7 +191,7 @@ class AutoApprover:
         if len(text) <= INLINE_POLICY_CHARACTERS_MAX:
             body = _evaluate_policy(policy_input, text)
         else:
-            body = await asyncio.to_thread(_evaluate_policy, policy_input, text)
+            body = await in_thread(_evaluate_policy, policy_input, text)
         if body is None:
             return None
         kind = "grant.permit" if isinstance(body, GrantPermit) else "grant.forbid"

@@ -17,6 +17,7 @@ from node.replica.errors import NodeError
 from node.replica.ports import Alarm
 from node.system.alarms import Alarms
 from node.system.periodic import run_periodically
+from node.system.threads import in_thread
 from node.system.trusted_time import ClockReading, GuardedClock, TrustedTimeFile, system_time_ms
 
 POLL_INTERVAL_S = 1.0
@@ -118,7 +119,7 @@ class ClockGuard:
             if not self.clock.is_on_hold:
                 self._save_due_s = -math.inf
         if was_on_hold or time.monotonic() >= self._save_due_s:
-            await asyncio.to_thread(self._sync_file)
+            await in_thread(self._sync_file)
         reason = self.hold_reason
         if reason is None:
             self._alarms.clear("clock-unconfirmed")

@@ -9,6 +9,7 @@ from node.storage.batch_writer import BatchWriter
 from node.storage.leveldb import LedgerStore
 from node.storage.sync_monitor import SyncMonitor
 from node.storage.watermark import WatermarkFile
+from node.system.threads import in_thread
 
 PREPARED_KEYS_MAX = 128
 """Largest batch, in keys, that the event loop prepares. The writer thread prepares larger ones."""
@@ -77,4 +78,4 @@ class StoreWriter:
 
     async def close(self) -> None:
         """Wait for the write in progress, and stop the writer thread."""
-        await asyncio.to_thread(self._writer.close)
+        await in_thread(self._writer.close)

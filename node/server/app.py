@@ -1,7 +1,5 @@
 """The ASGI application of a node: the API routes and the console inside the middleware."""
 
-import asyncio
-
 from starlette.types import ASGIApp
 
 from node.handlers.context import DepartmentContext
@@ -14,6 +12,7 @@ from node.http.middleware import (
     SubPathMiddleware,
     TrustedProxyMiddleware,
 )
+from node.system.threads import in_thread
 
 
 def make_app(department: DepartmentContext) -> ASGIApp:
@@ -34,4 +33,4 @@ async def _load_console(department: DepartmentContext) -> ConsoleApp:
 
         return Console(department)
 
-    return await asyncio.to_thread(load)
+    return await in_thread(load)

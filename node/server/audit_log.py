@@ -25,6 +25,7 @@ from node.handlers.context import DepartmentContext
 from node.health.checks import read_last_backup_ms
 from node.replica.errors import NodeError
 from node.replica.ports import Accepted
+from node.runtime.lifecycle import Lifecycle
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 
@@ -192,3 +193,8 @@ def _describe_change(existed: bool, exists: bool) -> str:
     if existed:
         return "changed" if exists else "removed"
     return "new" if exists else "new and removed"
+
+
+def set_up_audit_log(lifecycle: Lifecycle, department: DepartmentContext) -> None:
+    """Record a department's administrative events on the ledger."""
+    lifecycle.add_worker(AuditLog(department).run)

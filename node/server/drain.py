@@ -7,6 +7,7 @@ with `doctor`, the operator authenticates with the node's own TLS key.
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable
+from functools import partial
 
 import msgspec
 
@@ -15,6 +16,7 @@ from node.credentials.identity import load_genesis, load_identity
 from node.errors import Unavailable
 from node.handlers.context import DepartmentContext
 from node.peers import DialFailure
+from node.runtime.lifecycle import Lifecycle
 
 MAINTENANCE_METHOD = "maintenance"
 """RPC method. The request body is `on`, `off`, or empty to poll. It returns a `DrainStatus`."""
@@ -97,3 +99,9 @@ async def _request(config: Config, body: bytes) -> DrainStatus:
             ),
         )
     return response
+
+
+def set_up_maintenance(lifecycle: Lifecycle, department: DepartmentContext) -> None:
+    """Let the node's operator switch maintenance mode on and off."""
+    handler = partial(handle_maintenance_request, department)
+    lifecycle.add_out_of_service_handler(MAINTENANCE_METHOD, handler)

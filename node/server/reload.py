@@ -25,6 +25,7 @@ from node.sources.base import SourceRegistry
 from node.sources.config import load_sources
 from node.system.files import unavailable
 from node.system.periodic import Worker, background_tasks, run_periodically
+from node.system.threads import in_thread
 
 CERTIFICATE_POLL_INTERVAL_S = 10.0
 """Interval between checks of the certificate files for changes."""
@@ -82,29 +83,27 @@ class _Reloader:
 
     async def _check_certificate(self) -> None:
         """Load changed files once they are stable: certificate and key are written separately."""
-        file_version = await asyncio.to_thread(self._certificate.detect_change)
+        file_version = await in_thread(self._certificate.detect_change)
         if file_version is not None and file_version == self._last_file_version:
             await self._try_reload(self._renew_certificate, CERTIFICATE)
         self._last_file_version = file_version
 
     async def _reload(self) -> None:
         node = self._department.node
-        new_config = await asyncio.to_thread(load_config, node.config.file)
+        new_config = await in_thread(load_config, node.config.file)
         config, needs_restart = apply_reloadable(node.config, new_config)
         hosted_departments = self._department.hosted_departments
         names = [hosted.name for hosted in hosted_departments]
         configs = [config]
-        configs += [
-            await asyncio.to_thread(load_hosted_config, node.config, name) for name in names
-        ]
+        configs += [await in_thread(load_hosted_config, node.config, name) for name in names]
         loaded: list[SourceRegistry] = []
         try:
             for department_config in configs:
-                await asyncio.to_thread(
+                await in_thread(
                     TokenStore(department_config.base / department_config.node.tokens).all
                 )
                 loaded.append(
-                    await asyncio.to_thread(
+                    await in_thread(
                         load_sources,
                         department_config.sources,
                         department_config.base,
@@ -112,7 +111,7 @@ class _Reloader:
                         outgoing=self._department.shared.outgoing,
                     )
                 )
-            await asyncio.to_thread(self._certificate.load, config)
+            await in_thread(self._certificate.load, config)
         except Exception:
             for sources in loaded:
                 sources.close()
@@ -137,12 +136,12 @@ class _Reloader:
         node = department.node
         async with department.shared.reload_lock:
             if department.is_hosted:
-                loaded = await asyncio.to_thread(load_hosted_config, node.config, department.name)
+                loaded = await in_thread(load_hosted_config, node.config, department.name)
             else:
-                loaded = await asyncio.to_thread(load_config, node.config.file)
+                loaded = await in_thread(load_config, node.config.file)
             if loaded.sources == department.config.sources:
                 return
-            sources = await asyncio.to_thread(
+            sources = await in_thread(
                 load_sources,
                 loaded.sources,
                 loaded.base,
@@ -174,7 +173,7 @@ class _Reloader:
             sources.close()
 
     async def _renew_certificate(self) -> None:
-        await asyncio.to_thread(self._certificate.load, self._department.node.config)
+        await in_thread(self._certificate.load, self._department.node.config)
         log.info("HTTP TLS certificate reloaded")
 
     async def _try_reload(self, reload: Callable[[], Awaitable[None]], about: str) -> None:

@@ -130,16 +130,18 @@ class SourceMonitor:
     async def _check_if_due(self, name: str, source: Source) -> None:
         node, qualified_name = self._department.node, self._department.qualified_name(name)
         now_s = asyncio.get_running_loop().time
-        in_thread = self._department.sources.run_in_thread
+        run_in_thread = self._department.sources.run_in_thread
         fields = published_fields(node.view(), self._department.name, name)
-        inputs = (source, await in_thread(source.version), fields)
+        inputs = (source, await run_in_thread(source.version), fields)
         last = self._results.get(name)
         if last is not None and last.inputs != inputs:
             last = None
         if last is not None and now_s() < last.next_check_s:
             return
         was_healthy = last is not None and last.is_healthy  # a probe is then enough
-        errors = await in_thread(find_source_errors, name, source, () if was_healthy else fields)
+        errors = await run_in_thread(
+            find_source_errors, name, source, () if was_healthy else fields
+        )
         if not errors:
             interval_s = PROBE_INTERVAL_S
         elif last is None or last.is_healthy:

@@ -380,7 +380,10 @@ class SourceRegistry:
         self._threads = ThreadPoolExecutor(SAMPLE_THREADS, thread_name_prefix="sample")
 
     async def run_in_thread(self, function: Callable[..., Result], *arguments: object) -> Result:
-        """Run a function that describes or validates a source in the dedicated thread pool."""
+        """Run a function that describes or validates a source in the dedicated thread pool.
+
+        On cancellation it runs on, so that a source that hangs cannot delay the node's shutdown.
+        """
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._threads, function, *arguments)
 

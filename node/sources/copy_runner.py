@@ -144,6 +144,7 @@ def _connect(paths: list[str], threads: int, memory_limit: str) -> duckdb.DuckDB
             "temp_directory": "",
             "memory_limit": memory_limit,
             "threads": threads,
+            "async_threads": 0,  # DuckDB 2.0 can deadlock after an asynchronous write fails
             "preserve_insertion_order": False,  # so that row groups can be limited in bytes
         },
     )

@@ -9,7 +9,6 @@ and reads continue.
 The ledger store does not recover in this way: a failed write there stops the node.
 """
 
-import asyncio
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -23,6 +22,7 @@ from node.replica.ports import Alarm
 from node.storage.leveldb import DISK_ERRORS, error_message, open_database, read_error
 from node.system.alarms import Alarms
 from node.system.files import remedy_for_message, unavailable
+from node.system.threads import in_thread
 
 PAGE_KEYS = 10_000
 """Number of keys that a scan reads at a time. The store may be reopened between pages."""
@@ -65,7 +65,7 @@ class KeyValueStore:
         self._condition = Condition()
         self._shared_count = 0
         self._is_exclusive = False
-        self._is_retired = False
+        self._is_closed = False
         self._failed = False
 
     @property
@@ -145,21 +145,19 @@ class KeyValueStore:
         Await this before reading on the event loop, which would otherwise block on the reopening.
         """
         if self._failed:
-            await asyncio.to_thread(self.write, {})
+            await in_thread(self.write, {})
 
     def close(self) -> None:
-        """Close the store after the reads and writes in progress have finished."""
-        with self._write_lock, self._exclusive_access():
-            if self._db is not None:
-                self._db.close()
+        """Close the store after the reads and writes in progress have finished.
 
-    def retire(self) -> None:
-        """Close the store while it may be in use. Reads and writes then raise `Unavailable`."""
+        Later reads and writes raise `Unavailable`.
+        """
         with self._write_lock, self._exclusive_access():
             self._generation += 1
             self._failed = False
-            self._is_retired = True
-        self.close()
+            self._is_closed = True
+            if self._db is not None:
+                self._db.close()
 
     # A readers-writer lock on the database handle.
 
@@ -169,7 +167,7 @@ class KeyValueStore:
         with self._condition:
             while self._is_exclusive:
                 self._condition.wait()
-            if self._is_retired:
+            if self._is_closed:
                 raise Unavailable(f"{self.path} was closed")
             if self._db is None:
                 self._db = self._open()

@@ -1,9 +1,9 @@
-"""Lists a vault's scopes in the order in which they may fall due (`node.privacy.retention`).
+"""Lists a vault's scopes in the order in which they may fall due (`node.retention.enforcer`).
 
 | LevelDB key         | value                                                             |
 |---------------------|-------------------------------------------------------------------|
 | `g` scope           | empty: a grant's period                                           |
-| `q` end time, scope | empty: a request or consent. The time is `UNKNOWN` after a write  |
+| `q` end time, scope | empty: a consent. The time is `UNKNOWN` after a write             |
 
 A scope may be queued under several times, even after its destruction: an entry only prompts a
 check. Entries are deleted but not erased, so they contain only ids and times from the ledger.
@@ -25,7 +25,7 @@ class Scope(NamedTuple):
     """The unit of destruction.
 
     Attributes:
-        owner: The 32-byte id of a grant, a data subject's request or a consent.
+        owner: The 32-byte id of a grant or a consent.
         period: A grant's retention period, or 0 for other owners.
     """
 

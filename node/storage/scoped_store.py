@@ -217,10 +217,10 @@ class ScopedStore:
         by_scope, by_table, _ = _markers(Scope.from_bytes(store_key[1:]), table)
         return {by_scope: store_key, by_table: store_key}
 
-    def iter_list(self, name: str, *, from_ms: int) -> Iterator[bytes]:
-        """Yield the values in a list in the order of their times, from `from_ms` on. Blocking."""
+    def iter_list(self, name: str) -> Iterator[bytes]:
+        """Yield the values in a list in the order of their times. Blocking."""
         prefix = f"t{name}/".encode()
-        for marker in self._store.keys(prefix, after=b"%s%016x" % (prefix, from_ms), page_keys=128):
+        for marker in self._store.keys(prefix, page_keys=128):
             if (store_key := self._store.get(marker)) is None:
                 continue
             cipher = self.get_cipher(Scope.from_bytes(store_key[1:]))

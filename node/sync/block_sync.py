@@ -27,6 +27,7 @@ from node.runtime.node import Node
 from node.sync.trust_anchor import AnchorUpdater
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
+from node.system.threads import in_thread
 
 BLOCKS_METHOD = "blocks"
 """The RPC method. It takes a `BlocksRequest` and returns `CertifiedBlocks`."""
@@ -109,7 +110,7 @@ class BlockFetcher:
             path = node.config.path(node.config.node.spool) / MEMBERS_FILE
             with suppress(Unavailable):  # the next poll retries
                 content = msgspec.json.encode(members)
-                await asyncio.to_thread(write_atomically, path, content, mode=0o600)
+                await in_thread(write_atomically, path, content, mode=0o600)
                 self._saved_members = members
         await self._anchor_updater.update()
 

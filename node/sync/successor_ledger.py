@@ -21,6 +21,7 @@ from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
 from node.system.files import write_atomically
 from node.system.periodic import DONE, run_periodically
+from node.system.threads import in_thread
 
 SUCCESSOR_FILE = "successor.json"
 """The name under which the successor's genesis file is saved, next to `node.toml`."""
@@ -96,7 +97,7 @@ async def _fetch_successor(node: Node, peer: bytes) -> GenesisFile:
             data = await read_response(chunks, GENESIS_FILE_BYTES_MAX)
     except TimeoutError:
         raise PeerUnavailable("timed out fetching the genesis file") from None
-    return await asyncio.to_thread(_verify_successor, node, data)
+    return await in_thread(_verify_successor, node, data)
 
 
 def _verify_successor(node: Node, data: bytes) -> GenesisFile:

@@ -1,20 +1,31 @@
 """Runs blocking functions in a thread, with safe cancellation.
 
-Use `in_thread` if the function uses something, such as a store, that may be closed once the caller
-is cancelled. `asyncio.to_thread` shares its thread pool, but lets the function run on after a
-cancellation. anyio's `run_sync` uses a separate pool: the one that runs synchronous HTTP routes.
+Outside the HTTP layer, use `in_thread`. A cancelled caller waits until the function has returned,
+so no thread uses a store that is being closed. `asyncio.to_thread` and anyio's `run_sync` let the
+function run on, and `tests/test_style.py` rejects them.
+
+A call to an external system may never return, so nobody may wait for it and it must use no store.
+See `run_in_daemon_thread` and `SourceRegistry.run_in_thread`.
 """
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import Executor, Future
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from threading import Event, Thread
 from typing import Any, TypeVar
 
+from anyio import CancelScope
+
 Result = TypeVar("Result")
+
+REQUEST_POOL = ThreadPoolExecutor(2, thread_name_prefix="request")
+"""Runs users' queries, such as My data, so that they cannot occupy the threads that exchanges need.
+
+More threads would only compete with the event loop for the GIL.
+"""
 
 
 class Abandoned(Exception):
@@ -38,7 +49,11 @@ class CancellationToken:
 
 
 async def in_thread(
-    function: Callable[..., Result], *arguments: Any, executor: Executor | None = None
+    function: Callable[..., Result],
+    *arguments: Any,
+    executor: Executor | None = None,
+    on_cancel: Callable[[], None] | None = None,
+    **keywords: Any,
 ) -> Result:
     """Call a function in a thread, like `asyncio.to_thread`.
 
@@ -47,15 +62,19 @@ async def in_thread(
     Args:
         executor: Pass one for calls that wait for other nodes. The default executor has few
             threads, and they are needed to serve those nodes.
+        on_cancel: Asks a long function to return early, as `CancellationToken.close` does.
     """
-    call = partial(copy_context().run, function, *arguments)
+    call = partial(copy_context().run, function, *arguments, **keywords)
     future = asyncio.get_running_loop().run_in_executor(executor, call)
     try:
         return await asyncio.shield(future)
     except asyncio.CancelledError:
-        while not future.done():
-            with suppress(asyncio.CancelledError):  # a peer can trigger repeated cancellations
-                await asyncio.wait([future])
+        if on_cancel is not None:
+            on_cancel()
+        with CancelScope(shield=True):  # or Starlette would cancel again in every loop iteration
+            while not future.done():
+                with suppress(asyncio.CancelledError):  # a peer can trigger repeated cancellations
+                    await asyncio.wait([future])
         if not future.cancelled():
             future.exception()  # or the loop would log it as never retrieved
         raise

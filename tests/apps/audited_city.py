@@ -18,8 +18,8 @@ from typing import Any
 
 import httpx2
 from city.store import Store
-from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
-from city.town.incident import VICTIMS, stage_incident
+from city.town.bootstrap import DESK_PASSWORD, Town
+from city.town.incident import APPLICANT, VICTIMS, stage_incident
 from city.town.members import PORTAL
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
@@ -38,7 +38,7 @@ HOUSING_LOOKUPS = 2 + len(VICTIMS)
 
 
 @dataclass(frozen=True)
-class City:
+class AuditedCity:
     """A running city after its first day.
 
     Attributes:
@@ -71,7 +71,7 @@ class City:
         return 2 * (self.day.served[name] + self.reviews[name])
 
 
-def live_one_day(town: Town, seconds: float) -> City:
+def live_one_day(town: Town, seconds: float) -> AuditedCity:
     """Launch the town and simulate a day. The caller closes the town."""
     residents = generate_people(100)
     town.launch(residents, print)
@@ -91,7 +91,9 @@ def live_one_day(town: Town, seconds: float) -> City:
         services += [each["service"] for each in reviewed if each["person"] == person]
         services += ["journey" for _ in store.find("journeys", traveller=person)]
     reviews = Counter(each["service"] for each in reviewed)
-    return City(town, day, shown, mirror, person, services, reviews, *_add_grants(town, person))
+    return AuditedCity(
+        town, day, shown, mirror, person, services, reviews, *_add_grants(town, person)
+    )
 
 
 def _get_usage(town: Town) -> list[dict[str, Any]]:
@@ -106,9 +108,13 @@ def _get_usage(town: Town) -> list[dict[str, Any]]:
 
 
 def _open_my_data(town: Town) -> None:
-    """Follow the application's link to the My data page and sign out, like a browser."""
+    """Follow the application's link to the My data page and sign out, like a browser.
+
+    Once a usage index exists, which depends on the time of day, the visit appears in the resident's
+    own access log. So it is not made by the complainant, whose accesses the investigation counts.
+    """
     with httpx2.Client(follow_redirects=True, trust_env=False, timeout=60) as browser:
-        browser.post(f"{town.app}/sign-in", data={"card": VISITOR}).raise_for_status()
+        browser.post(f"{town.app}/sign-in", data={"card": APPLICANT}).raise_for_status()
         pages = f"{town['city-services'].url}/my-data"
         browser.get(f"{pages}/sign-in").raise_for_status()
         page = browser.get(pages).text
@@ -165,7 +171,7 @@ def _add_grants(town: Town, person: str) -> tuple[dict[str, str], str]:
 class Auditor:
     """Runs commands as printed in the auditor's guides, in a copy of the city's audit files."""
 
-    def __init__(self, city: City, directory: Path) -> None:
+    def __init__(self, city: AuditedCity, directory: Path) -> None:
         script = city.town.prepare_audit()
         self.directory = shutil.copytree(script.parent, directory)
         self.variables = dict(word.split("=", 1) for word in shlex.split(script.read_text()))

@@ -14,17 +14,17 @@ from city.store import Statistics
 from city.town.bootstrap import Town
 from city.town.members import BOOKING_SYSTEMS, PORTAL
 
-from apps.audited_city import HOUSING_LOOKUPS, City
+from apps.audited_city import HOUSING_LOOKUPS, AuditedCity
 from audit.reports.metrics import Totals
-from node.usage.reader import Selection, UsageStatsReader
-from node.usage.updater import DATABASE_FILE
+from node.statistics.reader import Selection, UsageStatsReader
+from node.statistics.updater import DATABASE_FILE
 
 WAIT_S = 120
 
 Value = TypeVar("Value")
 
 
-def count_requests(city: City) -> Counter[str]:
+def count_requests(city: AuditedCity) -> Counter[str]:
     """Return the served requests by application, except for the health code."""
     served, reads = city.day.served, city.count_reads
     lookups = Counter(

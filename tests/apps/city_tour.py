@@ -15,7 +15,6 @@ from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
 from concordat_client import Client, GrantRequest
 from fastapi.routing import APIRoute
-from faults.load import wait_for
 from starlette.routing import compile_path
 from support.crawler import TEXT, Crawler, User
 
@@ -30,7 +29,6 @@ OFFICIALS = (
     (PROVIDER, "steward"),
     (CONSUMER, "steward"),
     (PROVIDER, "dpo"),
-    (PORTAL, "dpo"),
     (PROVIDER, "delegate"),
     (PROVIDER, "operator"),
     (CONSUMER, "auditor"),
@@ -47,7 +45,6 @@ UNREACHABLE = {
     "/redoc": "an alias that no page links to",
     "/verify/genesis.json": "fetched by a script",
     "/verify/voters.json": "fetched by a script",
-    "/my-data/requests/{request_id}/notices.json": "needs a usage index too",
     "/my-data/history": "needs a usage index too",
     "/my-data/history.json": "needs a usage index too",
     "/my-data/access-log/{number}": "needs a usage index, which appears every five minutes",
@@ -88,7 +85,7 @@ def tour_portal(town: Town, crawler: Crawler) -> None:
     day = SimulatedDay(town.app, DESK_PASSWORD, generate_people(100), town.steward)
     asyncio.run(day.declare_emergency(600))
     urls = (f"{town.app}/", f"{town[PORTAL].url}/my-data")
-    inputs = {"phone": "555 0100", "correction": "I have moved.", "field": "any"}
+    inputs = {"phone": "555 0100", "correction": "I have moved."}
     crawler.visit(User("resident", urls, inputs | {"card": VISITOR}))
     # She has agreed and then declined, so she must agree again to have a consent to withdraw.
     crawler.accepted -= {kind for kind in crawler.accepted if kind.endswith("decision=agree")}
@@ -104,7 +101,7 @@ def tour_consoles(town: Town, crawler: Crawler) -> None:
     _create_requests(town)
     _create_other_work(town)
     inputs: dict[str, str | bytes] = {
-        **dict.fromkeys(("field", "dataset", "subject"), "any"),
+        **dict.fromkeys(("field", "subject"), "any"),
         "classification": "personal",
         "sharing": "conditional",
         "identifier": "traveller",
@@ -146,19 +143,9 @@ def _create_requests(town: Town) -> None:
 
 
 def _create_other_work(town: Town) -> None:
-    """Create a proposal, an inquiry, a correction with its notice, and two undecided letters."""
+    """Create a proposal."""
     setting = {"action": "change-setting", "name": "decide-days-conditional", "value": 5}
     town[CONSUMER].client("delegate").post("/v1/proposals", {"action": setting, "reason": TEXT})
-    inquiry = {"department": PROVIDER, "topic": "other", "since_ms": 0, "reason": TEXT}
-    town[CONSUMER].client("auditor").post("/v1/inquiries", inquiry)
-    officer, recipient = town[PROVIDER].client("dpo"), town[PORTAL].client("dpo")
-    letter = {"kind": "rectification", "dataset": "residents", "identifiers": [VISITOR]}
-    request_id = officer.post("/v1/subject-requests", letter | {"text": TEXT})["request_id"]
-    decision = {"outcome": "fulfilled", "reply": TEXT}
-    officer.post(f"/v1/subject-requests/{request_id}/decision", decision)
-    for kind in ("access", "erasure"):
-        officer.post("/v1/subject-requests", letter | {"kind": kind, "text": TEXT})
-    wait_for(lambda: bool(recipient.get("/v1/notices")["items"]), "the notice")
 
 
 def find_logged_errors(town: Town) -> list[str]:

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import msgpack
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import cosign
 
 from audit.proofs import format as files
@@ -25,7 +25,7 @@ class ForgedBlock:
 
     def __init__(
         self,
-        consortium: Consortium,
+        consortium: InMemoryConsortium,
         *,
         state: Mapping[bytes, bytes] | None = None,
         leaves: Sequence[bytes] = (),
@@ -69,7 +69,7 @@ class ForgedBlock:
                 ),
             ),
             block=files.BlockPart(self._leaves[-1], self._path(size - 1)),
-            statement=files.EmergenciesStatement(files.StatePart(None, b"", None), ()),
+            statement=files.RecordStatement(self.record(0)),
         )
 
     def _path(self, index: int) -> bytes:

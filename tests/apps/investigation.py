@@ -8,7 +8,7 @@ from pathlib import Path
 from city.town.bootstrap import VISITOR
 from support.runbook_commands import code_blocks, page_section
 
-from apps.audited_city import Auditor, City
+from apps.audited_city import AuditedCity, Auditor
 
 
 @dataclass(frozen=True)
@@ -23,7 +23,7 @@ class Investigation:
     outputs: dict[str, str]
 
 
-def investigate(city: City, directory: Path) -> Investigation:
+def investigate(city: AuditedCity, directory: Path) -> Investigation:
     """Run the guide's commands in order, taking each id from the output of an earlier one."""
     auditor, outputs = Auditor(city, directory / "auditor"), dict[str, str]()
     auditor.variables["PERSON"] = VISITOR
@@ -55,12 +55,6 @@ def investigate(city: City, directory: Path) -> Investigation:
     run("provider", [openings])
     run("consumer", bundle)
     run("official", [find])
-
-    question, *reply = page_section("Open an inquiry", guide="auditing.md")
-    run("question", [question])
-    copy_id("INQUIRY", "question", r"inquiry reply (\w{16})")
-    city.town["housing"].client("auditor").get("/v1/datasets", consistent="true")  # a read barrier
-    run("reply", reply)
 
     outputs |= _hand_over_evidence(auditor, Auditor(city, directory / "third-party"))
     run("report", page_section("Write a report", guide="auditing.md"))

@@ -30,19 +30,9 @@ def simulate_ledgers(count: int) -> Iterator[tuple[GenesisFile, Prover, Disk]]:
                 yield genesis, prover, disk
 
 
-def sample_proofs(genesis: GenesisFile, prover: Prover, disk: Disk) -> Iterator[bytes]:
-    """Yield record, dataset, grant, absence and emergency proofs for a ledger."""
+def sample_proofs(prover: Prover, disk: Disk) -> Iterator[bytes]:
+    """Yield proofs of some of a ledger's certified records."""
     certified = prover.certificate.tree_size
     for key, location in itertools.islice(disk.scan(b"r", b"s"), 0, 100, 9):
         if int.from_bytes(location[:8], "big") < certified:
             yield prover.record(key[1:])
-    first, second, *_ = (each.department for each in genesis.genesis.departments)
-    for department in (first, second):
-        offered = prover.datasets(department)
-        yield offered
-        for each in json.loads(offered)["statement"]["datasets"][:2]:
-            yield prover.grants(department, each["dataset"])
-            yield prover.absence(
-                first if department == second else second, department, each["dataset"]
-            )
-    yield prover.emergencies()

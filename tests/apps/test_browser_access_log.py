@@ -11,7 +11,7 @@ import msgpack
 import msgspec
 import pytest
 from click.testing import CliRunner
-from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register, record_correction
+from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register
 from support.mutations import mutate
 from support.reference_vrf import (
     BASE,
@@ -23,7 +23,6 @@ from support.reference_vrf import (
 )
 from support.requirements import needs_tool
 
-from audit.proofs.build import Prover
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import check_proof
 from audit.usage_index import VerifiableAccessLog
@@ -237,27 +236,6 @@ def test_period_with_only_deferred_accesses_is_listed_once_they_are_due(project:
         register.advance(time_ms)
         facts = show_in_both(project, register, register.prove_logs(None, []))
         assert len(facts["periods"]) == len(facts["providers"]) == count
-
-
-@pytest.mark.parametrize("is_notified", [True, False])
-def test_notices_cover_the_recipients_of_every_period(project: Path, is_notified: bool) -> None:
-    register = PatientRegister()
-    old, other_grant = use_two_periods(register)
-    until_ms, notified = old.until_ms + DAY_MS, old.grant_ids[0] if is_notified else other_grant
-    request, report = record_correction(register, notified, until_ms)
-    new = register.build_log("ADA", until_ms=until_ms)
-
-    def prove(*logs: VerifiableAccessLog) -> bytes:
-        return Prover(register.branch.genesis, register.branch).notices(request, report, logs)
-
-    if is_notified:
-        facts = show_in_both(project, register, prove(new, old))
-        assert facts["is_whole"] and facts["is_recounted"]
-    else:
-        assert_refused(project, register, prove(new, old), "is left out")
-        assert_refused(project, register, prove(new), "lacks period")
-        emptied = msgspec.structs.replace(old, accesses=((),), terms=())
-        assert_refused(project, register, prove(new, emptied), "is omitted")
 
 
 def test_searches_and_exports_are_shown_to_everybody(

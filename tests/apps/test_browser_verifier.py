@@ -80,9 +80,7 @@ def compare_simulated(verify_js: Path, count: int, step: int) -> None:
     chance = random.Random(step)
     for genesis, prover, disk in simulate_ledgers(count):
         trusted, voters = genesis.to_json(), prover.voters()
-        proofs = [
-            each for each in sample_proofs(genesis, prover, disk) if b'"kind": "record"' in each
-        ]
+        proofs = list(sample_proofs(prover, disk))
         files: list[tuple[bytes, bytes, bytes | None]] = []
         for proof in proofs[:: step // 5 + 1]:
             files += [(proof, trusted, voters), (proof, trusted, None)]

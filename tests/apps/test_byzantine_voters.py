@@ -1,9 +1,7 @@
 """Both verifiers agree on values that only Byzantine voters would certify."""
 
 import itertools
-import random
 from collections.abc import Callable
-from typing import get_args
 
 import msgspec
 import pytest
@@ -14,8 +12,6 @@ from vectors.proof_files import golden_branch
 from apps.differential import VerifierComparison
 from apps.forged_proofs import ForgedBlock, mutate_msgpack
 from audit.proofs import format as files
-from contracts.catalogue import parse_dataset
-from contracts.consortium import Member
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
 from contracts.grants import (
     Emergency,
@@ -23,15 +19,10 @@ from contracts.grants import (
     GrantEvent,
     PendingVersion,
     Review,
-    Status,
     parse_grant,
 )
-from contracts.limits import Counts, Hours, Limits, Rate
+from contracts.limits import Hours, Limits, Rate
 from contracts.state import (
-    consumer_grants_list,
-    dataset_key,
-    datasets_list,
-    department_key,
     grant_key,
 )
 from ledger import store_keys
@@ -39,7 +30,6 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.records import Record, RecordLeaf
 from ledger.statements import record_statement
-from ledger.tree import EMPTY_LIST
 
 CITY, GRANTED, _ = golden_branch()
 CONSORTIUM = CITY.consortium
@@ -70,28 +60,6 @@ def forge_grant_proof(value: bytes) -> bytes:
     key = grant_key(GRANTED)
     lie = ForgedBlock(CONSORTIUM, state={key: value, b"other": b""})
     return lie.proof(files.GrantStatement(GRANTED.hex(), lie.state(key)))
-
-
-def forge_dataset_proof(value: bytes) -> bytes:
-    """Forge a proof that this is a department's only dataset."""
-    return _offered(value, get_golden_value(department_key("health")))
-
-
-def forge_member_proof(value: bytes) -> bytes:
-    """Forge a dataset proof in which the department has this state."""
-    return _offered(get_golden_value(dataset_key("health", "vaccinations")), value)
-
-
-def _offered(value: bytes, member: bytes) -> bytes:
-    place, listed, owner = (
-        dataset_key("health", "vaccinations"),
-        datasets_list("health"),
-        department_key("health"),
-    )
-    head = encode(EMPTY_LIST.append([b"vaccinations"]))
-    lie = ForgedBlock(CONSORTIUM, state={place: value, listed: head, owner: member})
-    found = (files.ListedDataset("vaccinations", lie.state(place)),)
-    return lie.proof(files.DatasetsStatement("health", lie.state(owner), lie.state(listed), found))
 
 
 def forge_record_proof(header: bytes) -> bytes:
@@ -129,8 +97,6 @@ HEADER = CONSORTIUM.record("health", "exchange.receipts", Receipts((LINE,)), ite
 
 CASES: dict[str, tuple[Callable[[bytes], bytes], bytes]] = {
     "grant": (forge_grant_proof, encode(full_grant())),
-    "dataset": (forge_dataset_proof, get_golden_value(dataset_key("health", "vaccinations"))),
-    "member": (forge_member_proof, get_golden_value(department_key("health"))),
     "header": (forge_record_proof, HEADER.header_bytes),
     "receipts": (forge_receipts_header_proof, HEADER.header_bytes),
     "receipt": (forge_receipt_proof, encode(RECEIPT)),
@@ -157,57 +123,3 @@ def test_verifiers_agree_on_sampled_forged_grants() -> None:
 )
 def test_verifiers_agree_on_all_forged_values(name: str) -> None:
     compare(name, 1)
-
-
-def any_member(chance: random.Random) -> bytes:
-    """Generate a department's state."""
-    status = chance.choice(("active", "active", "suspended", "retired"))
-    return encode(Member("A department", status, (), (), 7))
-
-
-def any_grant(chance: random.Random) -> Grant:
-    """Generate a grant that may or may not allow exchanges at START_MS."""
-    value = full_grant()
-    near = (START_MS - 1, START_MS, START_MS + 1)
-    status = chance.choice(("approved",) * 9 + get_args(Status))
-    review = chance.choice((value.emergency.review, None))
-    emergency = msgspec.structs.replace(
-        value.emergency, review_due_ms=chance.choice(near), review=review
-    )
-    limits = Limits(*(chance.choice((0, 0, 5, 6)) for _ in range(3)))
-    request = msgspec.structs.replace(
-        value.request,
-        valid_from_ms=chance.choice((0, 0, *near)),
-        valid_until_ms=chance.choice((2 * START_MS, *near)),
-        limits=limits,
-    )
-    return msgspec.structs.replace(
-        value,
-        status=status,
-        request=request,
-        emergency=chance.choice((None, emergency)),
-        total=Counts(7, 7, 7),
-        before=Counts(*(chance.choice((0, 1, 2)) for _ in range(3))),
-    )
-
-
-def test_verifiers_agree_on_why_grant_allows_no_exchange() -> None:
-    comparison, chance = VerifierComparison(CITY.genesis), random.Random(5)
-    keys = [department_key("housing"), department_key("health")]
-    offered, held = dataset_key("health", "vaccinations"), grant_key(GRANTED)
-    listed = consumer_grants_list("housing", "health", "vaccinations")
-    head = encode(EMPTY_LIST.append([GRANTED]))
-    described = parse_dataset(get_golden_value(offered))
-    for _ in range(150):
-        status = chance.choice(("offered", "offered", "withdrawn"))
-        state = {key: any_member(chance) for key in keys if chance.randrange(9)} | {
-            offered: encode(msgspec.structs.replace(described, status=status)),
-            held: encode(any_grant(chance)),
-            listed: head,
-        }
-        lie = ForgedBlock(CONSORTIUM, state=state)
-        parts = [lie.state(key) for key in (*keys, offered, listed)]
-        grants = (files.ListedGrant(GRANTED.hex(), lie.state(held)),)
-        names = ("housing", "health", "vaccinations")
-        comparison.compare_verdicts(lie.proof(files.AbsenceStatement(*names, *parts, grants)))
-    assert min(comparison.counts[each] for each in ("accepted", "refused")) > 9, comparison.counts

@@ -34,11 +34,18 @@ from city.town.members import (
 )
 from city.town.registers import days_ago, generate_people
 from city.town.simulation import SimulatedDay
-from demo.cluster import free_ports
+from support.ports import free_ports
 from support.runbook_commands import code_blocks, page_section
 
 from apps import city_tour
-from apps.audited_city import HEALTH_LAW, HOUSING_LOOKUPS, RESIDENTS, Auditor, City, live_one_day
+from apps.audited_city import (
+    HEALTH_LAW,
+    HOUSING_LOOKUPS,
+    RESIDENTS,
+    AuditedCity,
+    Auditor,
+    live_one_day,
+)
 from apps.city_figures import (
     count_requests,
     open_console,
@@ -72,7 +79,7 @@ EPIDEMIC = """
 
 
 @pytest.fixture(scope="module")
-def city() -> Iterator[City]:
+def city() -> Iterator[AuditedCity]:
     folder = Path(tempfile.mkdtemp(prefix="city-test-"))  # the PostgreSQL user needs access
     town = Town(folder, 12)
     try:
@@ -83,7 +90,7 @@ def city() -> Iterator[City]:
 
 
 @pytest.fixture(scope="module")
-def auditor(city: City, tmp_path_factory: pytest.TempPathFactory) -> Auditor:
+def auditor(city: AuditedCity, tmp_path_factory: pytest.TempPathFactory) -> Auditor:
     """An auditor who has created her mirror."""
     auditor = Auditor(city, tmp_path_factory.mktemp("routine") / "auditor")
     sync, _ = page_section("Create the mirror", guide="auditing.md")
@@ -92,7 +99,7 @@ def auditor(city: City, tmp_path_factory: pytest.TempPathFactory) -> Auditor:
 
 
 @pytest.fixture(scope="module")
-def investigation(city: City, tmp_path_factory: pytest.TempPathFactory) -> Investigation:
+def investigation(city: AuditedCity, tmp_path_factory: pytest.TempPathFactory) -> Investigation:
     return investigate(city, tmp_path_factory.mktemp("investigation"))
 
 
@@ -101,7 +108,7 @@ def on_city(test: Callable[..., None]) -> Any:
     return pytest.mark.slow(pytest.mark.timeout(1200)(test))
 
 
-def run_audit_query(city: City, query: str) -> list[dict[str, Any]]:
+def run_audit_query(city: AuditedCity, query: str) -> list[dict[str, Any]]:
     """Run an audit query on the ledger as it was at the end of the day."""
     mirror = f"--mirror={city.evening_mirror}"
     result = run_command("concordat", "audit", "sql", query, mirror, "--format=json")
@@ -110,7 +117,7 @@ def run_audit_query(city: City, query: str) -> list[dict[str, Any]]:
 
 
 @on_city
-def test_auditor_reproduces_usage_counts_from_ledger_alone(city: City) -> None:
+def test_auditor_reproduces_usage_counts_from_ledger_alone(city: AuditedCity) -> None:
     day, shown = city.day, city.console_exchanges
     served, reads = day.served, city.count_reads
     assert day.failures == {} and served["sold out"] == 0
@@ -144,7 +151,7 @@ def test_auditor_reproduces_usage_counts_from_ledger_alone(city: City) -> None:
 
 
 @on_city
-def test_portal_statistics_match_what_the_residents_did(city: City) -> None:
+def test_portal_statistics_match_what_the_residents_did(city: AuditedCity) -> None:
     applicants = city.day.applicants
     certificates = len(applicants["bus-pass"]) + 2 * len(applicants["student-card"])
     for tenant in applicants["rent-allowance"]:
@@ -158,7 +165,7 @@ def test_portal_statistics_match_what_the_residents_did(city: City) -> None:
 
 
 @on_city
-def test_key_figures_match_what_the_city_did(city: City, auditor: Auditor) -> None:
+def test_key_figures_match_what_the_city_did(city: AuditedCity, auditor: Auditor) -> None:
     town, day = city.town, city.day
     served = count_requests(city)
     health_code = f"{PORTAL}/health-code"
@@ -232,14 +239,10 @@ def test_investigation_identifies_the_official_and_the_victims(
 
 
 @on_city
-def test_investigation_leaves_its_inquiry_and_reasons_on_the_ledger(
+def test_investigation_leaves_its_reasons_on_the_ledger(
     investigation: Investigation,
 ) -> None:
     auditor = investigation.auditor
-    [inquiry] = auditor.rows('concordat audit sql "FROM inquiries"')
-    assert (inquiry["opened_by"], inquiry["department"]) == ("health", "housing")
-    assert inquiry["grant_id"].startswith(auditor.variables["GRANT"])
-    assert "no basis" in inquiry["reply"]
     assert auditor.rows("concordat audit findings") == []
     *_, own_accesses = page_section("Write a report", guide="auditing.md")
     logged = {(row["department"], row["act"]) for row in auditor.rows(own_accesses)}
@@ -265,7 +268,6 @@ def test_investigation_ends_with_evidence_that_a_third_party_can_check(
     [
         ("Look for anomalies", ("findings", "grant")),
         ("Ask the departments to open their receipts", ("provider", "consumer", "official")),
-        ("Open an inquiry", ("question", "reply")),
         ("Get evidence for one exchange", ("bundle", "receipts", "forgery")),
     ],
 )
@@ -282,7 +284,7 @@ def test_investigation_prints_the_documented_output(
 
 @on_city
 def test_guide_lists_readers_with_their_laws(
-    city: City, auditor: Auditor, monkeypatch: pytest.MonkeyPatch
+    city: AuditedCity, auditor: Auditor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     [readers] = page_section(
         "Who read a register last month, and under which law?", guide="routine-audits.md"
@@ -306,7 +308,7 @@ def test_guide_lists_readers_with_their_laws(
 
 
 @on_city
-def test_guide_lists_accesses_to_one_person(city: City, auditor: Auditor) -> None:
+def test_guide_lists_accesses_to_one_person(city: AuditedCity, auditor: Auditor) -> None:
     sync, subject = page_section("List the accesses to one person", guide="auditing.md")
     done = auditor.list_accesses(sync, f"{subject} --format json")
     result = json.loads(done.stdout)
@@ -323,7 +325,7 @@ def test_guide_lists_accesses_to_one_person(city: City, auditor: Auditor) -> Non
 
 
 @on_city
-def test_guide_finds_unused_and_over_broad_grants(city: City, auditor: Auditor) -> None:
+def test_guide_finds_unused_and_over_broad_grants(city: AuditedCity, auditor: Auditor) -> None:
     [unused] = page_section("Which grants are unused?", guide="routine-audits.md")
     idle = {operator for operator in OPERATORS if not city.day.served[operator]}
     assert [
@@ -341,7 +343,7 @@ def test_guide_finds_unused_and_over_broad_grants(city: City, auditor: Auditor) 
 
 
 @on_city
-def test_guide_finds_no_access_after_a_revocation(city: City, auditor: Auditor) -> None:
+def test_guide_finds_no_access_after_a_revocation(city: AuditedCity, auditor: Auditor) -> None:
     [command] = page_section("Was anything accessed after a revocation?", guide="routine-audits.md")
     found = {
         row["grant_id"]: (row["event"], row["receipts_after"]) for row in auditor.rows(command)
@@ -378,7 +380,7 @@ def test_guide_compares_all_nodes(auditor: Auditor) -> None:
 
 
 @on_city
-def test_guide_proves_one_exchange(city: City, auditor: Auditor) -> None:
+def test_guide_proves_one_exchange(city: AuditedCity, auditor: Auditor) -> None:
     prove, _, check, *_ = page_section("Get evidence for one exchange", guide="auditing.md")
     auditor.run(prove.replace("$EXCHANGE", city.exchange_id))
     text = " ".join(auditor.run(check).split())
@@ -388,7 +390,7 @@ def test_guide_proves_one_exchange(city: City, auditor: Auditor) -> None:
 
 
 @on_city
-def test_guide_follows_data_through_the_sharing_graph(city: City, auditor: Auditor) -> None:
+def test_guide_follows_data_through_the_sharing_graph(city: AuditedCity, auditor: Auditor) -> None:
     heading = "Follow data through the sharing graph"
     reach, leak, export = page_section(
         "Follow data through the sharing graph", guide="routine-audits.md"
@@ -412,7 +414,7 @@ def test_guide_follows_data_through_the_sharing_graph(city: City, auditor: Audit
 
 @on_city
 def test_guide_checks_the_mirror_against_a_published_checkpoint(
-    city: City, auditor: Auditor
+    city: AuditedCity, auditor: Auditor
 ) -> None:
     download, compare = page_section(
         "Check a ledger against a witnessed checkpoint", guide="witnesses.md"
@@ -453,7 +455,7 @@ def test_guide_monitors_a_day_without_false_alarms(auditor: Auditor) -> None:
 
 
 @on_city
-def test_overview_shows_failing_service_until_it_recovers(city: City) -> None:
+def test_overview_shows_failing_service_until_it_recovers(city: AuditedCity) -> None:
     """Regression: it said that nothing was stuck. This adds exchanges, so it runs late."""
     town = city.town
     source = town["housing"].folder / "tenancies.csv"
@@ -486,7 +488,7 @@ def test_overview_shows_failing_service_until_it_recovers(city: City) -> None:
 
 
 @on_city
-def test_every_link_and_button_works_while_the_city_runs(city: City) -> None:
+def test_every_link_and_button_works_while_the_city_runs(city: AuditedCity) -> None:
     town, crawler = city.town, city_tour.create_crawler(city.town)
     during, after = (
         SimulatedDay(town.app, DESK_PASSWORD, generate_people(100)[50:], town.steward)

@@ -185,18 +185,21 @@ def test_booking_again_reserves_no_second_room(town: Town) -> None:
 class TestRunningCity:
     """The tests share one city. The last one closes most of its services."""
 
-    def test_every_prefilled_field_can_be_reported_to_its_holder(self, town: Town) -> None:
+    def test_every_prefilled_field_links_to_the_contact_of_its_holder(self, town: Town) -> None:
         with signed_in(town, VISITOR) as resident, signed_in(town, "SYN-000010") as neighbour:
             form = resident.post("/services/rent-allowance")
-            reported = {}
+            datasets = []
             for path in re.findall(r'class="wrong" href="(.+?)"', html.unescape(form.text)):
                 target = httpx2.URL(resident.get(path, follow_redirects=False).headers["Location"])
-                reported[target.params["field"]] = target.params["dataset"]
+                datasets.append(target.path.removeprefix("/my-data/contacts/"))
                 assert target.params["return_to"] == f"{town.app}{form.url.path}"
                 assert neighbour.get(path).status_code == 404
-        assert len(reported) == form.text.count("<dt>")
-        assert reported["income"] == "tax-office/incomes"
-        assert reported["address"] == "civil-affairs/residents"
+        assert len(datasets) == form.text.count("<dt>")
+        assert set(datasets) == {
+            "civil-affairs/residents",
+            "housing/tenancies",
+            "tax-office/incomes",
+        }
 
     @pytest.mark.parametrize("language", LANGUAGES)
     def test_correction_is_shown_to_resident_and_desk(self, town: Town, language: str) -> None:

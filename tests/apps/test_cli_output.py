@@ -139,19 +139,6 @@ def test_grant_show_makes_no_promise_once_a_row_limit_is_in_use(node: DevConsort
     assert re.search(r"version 2 is not approved yet: .*limits: none", done.output)
 
 
-def test_auditor_opens_inquiry_and_department_replies(node: DevConsortium) -> None:
-    asked = ("inquiry", "open", "service-desk", "--grant", node.grant_id[:16])
-    done = run_cli(
-        node, *asked, "--since", "2026-01-31", "--reason", "Why so many?", role="auditor"
-    )
-    [answer] = re.findall("replies: concordat (inquiry reply [0-9a-f]+)", done.output)
-    assert "Why so many?" in run_cli(node, "inquiry", "list", "--open").output
-    done = run_cli(node, *answer.split(), "--reason", "A census.")
-    assert done.exit_code == 0, done.output
-    assert "Why so many?" not in run_cli(node, "inquiry", "list", "--open").output
-    assert "A census." in run_cli(node, "inquiry", "list").output
-
-
 def test_incompatible_source_is_reported_before_publishing(
     node: DevConsortium, tmp_path: Path
 ) -> None:

@@ -566,13 +566,11 @@ def test_files_are_accepted_as_paths_or_bytes(node: DevConsortium, tmp_path: Pat
 
 def test_verifiers_agree_on_proofs_served_by_node(node: DevConsortium, tmp_path: Path) -> None:
     with create_client(node) as client:
-        client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
+        result = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
     comparison = VerifierComparison(parse_genesis_file(node.genesis.read_bytes()))
     target = [node.url, "--token", node.token, "--genesis", str(node.genesis)]
-    subjects = {
-        "grants": "registry/residents",
-        **dict.fromkeys(("receipts", "timeline", "record"), node.grant_id),
-    }
+    subjects = dict.fromkeys(("grant", "receipts", "record"), node.grant_id)
+    subjects["receipt"] = result.exchange_id
     for kind, subject in subjects.items():
         path = tmp_path / f"{kind}.json"
         done = CliRunner().invoke(main, ["audit", "prove", kind, subject, *target, "-o", str(path)])

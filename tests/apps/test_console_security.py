@@ -73,7 +73,6 @@ def test_malformed_form_is_rejected(node: DevConsortium, media_type: str, body: 
         ("/console/requests/zz", {}),
         ("/console/catalogue/registry/residents", {"until": "9999-12-31"}),
         ("/console/catalogue/registry/residents", {"until": "2027-01-31", "rows": "9" * 5_000}),
-        ("/console/alerts", {"since": "9" * 5_000, "topic": "rate", "reason": "Why?"}),
     ],
 )
 def test_absurd_form_values_are_rejected(

@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx2
 import pytest
 from concordat_client import Client, GrantRequest
-from demo.cluster import Cluster, Department
+from support.cluster import Cluster, Department
 from support.dev_consortium import PURPOSE
 from support.in_process_cluster import bootstrap_cluster
 

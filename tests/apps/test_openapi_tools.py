@@ -28,8 +28,6 @@ GENERATED = Path(__file__).parent.parent / "generated"
 
 EXCLUDED = (
     "--exclude-path=/v1/events",  # an endless stream
-    # GET is routed as a lookup of a record with that name: 422, not 405
-    "--exclude-path=/v1/records/batch",
     # Contracts also refuse well-formed requests. The Allow header lists all methods of a URL, which
     # can match two routes: GET /v1/policies/0/simulate requests the policy of a dataset with that
     # name.

@@ -10,9 +10,9 @@ from typing import Any, get_args
 
 import concordat_client
 import pytest
-from support.access_logs import PatientRegister, build_sample_register, record_correction
+from support.access_logs import build_sample_register
 from support.browser_verifier import verify_in_browser
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 from support.mutations import find_misleading_mutations, mutate
@@ -23,10 +23,6 @@ from audit.proofs.build import Prover
 from audit.proofs.format import Statement
 from cli.audit.check import check_file
 from contracts.membership import ChangeVoters
-from contracts.subject_requests import (
-    SubjectRequestOpen,
-    derive_request_id,
-)
 from ledger.errors import LedgerError
 from ledger.genesis import parse_genesis_file
 
@@ -42,10 +38,9 @@ FORMATS = {
 """The samples for each file format `concordat/NAME/1`, unless another test mutates it."""
 
 OPTIONAL_PART_REMOVED = re.compile(
-    r"\$\.statement\.(acknowledgement|openings\.(\w+|response\.chunks)|notices\[0\]\.confirmation)"
-    ": change to None"
+    r"\$\.statement\.(acknowledgement|openings\.(\w+|response\.chunks)): change to None"
 )
-"""Whoever holds an evidence bundle or notices may withhold these parts, and then proves less."""
+"""Whoever holds an evidence bundle may withhold these parts, and then proves less."""
 
 
 @dataclass(frozen=True)
@@ -72,40 +67,15 @@ def build_samples() -> dict[str, tuple[Files, str]]:
     )
     return {name: (Files(data, genesis), "proof") for name, data in proofs.items()} | {
         "access-log": (access_log, "proof"),
-        "subject-request": (build_request_proof(), "proof"),
-        "notices": (build_notices_proof(), "proof"),
         "genesis": (Files(proofs["record"], genesis), "genesis"),
         "voters": (after_change, "voters"),
         "consistency": (build_proof_by_former_voters(), "voters"),
     }
 
 
-def build_request_proof() -> Files:
-    """Return the proof of an open request for erasure."""
-    consortium, body = Consortium(), SubjectRequestOpen("housing", "erasure", bytes(32))
-    branch = Branch(consortium)
-    branch.block(consortium.record("health", "subject-request.open", body))
-    branch.certify(consortium.departments)
-    request_id = derive_request_id("health", body.commitment)
-    return Files(
-        Prover(branch.genesis, branch).subject_request(request_id), branch.genesis.to_json()
-    )
-
-
-def build_notices_proof() -> Files:
-    """Return the proof of a correction whose only recipient has confirmed its notice."""
-    register = PatientRegister()
-    grant_id = register.add_grant()
-    register.exchange(grant_id, {"ADA": ("name",)})
-    request, report = record_correction(register, grant_id)
-    genesis = register.branch.genesis
-    proof = Prover(genesis, register.branch).notices(request, report, [register.build_log("ADA")])
-    return Files(proof, genesis.to_json())
-
-
 def build_proof_by_former_voters() -> Files:
     """Return a genuine old proof, with a voter chain whose consistency proof confirms it."""
-    consortium = Consortium(voter_count=3)
+    consortium = InMemoryConsortium(voter_count=3)
     branch, record = Branch(consortium), dataset(consortium, "health", "vaccinations")
     branch.block(record)
     branch.certify(("civil-affairs", "health"))
@@ -166,8 +136,7 @@ def show_with_browser(inputs: Sequence[Files]) -> Iterator[object]:
 SAMPLES = ["genesis", "tlog-proof", *(name for names in FORMATS.values() for name in names)]
 VERIFIERS = {
     show_with_auditor: set(SAMPLES),
-    show_with_client: set(SAMPLES)
-    - {"access-log", "bundle", "consent", "notices", "omission", "subject-request", "tlog-proof"},
+    show_with_client: set(SAMPLES) - {"access-log", "bundle", "consent", "omission", "tlog-proof"},
     show_with_browser: {"genesis", "voters", "consistency"}
     | {"record", "receipt", "grant", "bundle", "consent"},
 }
@@ -210,10 +179,7 @@ def test_changed_proof_is_refused_or_shown_unchanged(
         for (description, _), shown in zip(mutations, results, strict=True)
         if shown not in (None, original)
     ]
-    if name in (
-        "bundle",
-        "notices",
-    ):  # these changes are shown as a missing part, or as other content
+    if name == "bundle":  # these changes are shown as a missing part, or as other content
         shown_for = {each: shown for (each, _), shown in zip(mutations, results, strict=True)}
         misleading = [
             each

@@ -17,8 +17,8 @@ from typing import Any
 
 import httpx2
 import pytest
-from demo.cluster import free_ports
 from faults.load import wait_for
+from support.ports import free_ports
 from support.requirements import needs_tool
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -25,8 +25,7 @@ from ledger.store_keys import certificate_key
 pytestmark = pytest.mark.slow
 
 GOLDEN = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
-KINDS = ("absence", "datasets", "emergencies", "grant", "grants", "receipt", "receipts", "record")
-KINDS = (*KINDS, "timeline")
+KINDS = ("grant", "receipt", "receipts", "record")
 
 AGREED: Counter[str] = Counter()
 """Number of files on which the verifiers agreed, by source."""
@@ -157,13 +156,12 @@ def compare_simulated(count: int, *, step: int) -> None:
     chance = random.Random(count)
     for genesis, prover, disk in simulate_ledgers(count):
         comparison, voters = VerifierComparison(genesis, prover.voters()), prover.voters()
-        for proof in sample_proofs(genesis, prover, disk):
+        for proof in sample_proofs(prover, disk):
             check_mutations(
                 comparison, proof, chance, flips=10 * step, changes=step, source="simulated"
             )
-        VerifierComparison(genesis).compare_verdicts(
-            prover.emergencies()
-        )  # many need the voter chain, some do not
+            # Many proofs need the voter chain, and some do not.
+            VerifierComparison(genesis).compare_verdicts(proof)
         chains = [*flip_bits(voters, chance, 10 * step), *mutate_json(voters, chance, step)]
         for chain in chains:
             one, other = trusts(genesis.to_json(), chain)

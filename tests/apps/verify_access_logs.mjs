@@ -1,4 +1,4 @@
-// Reads lines of JSON, and prints the result of access-log.js, notices.js or vrf.js for each, or null.
+// Reads lines of JSON, and prints the result of access-log.js or vrf.js for each, or null.
 
 import { createInterface } from "node:readline";
 
@@ -6,16 +6,14 @@ globalThis.crypto ??= (await import("node:crypto")).webcrypto; // Node.js 18
 const folder = process.argv[2];
 const { InvalidProof } = await import(`${folder}/verify.js`);
 const { verifyAccessLog } = await import(`${folder}/access-log.js`);
-const { verifyNotices } = await import(`${folder}/notices.js`);
 const { verifyVrf } = await import(`${folder}/vrf.js`);
 
 const bytes = (text) => new Uint8Array(Buffer.from(text, "hex"));
 
 for await (const line of createInterface({ input: process.stdin })) {
   const { list, genesis, key, message, proof } = JSON.parse(line);
-  const verifyFile = list?.includes('"kind": "notices"') ? verifyNotices : verifyAccessLog;
   const checked = list
-    ? verifyFile(list, genesis).catch((error) => {
+    ? verifyAccessLog(list, genesis).catch((error) => {
         if (!(error instanceof InvalidProof)) throw error;
         return { refused: error.message };
       })

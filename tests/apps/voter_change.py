@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from functools import cache
 
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request, receipts
 
@@ -20,7 +20,7 @@ def build_voter_change_ledger() -> Branch:
 
     After the change, health serves data to housing under a grant.
     """
-    consortium = Consortium(voter_count=3)
+    consortium = InMemoryConsortium(voter_count=3)
     branch = Branch(consortium)
     ids = dict(zip(consortium.departments, consortium.node_ids, strict=True))
     branch.decide(ChangeVoters((ids["tourism"],), (ids["civil-affairs"],)))
@@ -47,9 +47,6 @@ def proofs_after_change(branch: Branch) -> Iterator[bytes]:
     yield prover.receipt(EXCHANGE)
     yield prover.grant(grant_id)
     yield prover.receipts(grant_id)
-    yield prover.timeline(grant_id)
-    yield prover.grants("health", "vaccinations")
-    yield prover.absence("tourism", "health", "vaccinations")
 
 
 def get_voter_chain(branch: Branch) -> bytes:

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from attacks.world import World
+from attacks.target_ledger import TargetLedger
 
-AttackFunction = Callable[[World], set[str]]
+AttackFunction = Callable[[TargetLedger], set[str]]
 
 
 @dataclass(frozen=True)

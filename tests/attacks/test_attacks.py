@@ -6,28 +6,28 @@ import pytest
 
 from attacks.catalogue import list_attacks
 from attacks.registry import KEY_HOLDERS, Attack
-from attacks.world import World, finding_codes, make_world
+from attacks.target_ledger import TargetLedger, finding_codes, make_target_ledger
 
 
 @pytest.fixture(scope="module")
-def world() -> World:
-    return make_world()
+def target() -> TargetLedger:
+    return make_target_ledger()
 
 
-def test_ledger_is_valid_before_attacks(world: World) -> None:
-    assert finding_codes(world.branch) == set()
+def test_ledger_is_valid_before_attacks(target: TargetLedger) -> None:
+    assert finding_codes(target.branch) == set()
 
 
 @pytest.mark.parametrize("attack", list_attacks(), ids=lambda attack: attack.run.__name__)
-def test_attack_is_detected_as_documented(attack: Attack, world: World) -> None:
-    seen = attack.run(world.copy())
+def test_attack_is_detected_as_documented(attack: Attack, target: TargetLedger) -> None:
+    seen = attack.run(target.copy())
     assert attack.expected in seen
     named = {each for each in seen if each.startswith(("accuses ", "nobody"))}
     assert named <= {attack.expected}, "nobody else is accused"
 
 
-def test_attacks_do_not_modify_shared_ledger(world: World) -> None:
-    assert finding_codes(world.branch) == set()
+def test_attacks_do_not_modify_shared_ledger(target: TargetLedger) -> None:
+    assert finding_codes(target.branch) == set()
 
 
 def test_catalogue_has_at_least_40_diverse_attacks() -> None:

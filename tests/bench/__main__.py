@@ -41,7 +41,6 @@ Workload = Callable[[Path, Settings, Primitives], Iterable[Result | Comparison]]
 WORKLOADS: dict[str, Workload] = {
     "latency": records.latency,
     "throughput": records.throughput,
-    "batches": bulk.batches,
     "receipts": bulk.receipts,
     "exchanges": exchanges.exchanges,
     "personal-data": personal_data.personal_data,

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 import click
-from demo.cluster import Cluster
+from support.cluster import Cluster
 
 from bench.cluster import NAMES
 from bench.exchanges import (

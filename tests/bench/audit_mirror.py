@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from demo.cluster import build_command
+from support.cluster import build_command
 
 from bench import bulk, prefill, records
 from bench.cluster import BenchCluster, run_cluster

@@ -1,17 +1,13 @@
-"""Workloads `batches` and `receipts`: batches of signed records, and bulk receipts.
+"""Workload `receipts`: receipts of exchanges that are reported in bulk.
 
-`batches`: Each client posts batches of 1,000 individually signed grant requests. One operation is
-one record.
-
-`receipts`: One stream of receipts under one grant is sent to the provider's node, which responds
-once all of them are certified. One operation is one receipt.
+One stream of receipts under one grant is sent to the provider's node, which responds once all of
+them are certified. One operation is one receipt.
 """
 
 import asyncio
 import os
 import time
 from collections import deque
-from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -22,87 +18,17 @@ from bench.driver import drive
 from bench.http_client import Connection
 from bench.machine import Primitives
 from bench.measure import measure
-from bench.records import DATASET, build_grant_request, publish
+from bench.records import DATASET, publish
 from bench.report import Result
 from bench.settings import Settings
 from node.exchange.reported.bulk import BATCH_ITEMS_MAX
-from node.http.routes.record_batches import MSGPACK, RECORDS_MAX
 from node.http.routes.reports import NDJSON
 
 STREAM_RECEIPTS = 10_000
 """Receipts per stream in workload `receipts`. In production, a sidecar keeps one stream open."""
 
-ATTEMPTS_MAX = 6
-"""Maximum attempts per batch. A node may respond before all records are in a block."""
-
 PROVIDER = 1
 """Index of the provider in the grant from `create_grant`."""
-
-
-def batches(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """Batches of 1,000 signed records, one client per node."""
-    with run_cluster(directory, settings) as cluster:
-        publish(cluster)
-        return [asyncio.run(_measure_batches(cluster, settings, primitives))]
-
-
-async def _measure_batches(
-    cluster: BenchCluster, settings: Settings, primitives: Primitives
-) -> Result:
-    clients = len(cluster.names)
-    connections = [cluster.connection(number) for number in range(clients)]
-    prepared = [deque(build_batch(cluster, number) for _ in range(3)) for number in range(clients)]
-
-    async def operation(number: int) -> int:
-        body = prepared[number].popleft() if prepared[number] else build_batch(cluster, number)
-        await post_batch(connections[number], body)
-        return RECORDS_MAX
-
-    def refill() -> None:
-        for number in range(clients):
-            while len(prepared[number]) < settings.seconds * 4:
-                prepared[number].append(build_batch(cluster, number))
-
-    in_flight = clients * RECORDS_MAX
-    result = await measure(
-        cluster,
-        settings,
-        workload="batches",
-        setting=f"{clients} nodes, {clients} clients, {RECORDS_MAX:,} a request",
-        run=lambda seconds: drive(clients, operation, seconds=seconds),
-        before_run=refill,
-        connections=connections,
-        limit_rate=limit.records(clients, in_flight).rate_max(
-            primitives, settings.cores, in_flight
-        ),
-    )
-    signature_limit = settings.cores * 1e6 / (primitives.check_us * clients)
-    notes = f"{result.rate / signature_limit:.0%} of what signature checks alone would allow"
-    return replace(result, notes=notes)
-
-
-async def post_batch(connection: Connection, body: bytes) -> None:
-    """Post a batch until all of its records are accepted. Raises RuntimeError on a refusal.
-
-    If the node times out waiting for the outcome, the batch is posted again and the node
-    deduplicates it.
-    """
-    for _ in range(ATTEMPTS_MAX):
-        response = await connection.request("POST", "/v1/records/batch", body, content_type=MSGPACK)
-        result = response.json() if response.status == 200 else {"accepted": 0, "outcomes": []}
-        if result["accepted"] == RECORDS_MAX:
-            return
-        pending = sum(each.get("code") == "unknown-outcome" for each in result["outcomes"])
-        if result["accepted"] + pending < RECORDS_MAX:
-            break
-    raise RuntimeError(f"{response.status}: {response.body[:300]!r}")
-
-
-def build_batch(cluster: BenchCluster, number: int) -> bytes:
-    """Build a body of RECORDS_MAX grant requests signed by the department of client `number`."""
-    return msgspec.msgpack.encode(
-        [build_grant_request(cluster.authors, number) for _ in range(RECORDS_MAX)]
-    )
 
 
 def receipts(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:

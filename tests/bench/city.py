@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from demo.cluster import Cluster, Department
+from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.lines import summarize
 from support.offline_ledger import Block, RecordSigner, extend

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.offline_ledger import RecordSigner
 

@@ -16,7 +16,7 @@ from contextlib import closing
 from pathlib import Path
 
 import click
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.leveldb_ledger import GRANT_TERMS, LedgerBuilder, dataset, grant_request
 
 from audit.verify.key_names import KEY_KINDS
@@ -55,11 +55,11 @@ def put_exchange(grant_id: bytes, put: Put, terms: tuple[int, str, str] = GRANT_
     put("exchange.acknowledgements", Acknowledgements((line,)), received)
 
 
-class City:
+class ExchangeWriter:
     """Two departments whose exchanges are written to one store."""
 
     def __init__(self, directory: Path) -> None:
-        self._consortium = Consortium(("health", "housing"), voter_count=1)
+        self._consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
         self._recorder = LedgerBuilder(directory, self._consortium)
         self._recorder.put(dataset(self._consortium, PROVIDER, "flats"))
         request = grant_request(self._consortium, CONSUMER, PROVIDER, "flats")
@@ -122,10 +122,10 @@ def main(exchanges: int) -> None:
     """Write the exchanges and print the bytes per exchange."""
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as name:
         directory = Path(name) / "data"
-        city = City(directory)
+        writer = ExchangeWriter(directory)
         for _ in range(exchanges):
-            city.exchange()
-        city.close()
+            writer.exchange()
+        writer.close()
         store_bytes = files_bytes(directory)
         copy = directory.with_name("copy")
         rows = copy_store(directory, copy).most_common()

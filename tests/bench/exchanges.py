@@ -17,7 +17,7 @@ from collections import defaultdict
 from contextlib import closing
 from pathlib import Path
 
-from demo.cluster import Cluster
+from support.cluster import Cluster
 
 from bench import limit
 from bench.cluster import DAY_MS, NAMES, BenchCluster, run_cluster

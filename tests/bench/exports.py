@@ -22,7 +22,7 @@ import click
 import duckdb
 import psycopg
 from concordat_client import Client
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.databases import postgres
 
 from bench import exchanges

@@ -21,7 +21,7 @@ from typing import Protocol
 
 import click
 import httpx2
-from demo.cluster import TITLES, Cluster
+from support.cluster import TITLES, Cluster
 
 from bench.peers.etcd import Etcd
 

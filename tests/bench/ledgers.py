@@ -15,21 +15,23 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from demo.cluster import Department
+from support.cluster import Department
 from support.proposals import admit_department, init_new_department
 
-from bench.bulk import PROVIDER, build_batch, create_grant, post_batch, post_receipts
+from bench.bulk import PROVIDER, create_grant, post_receipts
 from bench.cluster import BenchCluster, run_cluster
 from bench.driver import Run
 from bench.flames import FlameGraphSampler
 from bench.machine import Primitives
-from bench.records import publish
+from bench.records import build_grant_request, post_record, publish
 from bench.report import Result, summarize
 from bench.settings import Settings
-from node.http.routes.record_batches import RECORDS_MAX
 
 CATCH_UP_S_MAX = 600.0
 POLL_S = 0.05
+
+WRITERS = 64
+"""Concurrent connections that fill the ledger with signed records."""
 
 
 def verification(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
@@ -122,11 +124,14 @@ def time_restart(cluster: BenchCluster, node: Department) -> float:
 
 
 async def _write(cluster: BenchCluster, clients: list[int], records: int) -> None:
-    for index in range(-(-records // RECORDS_MAX)):
-        number = clients[index % len(clients)]
+    async def write_part(writer: int) -> None:
+        number = clients[writer % len(clients)]
         connection = cluster.connection(number)
-        await post_batch(connection, build_batch(cluster, number))
+        for _ in range(writer, records, WRITERS):
+            await post_record(connection, build_grant_request(cluster.authors, number))
         connection.close()
+
+    await asyncio.gather(*map(write_part, range(WRITERS)))
 
 
 def _height(node: Department) -> int:

@@ -10,7 +10,7 @@ import asyncio
 import time
 from pathlib import Path
 
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
 from bench import records

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from demo.cluster import free_ports
+from support.ports import free_ports
 
 from bench.machine import Usage, usage
 

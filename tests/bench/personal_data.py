@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
-from demo.cluster import Cluster
+from support.cluster import Cluster
 
 from bench.cluster import BenchCluster, run_cluster
 from bench.driver import drive

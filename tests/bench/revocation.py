@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import click
-from demo.cluster import Cluster
+from support.cluster import Cluster
 
 from bench.cluster import DAY_MS, NAMES
 from contracts.grants import GrantRequest, get_grant

@@ -21,7 +21,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import click
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.services import OPENAPI, describe_service
 
 from bench import exchanges

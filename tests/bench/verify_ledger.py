@@ -34,7 +34,7 @@ ROOT = Path(__file__).resolve().parents[2]
 for folder in (ROOT, ROOT / "tests"):
     sys.path.insert(0, str(folder))
 
-from support.factories import START_MS, Consortium  # noqa: E402
+from support.factories import START_MS, InMemoryConsortium  # noqa: E402
 from support.forged_ledgers import cosign  # noqa: E402
 from support.leveldb_ledger import dataset, grant_request, receipts  # noqa: E402
 from support.lines import summarize  # noqa: E402
@@ -88,7 +88,7 @@ class Disk:
 class LedgerWriter:
     """Writes the blocks and the certificate of a ledger."""
 
-    def __init__(self, consortium: Consortium, disk: Disk) -> None:
+    def __init__(self, consortium: InMemoryConsortium, disk: Disk) -> None:
         self.consortium, self._disk = consortium, disk
         self._replay = Replay(consortium.genesis_file)
         self.records = 0
@@ -131,7 +131,7 @@ class LedgerWriter:
 class RecordMix:
     """Generates records in the proportions given in the module docstring."""
 
-    def __init__(self, consortium: Consortium) -> None:
+    def __init__(self, consortium: InMemoryConsortium) -> None:
         self._consortium = consortium
         self._names = consortium.departments
         self._numbers = iter(range(1, 1 << 40))
@@ -233,8 +233,10 @@ def build_ledger(folder: str, ledger_type: str, count: int) -> None:
     writer.certify()
 
 
-def bench_consortium() -> Consortium:
-    return Consortium(tuple(f"department-{at:02}" for at in range(DEPARTMENTS)), voter_count=1)
+def bench_consortium() -> InMemoryConsortium:
+    return InMemoryConsortium(
+        tuple(f"department-{at:02}" for at in range(DEPARTMENTS)), voter_count=1
+    )
 
 
 class Stopwatch:

@@ -8,9 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin
 
-from demo import cluster as running
-from demo import datasets, story
-from demo.cluster import Cluster, build_command, run
+from support.cluster import Cluster, build_command, run
+from support.demo_scenes import PURPOSES, play_opening_scenes, read_demo_source
 from support.in_process_cluster import bootstrap_cluster
 
 from browser.helpers import confirm, open_session
@@ -21,20 +20,15 @@ from browser.portal import (
     sign_in_until_complete,
     wait_until_indexed,
 )
-from node.privacy import access_log, portal_grants
+from node.access_logs import access_log, portal_grants
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-SCENES = (
-    *(story.connect_sources, story.start_nodes, story.publish_datasets, story.approve_grant),
-    *(story.decide_bus_passes, story.book_trip, story.exceed_grant, story.run_concurrent_exchanges),
+USER_CONTENT = read_demo_source() + "".join(
+    Path(file).read_text(encoding="utf-8")
+    for file in (portal_grants.__file__, access_log.__file__, __file__)
 )
-
-USER_CONTENT = "".join(
-    Path(module.__file__ or "").read_text(encoding="utf-8")
-    for module in (datasets, portal_grants, running, access_log, story)
-) + Path(__file__).read_text(encoding="utf-8")
 """Source text of all user content on this city's ledger, which is exempt from translation."""
 
 DAY_MS = 86_400_000
@@ -103,12 +97,10 @@ def run_city(directory: Path, browser: "Browser") -> Iterator[RunningCity]:
     """Run the first scenes of the demo and leave pending work on each page."""
     cluster = Cluster(directory)
     bootstrap_cluster(cluster, FREQUENT_INDEXING, token_days=90)
-    demo = story.Story(cluster, story.Summary())
     stack = ExitStack()
     try:
         person = stack.enter_context(run_issuer(cluster))
-        for scene in SCENES:
-            scene(demo)
+        grants = play_opening_scenes(cluster)
         register_issuer(cluster, person)
         wait_until_indexed(cluster, "civil-affairs")
         settings = cluster["civil-affairs"].folder / "node.toml"
@@ -118,16 +110,15 @@ def run_city(directory: Path, browser: "Browser") -> Iterator[RunningCity]:
             )
         )
         yield RunningCity(
-            cluster, browser, _create_requests(demo) | {"active": demo.grants["housing"]}
+            cluster, browser, _create_requests(cluster, grants) | {"active": grants["housing"]}
         )
     finally:
         stack.close()
         cluster.close()
 
 
-def _create_requests(demo: story.Story) -> dict[str, str]:
+def _create_requests(cluster: Cluster, grants: dict[str, str]) -> dict[str, str]:
     """Create grant requests in various states and return their IDs."""
-    cluster = demo.cluster
 
     def request_grant(
         consumer: str,
@@ -154,8 +145,8 @@ def _create_requests(demo: story.Story) -> dict[str, str]:
         return str(response["record_id"])
 
     booked = {
-        "grant_id": demo.grants["civil-affairs"],
-        "purpose": story.PURPOSES["booking a trip"],
+        "grant_id": grants["civil-affairs"],
+        "purpose": PURPOSES["booking a trip"],
         "case": CASE,
         "query": {"where": {"iata": "TXN"}},
     }
@@ -280,7 +271,7 @@ def _open_about(page: "Page") -> None:
 def _open_first_entry(page: "Page") -> None:
     _sign_in(page)
     page.locator(".accesses a").first.click()
-    page.locator("a[href*='access=']").wait_for()
+    page.locator("a[href*='/my-data/contacts/']").wait_for()
 
 
 MAIN_PAGES = (
@@ -350,7 +341,7 @@ OTHER_STATES = (
     PageState(
         "consent declined", "/my-data/consents/new?grant={consent}", "", then=_decline_consent
     ),
-    PageState("no subject requests", "/console/data-protection"),
+    PageState("access report", "/console/data-protection", "dpo"),
     PageState("processing activities", "/console/data-protection/processing"),
     PageState("retention", "/console/data-protection/retention"),
     PageState("damaged proof", "/verify", "", then=_upload_invalid_proof),

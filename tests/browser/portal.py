@@ -6,10 +6,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from city.town.issuer import write_certificate
-from demo.cluster import Cluster, free_ports
-from demo.datasets import DATASETS
-from demo.sources import generate_people
 from faults.load import wait_for
+from support.cluster import Cluster
+from support.demo_scenes import DATASETS, generate_people
+from support.ports import free_ports
 from support.proposals import pass_proposal
 
 from browser.openid_server import CLIENT_ID, SECRET, ProviderUser, openid_provider
@@ -39,12 +39,13 @@ def run_issuer(cluster: Cluster) -> Iterator[ProviderUser]:
             file.write(f'\n[outgoing]\nca_file = "{certificate}"\n')
     (department.folder / "people.secret").write_text(SECRET)
     (department.folder / "people.secret").chmod(0o600)
-    with (department.folder / "node.toml").open("a", encoding="utf-8") as file:
-        secret = 'my_data_secret_file = "people.secret"'
-        file.write(f'\n[console]\npublic_url = "{department.url}"\n{secret}\n')
     (port,) = free_ports(1)
     redirect_uri = f"{department.url}/my-data/sign-in/callback"
     with openid_provider(port, redirect_uri, certificate) as person:
+        with (department.folder / "node.toml").open("a", encoding="utf-8") as file:
+            file.write(f'\n[console]\npublic_url = "{department.url}"\n')
+            file.write(f'my_data_issuer = "{person.issuer}"\n')
+            file.write('my_data_secret_file = "people.secret"\n')
         switch_user(person, PERSON.name, PERSON.id_number)
         yield person
 
@@ -62,9 +63,15 @@ def register_issuer(cluster: Cluster, person: ProviderUser) -> None:
         "person_claim": "number",
         "represented_claim": "represents.number",
         "represented_until_claim": "represents.until",
-        "portals": [{"department": PORTAL, "client_id": CLIENT_ID}],
+        "client_id": CLIENT_ID,
     }
-    pass_proposal(cluster, by=list(cluster.departments), action="add-issuer", issuer=registration)
+    pass_proposal(
+        cluster,
+        by=list(cluster.departments),
+        action="add-issuer",
+        portal=PORTAL,
+        issuer=registration,
+    )
 
 
 def wait_until_indexed(cluster: Cluster, provider: str) -> None:

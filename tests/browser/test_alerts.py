@@ -1,4 +1,4 @@
-"""The alerts page in a browser: an anomaly, an auditor's inquiry and the reply."""
+"""The alerts page in a browser."""
 
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -39,18 +39,18 @@ def title(page: "Page") -> str:
     return page.get_by_role("heading", level=1).inner_text()
 
 
-def call_api(node: DevConsortium, path: str, **body: str) -> httpx2.Response:
+def call_api(node: DevConsortium, path: str) -> httpx2.Response:
     """Call a node's HTTP API."""
     headers = {"Authorization": f"Bearer {node.token}"}
     with httpx2.Client(base_url=f"{node.url}/v1/", headers=headers, trust_env=False) as client:
-        return client.post(path, json=body) if body else client.get(path)
+        return client.get(path)
 
 
-def test_anomalous_exchange_triggers_alert_inquiry_and_reply(
+def test_anomalous_exchange_triggers_alert(
     browser: "Browser", desk: DevConsortium, registry: DevConsortium
 ) -> None:
     auditor = open_signed_in(browser, registry, "auditor", java_script_enabled=False)
-    wait_for(lambda: "No open alerts" in title(auditor), "the usage statistics")
+    wait_for(lambda: "No alerts" in title(auditor), "the usage statistics")
     with Client(desk.url, desk.token, genesis=desk.genesis) as client:
         for fields in [["registered"]] * BASELINE_EXCHANGES_MIN + [["registered", "name"]]:
             client.exchange(desk.grant_id, purpose=PURPOSE, case="C-1", query=ADA, fields=fields)
@@ -60,28 +60,12 @@ def test_anomalous_exchange_triggers_alert_inquiry_and_reply(
     for settings in ({}, PHONE):
         page = open_signed_in(browser, registry, "auditor", **settings)
         page.goto("/console/alerts")
-        page.locator(".asking summary").click()
         assert find_accessibility_violations(page) == []
-    alert.get_by_text("Ask Service Desk").click()
-    alert.get_by_role("button", name="Request an explanation").click()
-    heading = auditor.get_by_role("heading", level=1)
-    expect(heading).to_have_text("Alerts 1 open inquiry")
-    steward = open_signed_in(browser, desk, "steward", java_script_enabled=False)
-    steward.goto("/console/inbox")
-    steward.get_by_role("link", name="Registry requests an explanation").click()
-    assert find_accessibility_violations(open_signed_in(browser, desk, "steward", **PHONE)) == []
-    steward.get_by_label("Your explanation").fill("The new form prints the name.")
-    steward.get_by_role("button", name="Sign the reply").click()
-    expect(steward.get_by_role("heading", level=1)).to_have_text("Inquiry from Registry Answered")
-    assert "inquiry" not in title(auditor)
-    expect(auditor.get_by_text("The new form prints the name.")).to_be_visible()
-    (known,) = call_api(registry, "inquiries?answered=true").json()["items"]
-    assert (known["department"], known["topic"]) == ("service-desk", "new-field")
-    assert known["reply"]["reason"] == "The new form prints the name."
+    alert.get_by_role("link", name="View exchanges").click()
+    auditor.wait_for_url("**/console/overview/departments/service-desk")
     (same,) = call_api(registry, "alerts").json()
     assert same["fields"] == ["name"]
-    again = call_api(registry, f"inquiries/{known['inquiry_id'][:16]}/reply", reason="No.")
-    assert again.json()["code"] == "not-the-addressee"
+    assert (same["responsible"], same["topic"]) == ("service-desk", "new-field")
 
 
 def test_operator_is_told_which_roles_have_access(browser: "Browser", desk: DevConsortium) -> None:

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import httpx2
 import pytest
-from demo.cluster import build_command
-from demo.datasets import build_offer
 from faults.load import wait_for
+from support.cluster import build_command
+from support.demo_scenes import build_offer
 from support.dev_consortium import run_dev_consortium
 
 from browser.helpers import (
@@ -41,7 +41,7 @@ ATTACK = "<script>document.title = 'owned'</script>"
 
 
 @dataclass
-class City:
+class Consoles:
     """Three running departments and a browser."""
 
     port: int
@@ -76,9 +76,9 @@ class City:
 
 
 @pytest.fixture(scope="module")
-def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
+def consoles(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consoles]:
     with chromium() as browser, run_dev_consortium(tmp_path_factory.mktemp("city")) as made:
-        yield City(int(made.url.rpartition(":")[2]), browser)
+        yield Consoles(int(made.url.rpartition(":")[2]), browser)
 
 
 def submit_decision(page: "Page", decision: str, text: str = "") -> None:
@@ -99,9 +99,9 @@ def decide(page: "Page", decision: str, text: str = "") -> None:
     confirm(page)
 
 
-def test_steward_approves_request_and_sees_active_grant(city: City) -> None:
-    grant_id = city.request(description="pupils' bus passes")
-    page = city.person("tax-office")
+def test_steward_approves_request_and_sees_active_grant(consoles: Consoles) -> None:
+    grant_id = consoles.request(description="pupils' bus passes")
+    page = consoles.person("tax-office")
     page.goto("/console/inbox")
     page.locator(f"a[href$='{grant_id}']").click()
     assert "pupils' bus passes" in page.locator(".lead").inner_text().lower()
@@ -117,13 +117,13 @@ def test_steward_approves_request_and_sees_active_grant(city: City) -> None:
     ],
 )
 def test_verdict_on_an_emergency_is_shown_with_the_grant(
-    city: City, decision: str, verdict: str, other: str, status: str
+    consoles: Consoles, decision: str, verdict: str, other: str, status: str
 ) -> None:
     terms = {"provider": "tax-office", "dataset": "companies", "fields": ["employees"]} | ASKED
     limits = {"valid_for_ms": 3_600_000, "limits": {"exchanges_max": 5}}
-    declared = city.ask("service-desk", "emergencies", situation="a flood", **terms, **limits)
+    declared = consoles.ask("service-desk", "emergencies", situation="a flood", **terms, **limits)
     grant_id = declared["record_id"]
-    office, desk = city.person("tax-office"), city.person("service-desk")
+    office, desk = consoles.person("tax-office"), consoles.person("service-desk")
     office.goto(f"/console/requests/{grant_id}")
     decide(office, "Confirm the emergency")
     decide(office, decision, "The river was measured.")
@@ -147,7 +147,7 @@ def test_verdict_on_an_emergency_is_shown_with_the_grant(
     if status == "Revoked":
         expect(desk.locator("#changes")).to_contain_text("emergency was ruled unjustified")
     else:
-        city.ask("tax-office", f"grants/{grant_id}/revoke", reason="It is over.")
+        consoles.ask("tax-office", f"grants/{grant_id}/revoke", reason="It is over.")
 
 
 @pytest.mark.parametrize(
@@ -161,9 +161,9 @@ def test_verdict_on_an_emergency_is_shown_with_the_grant(
     ],
 )
 def test_role_reaches_all_its_pages_from_at_most_six_sections(
-    city: City, role: str, landing_page: str
+    consoles: Consoles, role: str, landing_page: str
 ) -> None:
-    page = city.person("tax-office", role)
+    page = consoles.person("tax-office", role)
     page.goto("/console")
     assert page.url.endswith(f"/console/{landing_page}")
     read_paths = "links => links.map(link => link.pathname)"
@@ -180,7 +180,7 @@ def test_role_reaches_all_its_pages_from_at_most_six_sections(
     assert linked == {path for path in paths if page.request.get(path).status != 403}
 
 
-def test_similar_requests_show_what_differs(city: City) -> None:
+def test_similar_requests_show_what_differs(consoles: Consoles) -> None:
     variants: list[dict[str, Any]] = [
         {},
         {},
@@ -188,9 +188,9 @@ def test_similar_requests_show_what_differs(city: City) -> None:
         {"modes": ["export"]},
         {"description": "a census"},
     ]
-    grant_ids = [city.request(**variant) for variant in variants]
+    grant_ids = [consoles.request(**variant) for variant in variants]
     for department in ("tax-office", "service-desk"):
-        page = city.person(department)
+        page = consoles.person(department)
         page.goto("/console/inbox")
         rows = [page.locator("li", has=page.locator(f"a[href$='{each}']")) for each in grant_ids]
         texts = [row.inner_text() for row in rows]
@@ -200,8 +200,8 @@ def test_similar_requests_show_what_differs(city: City) -> None:
         assert "a census" in texts[4]
 
 
-def test_request_to_data_flow_works_without_javascript(city: City) -> None:
-    desk = city.person("service-desk", java_script_enabled=False)
+def test_request_to_data_flow_works_without_javascript(consoles: Consoles) -> None:
+    desk = consoles.person("service-desk", java_script_enabled=False)
     desk.goto("/console/catalogue?q=companies")
     desk.get_by_role("link", name="Companies").click()
     desk.get_by_label("district").check()
@@ -211,18 +211,18 @@ def test_request_to_data_flow_works_without_javascript(city: City) -> None:
     desk.get_by_role("button", name="Submit request").click()
     assert read_summary(desk) == ("Service Desk: Companies Awaiting a decision", "district")
     grant_id = desk.url.rpartition("/")[2]
-    office = city.person("tax-office", java_script_enabled=False)
+    office = consoles.person("tax-office", java_script_enabled=False)
     office.goto(f"/console/requests/{grant_id}")
     decide(office, "Approve")
     asked = {"purpose": "dpv:ServiceProvision", "case": "E-1", "query": {"all": True}}
-    got = city.ask("service-desk", "exchanges", grant_id=grant_id, **asked)
+    got = consoles.ask("service-desk", "exchanges", grant_id=grant_id, **asked)
     assert got["fields"] == ["district"]
     assert got["rows"]
 
 
-def test_second_steward_sees_decision_of_first(city: City) -> None:
-    grant_id = city.request()
-    first, second = city.person("tax-office"), city.person("tax-office")
+def test_second_steward_sees_decision_of_first(consoles: Consoles) -> None:
+    grant_id = consoles.request()
+    first, second = consoles.person("tax-office"), consoles.person("tax-office")
     for page in (first, second):
         page.goto(f"/console/requests/{grant_id}")
     decide(first, "Approve")
@@ -236,9 +236,9 @@ def test_second_steward_sees_decision_of_first(city: City) -> None:
     assert find_accessibility_violations(second) == []
 
 
-def test_only_one_of_two_concurrent_decisions_is_applied(city: City) -> None:
-    grant_id = city.request()
-    pages = city.person("tax-office"), city.person("tax-office")
+def test_only_one_of_two_concurrent_decisions_is_applied(consoles: Consoles) -> None:
+    grant_id = consoles.request()
+    pages = consoles.person("tax-office"), consoles.person("tax-office")
     for page, decision in zip(pages, ("Approve", "Refuse"), strict=True):
         page.goto(f"/console/requests/{grant_id}")
         page.get_by_role("radio", name=decision, exact=True).check()
@@ -254,14 +254,14 @@ def test_only_one_of_two_concurrent_decisions_is_applied(city: City) -> None:
     assert "has changed since the page was opened" in alert
 
 
-def test_grant_can_be_ended_from_stale_page(city: City) -> None:
-    grant_id = city.request()
-    page = city.person("tax-office")
+def test_grant_can_be_ended_from_stale_page(consoles: Consoles) -> None:
+    grant_id = consoles.request()
+    page = consoles.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
     decide(page, "Approve")
     page.get_by_role("textbox", name="Reason").fill("It is misused.")
     wanted = {"provider": "tax-office", "dataset": "companies", "fields": ["district", "name"]}
-    city.ask("service-desk", f"grants/{grant_id}/amend", **wanted, **ASKED)
+    consoles.ask("service-desk", f"grants/{grant_id}/amend", **wanted, **ASKED)
     change = page.context.new_page()
     change.goto(f"/console/requests/{grant_id}")
     change.get_by_text("the grant continues unchanged: name until").wait_for()
@@ -270,9 +270,9 @@ def test_grant_can_be_ended_from_stale_page(city: City) -> None:
     page.get_by_role("heading", name="Revoked").wait_for()
 
 
-def test_request_is_questioned_answered_and_refused(city: City) -> None:
-    grant_id = city.request()
-    office, desk = city.person("tax-office"), city.person("service-desk")
+def test_request_is_questioned_answered_and_refused(consoles: Consoles) -> None:
+    grant_id = consoles.request()
+    office, desk = consoles.person("tax-office"), consoles.person("service-desk")
     office.goto(f"/console/requests/{grant_id}")
     submit_decision(office, "Ask Service Desk a question", "Why do you need it?")
     desk.goto("/console/inbox")
@@ -289,23 +289,23 @@ def test_request_is_questioned_answered_and_refused(city: City) -> None:
     assert "Refused" in office.locator("h1").inner_text()
 
 
-def test_question_without_deadline_does_not_hide_decision_deadline(city: City) -> None:
-    city.request()
+def test_question_without_deadline_does_not_hide_decision_deadline(consoles: Consoles) -> None:
+    consoles.request()
     wanted = {"provider": "registry", "dataset": "residents", "fields": ["name"]}
-    grant_id = city.ask("tax-office", "grants", **wanted, **ASKED)["record_id"]
-    city.ask("registry", f"grants/{grant_id}/ask?version=1", reason="Why do you need it?")
-    page = city.person("tax-office")
+    grant_id = consoles.ask("tax-office", "grants", **wanted, **ASKED)["record_id"]
+    consoles.ask("registry", f"grants/{grant_id}/ask?version=1", reason="Why do you need it?")
+    page = consoles.person("tax-office")
     page.goto("/console/inbox")
     assert "no deadline" in page.locator("main ol li").first.inner_text()
     assert "Action needed" in page.locator("h1").inner_text()
     assert re.search(r"in \d|until \d", page.locator("main ol .day").nth(1).inner_text())
 
 
-def test_refusal_lists_other_grants_and_shows_full_reason(city: City) -> None:
-    page = city.person("tax-office")
-    page.goto(f"/console/requests/{city.request(fields=['district'])}")
+def test_refusal_lists_other_grants_and_shows_full_reason(consoles: Consoles) -> None:
+    page = consoles.person("tax-office")
+    page.goto(f"/console/requests/{consoles.request(fields=['district'])}")
     decide(page, "Approve")
-    page.goto(f"/console/requests/{city.request()}")
+    page.goto(f"/console/requests/{consoles.request()}")
     submit_decision(page, "Refuse", "x" * 501)
     assert "You entered 501." in page.locator("#refuse-error").inner_text()
     assert page.locator("#refuse").input_value() == "x" * 501
@@ -315,9 +315,9 @@ def test_refusal_lists_other_grants_and_shows_full_reason(city: City) -> None:
     assert "district · look up by identifier" in others.inner_text()
 
 
-def test_consumer_requests_extension_without_other_changes(city: City) -> None:
-    grant_id = city.request(valid_for_ms=40 * 86_400_000)
-    provider, reader = city.person("tax-office"), city.person("service-desk")
+def test_consumer_requests_extension_without_other_changes(consoles: Consoles) -> None:
+    grant_id = consoles.request(valid_for_ms=40 * 86_400_000)
+    provider, reader = consoles.person("tax-office"), consoles.person("service-desk")
     provider.goto(f"/console/requests/{grant_id}")
     decide(provider, "Approve")
     reader.goto(f"/console/requests/{grant_id}")
@@ -336,9 +336,11 @@ def test_consumer_requests_extension_without_other_changes(city: City) -> None:
     assert f"Valid until\n{last}\n" in provider.locator("main").inner_text()
 
 
-def test_reason_accepts_newlines_and_accents_and_reports_unknown_character(city: City) -> None:
-    page = city.person("tax-office")
-    page.goto(f"/console/requests/{city.request()}")
+def test_reason_accepts_newlines_and_accents_and_reports_unknown_character(
+    consoles: Consoles,
+) -> None:
+    page = consoles.person("tax-office")
+    page.goto(f"/console/requests/{consoles.request()}")
     submit_decision(page, "Refuse", "No law allows it \U0001fae9")
     assert "an unsupported character" in page.get_by_role("alert").inner_text()
     decide(page, "Refuse", "No law allows it.\nAsk the Cafe\u0301 Bureau.")
@@ -348,9 +350,9 @@ def test_reason_accepts_newlines_and_accents_and_reports_unknown_character(city:
     assert "Fields\nname\n" in terms.inner_text()
 
 
-def test_steward_approves_subset_of_requested_fields(city: City) -> None:
-    grant_id = city.request(fields=["district", "employees", "name"])
-    page = city.person("tax-office")
+def test_steward_approves_subset_of_requested_fields(consoles: Consoles) -> None:
+    grant_id = consoles.request(fields=["district", "employees", "name"])
+    page = consoles.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
     page.get_by_role("checkbox", name="employees").uncheck()
     decide(page, "Approve selected fields")
@@ -358,14 +360,14 @@ def test_steward_approves_subset_of_requested_fields(city: City) -> None:
     assert "Withheld fields: employees" in page.locator("main").inner_text()
 
 
-def test_unmodified_approval_grants_all_of_many_fields(city: City) -> None:
+def test_unmodified_approval_grants_all_of_many_fields(consoles: Consoles) -> None:
     names = [f"field_{number:02}" for number in range(80)]
     fields = [{"name": name, "type": "text", "meaning": ""} for name in [*names, "last"]]
     terms = {"classification": "internal", "sharing": "conditional"}
     offer = {"name": "wide", "title": "Wide table", "fields": fields} | terms
-    city.ask("tax-office", "datasets", **offer)
-    grant_id = city.request(dataset="wide", fields=names)
-    page = city.person("tax-office")
+    consoles.ask("tax-office", "datasets", **offer)
+    grant_id = consoles.request(dataset="wide", fields=names)
+    page = consoles.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
     assert "1 more fields are withheld" in page.locator("main").inner_text()
     decide(page, "Approve")
@@ -374,9 +376,9 @@ def test_unmodified_approval_grants_all_of_many_fields(city: City) -> None:
     assert "Withheld fields" not in page.locator("main").inner_text()
 
 
-def test_steward_approves_shorter_period_and_lower_limits(city: City) -> None:
-    grant_id = city.request()
-    page = city.person("tax-office", java_script_enabled=False)
+def test_steward_approves_shorter_period_and_lower_limits(consoles: Consoles) -> None:
+    grant_id = consoles.request()
+    page = consoles.person("tax-office", java_script_enabled=False)
     page.goto(f"/console/requests/{grant_id}")
     page.get_by_role("radio", name="Approve", exact=True).check()
     page.get_by_text("Restrict the rows, the period or the limits").click()
@@ -400,15 +402,15 @@ def test_steward_approves_shorter_period_and_lower_limits(city: City) -> None:
     assert (
         "at most 100 rows in total, 5 exchanges per 24 hours" in page.locator("main").inner_text()
     )
-    desk = city.person("service-desk")
+    desk = consoles.person("service-desk")
     desk.goto(f"/console/requests/{grant_id}")
     assert "Requested: no limits" in desk.locator("main").inner_text()
 
 
-def test_invalid_partial_approval_keeps_page_accessible(city: City) -> None:
-    grant_id = city.request()
+def test_invalid_partial_approval_keeps_page_accessible(consoles: Consoles) -> None:
+    grant_id = consoles.request()
     for language in ("en", "zh-Hans"):
-        page = city.person("tax-office")
+        page = consoles.person("tax-office")
         page.set_viewport_size({"width": 390, "height": 900})
         page.goto(f"/console/requests/{grant_id}?lang={language}")
         page.locator("input[value=approve]").check()
@@ -419,8 +421,8 @@ def test_invalid_partial_approval_keeps_page_accessible(city: City) -> None:
         assert find_accessibility_violations(page) == []
 
 
-def test_forms_show_errors_next_to_fields(city: City) -> None:
-    desk = city.person("service-desk")
+def test_forms_show_errors_next_to_fields(consoles: Consoles) -> None:
+    desk = consoles.person("service-desk")
     desk.set_viewport_size({"width": 390, "height": 900})
     desk.goto("/console/catalogue/tax-office/companies")
     desk.locator("form").evaluate_all("forms => forms.forEach(form => form.noValidate = true)")
@@ -448,7 +450,7 @@ def test_forms_show_errors_next_to_fields(city: City) -> None:
         desk.get_by_label("Valid until").fill(day)
         desk.get_by_role("button", name="Submit request").click()
         assert "latest possible end date" in desk.locator("#until-error").inner_text()
-    owner = city.person("tax-office")
+    owner = consoles.person("tax-office")
     owner.goto("/console/publish/companies")
     owner.get_by_label("Meaning of name").fill("")
     owner.get_by_label("personal data").check()
@@ -461,9 +463,9 @@ def test_forms_show_errors_next_to_fields(city: City) -> None:
 
 
 @pytest.mark.parametrize("scripts", [True, False])
-def test_back_button_returns_to_rejected_form(city: City, scripts: bool) -> None:
-    page = city.person("tax-office", java_script_enabled=scripts)
-    page.goto(f"/console/requests/{city.request()}")
+def test_back_button_returns_to_rejected_form(consoles: Consoles, scripts: bool) -> None:
+    page = consoles.person("tax-office", java_script_enabled=scripts)
+    page.goto(f"/console/requests/{consoles.request()}")
     submit_decision(page, "Refuse")
     page.locator("#refuse-error").wait_for()
     page.get_by_role("link", name="Oversight").click()
@@ -472,9 +474,9 @@ def test_back_button_returns_to_rejected_form(city: City, scripts: bool) -> None
     assert read_summary(page) == ("Service Desk: Companies Awaiting a decision", "name")
 
 
-def test_expiry_date_is_consistent_across_pages(city: City) -> None:
+def test_expiry_date_is_consistent_across_pages(consoles: Consoles) -> None:
     last = datetime.now(UTC).date() + timedelta(days=20)
-    desk = city.person("service-desk", java_script_enabled=False)
+    desk = consoles.person("service-desk", java_script_enabled=False)
     desk.goto("/console/catalogue/tax-office/companies")
     desk.get_by_role("checkbox", name="name").check()
     desk.get_by_label("Intended use").fill("a check of dates")
@@ -484,7 +486,7 @@ def test_expiry_date_is_consistent_across_pages(city: City) -> None:
     desk.get_by_role("button", name="Submit request").click()
     day = Translator("en").format_date(Translator("en").midnight_ms(last.isoformat()))
     assert f"Valid until\n{day}\n" in desk.locator("main").inner_text()
-    owner = city.person("tax-office")
+    owner = consoles.person("tax-office")
     owner.goto(f"/console/requests/{desk.url.rpartition('/')[2]}")
     decide(owner, "Approve")
     for path in ("inbox", "catalogue/tax-office/companies"):
@@ -492,9 +494,9 @@ def test_expiry_date_is_consistent_across_pages(city: City) -> None:
         assert day in owner.locator("main").inner_text()
 
 
-def test_form_input_survives_session_expiry(city: City) -> None:
-    grant_id = city.request()
-    page = city.person("tax-office")
+def test_form_input_survives_session_expiry(consoles: Consoles) -> None:
+    grant_id = consoles.request()
+    page = consoles.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
     page.context.clear_cookies()
     submit_decision(page, "Refuse", "It took me long to write this.")
@@ -508,9 +510,9 @@ def test_form_input_survives_session_expiry(city: City) -> None:
     assert "Refused" in page.locator("h1").inner_text()
 
 
-def test_wrong_token_ended_session_and_cross_site_request_are_rejected(city: City) -> None:
-    url = city.url("tax-office")
-    page = city.person("tax-office")
+def test_wrong_token_ended_session_and_cross_site_request_are_rejected(consoles: Consoles) -> None:
+    url = consoles.url("tax-office")
+    page = consoles.person("tax-office")
     stolen = page.context.cookies()
     page.goto("/console")
     page.get_by_role("button", name="Sign out").click()
@@ -520,9 +522,11 @@ def test_wrong_token_ended_session_and_cross_site_request_are_rejected(city: Cit
     page.get_by_label("Token").fill("cct_wrong")
     page.get_by_role("button", name="Sign in").click()
     assert "is not valid on this node" in page.get_by_role("alert").inner_text()
-    cookies = {each["name"]: each["value"] for each in city.person("tax-office").context.cookies()}
+    cookies = {
+        each["name"]: each["value"] for each in consoles.person("tax-office").context.cookies()
+    }
     form = {"decision": "approve", "seen": "1", "version": "1"}
-    grant_id = city.request()
+    grant_id = consoles.request()
     for headers in ({"Origin": "https://elsewhere.example"}, {"Sec-Fetch-Site": "cross-site"}, {}):
         answer = httpx2.post(
             f"{url}/console/requests/{grant_id}",
@@ -545,8 +549,8 @@ def test_wrong_token_ended_session_and_cross_site_request_are_rejected(city: Cit
     assert "has not been submitted yet" in answer.text
 
 
-def test_table_is_published_and_malicious_names_are_escaped(city: City) -> None:
-    page = city.person("tax-office")
+def test_table_is_published_and_malicious_names_are_escaped(consoles: Consoles) -> None:
+    page = consoles.person("tax-office")
     page.goto("/console/publish/companies")
     title = ATTACK + "y" * 100
     page.get_by_label("Title", exact=True).fill(title)
@@ -555,7 +559,7 @@ def test_table_is_published_and_malicious_names_are_escaped(city: City) -> None:
     confirm(page)
     page.get_by_role("heading", name="Consumers").wait_for()
     assert page.locator("h1").inner_text().startswith(f"{title} ")
-    grant_id = city.request(description=ATTACK + "z" * 200)
+    grant_id = consoles.request(description=ATTACK + "z" * 200)
     page.set_viewport_size({"width": 390, "height": 844})
     for path in ("catalogue", "catalogue/tax-office/companies", "inbox", f"requests/{grant_id}"):
         page.goto(f"/console/{path}")
@@ -568,9 +572,9 @@ def test_table_is_published_and_malicious_names_are_escaped(city: City) -> None:
     assert find_accessibility_violations(page) == []
 
 
-def test_dataset_with_field_missing_from_source_can_be_changed(city: City) -> None:
+def test_dataset_with_field_missing_from_source_can_be_changed(consoles: Consoles) -> None:
     headers = {"Authorization": "Bearer cct_dev-tax-office-steward"}
-    url = f"{city.url('tax-office')}/v1/datasets"
+    url = f"{consoles.url('tax-office')}/v1/datasets"
     with httpx2.Client(headers=headers, trust_env=False, timeout=30) as client:
         known = client.get(f"{url}/tax-office/companies").json()
         described = client.get(f"{url}/tax-office/companies/description").json()
@@ -578,7 +582,7 @@ def test_dataset_with_field_missing_from_source_can_be_changed(city: City) -> No
         described["fields"].append({"name": "motto", "type": "text", "meaning": ""})
         answer = client.put(f"{url}/companies", json=described | terms)
         assert answer.is_success, answer.text
-    page = city.person("tax-office")
+    page = consoles.person("tax-office")
     page.goto("/console/publish/companies")
     page.get_by_label("Meaning of motto").fill("what they say of themselves")
     page.get_by_role("button", name="Sign the change").click()
@@ -597,10 +601,10 @@ def test_dataset_with_field_missing_from_source_can_be_changed(city: City) -> No
     [range(500), pytest.param(range(500, 5_000), marks=pytest.mark.extended)],
     ids=["500", "5000"],
 )
-def test_catalogue_search_finds_dataset_among_many(city: City, numbers: range) -> None:
+def test_catalogue_search_finds_dataset_among_many(consoles: Consoles, numbers: range) -> None:
     offers = [build_offer(f"sheet-{number}", description="x" * 100) for number in numbers]
     headers = {"Authorization": "Bearer cct_dev-registry-steward"}
-    url = city.url("registry")
+    url = consoles.url("registry")
     with httpx2.Client(base_url=url, headers=headers, trust_env=False, timeout=60) as client:
 
         def publish(offer: dict[str, Any]) -> None:
@@ -609,7 +613,7 @@ def test_catalogue_search_finds_dataset_among_many(city: City, numbers: range) -
 
         with ThreadPoolExecutor(16) as pool:
             list(pool.map(publish, offers))
-    page = city.person("service-desk")
+    page = consoles.person("service-desk")
     answer = page.goto("/console/catalogue")
     assert answer is not None
     assert len(answer.body()) < PAGE_BYTES_MAX
@@ -625,7 +629,7 @@ def test_catalogue_search_finds_dataset_among_many(city: City, numbers: range) -
 
 
 def test_pages_report_that_signing_is_unavailable_without_quorum(
-    city: City, tmp_path: Path
+    consoles: Consoles, tmp_path: Path
 ) -> None:
     with run_dev_consortium(tmp_path):
         pass
@@ -638,7 +642,7 @@ def test_pages_report_that_signing_is_unavailable_without_quorum(
         process = subprocess.Popen(command, stdout=log, stderr=log)
         try:
             wait_for(lambda: "ready" in (tmp_path / "alone").read_text("utf-8"), "the node")
-            page = open_session(city.browser, url, "cct_dev-tax-office-steward").new_page()
+            page = open_session(consoles.browser, url, "cct_dev-tax-office-steward").new_page()
             page.goto("/console/inbox")
             assert "Signing is currently unavailable" in page.get_by_role("status").inner_text()
             head, notice = page.locator("header").bounding_box(), page.locator("p.notice")
@@ -653,8 +657,10 @@ def test_pages_report_that_signing_is_unavailable_without_quorum(
             process.wait()
 
 
-def test_pages_forbid_external_and_inline_code_and_use_hashed_asset_names(city: City) -> None:
-    answer = httpx2.get(f"{city.url('registry')}/console", trust_env=False)
+def test_pages_forbid_external_and_inline_code_and_use_hashed_asset_names(
+    consoles: Consoles,
+) -> None:
+    answer = httpx2.get(f"{consoles.url('registry')}/console", trust_env=False)
     rules = answer.headers["content-security-policy"]
     assert "default-src 'none'" in rules
     assert "unsafe" not in rules
@@ -662,5 +668,5 @@ def test_pages_forbid_external_and_inline_code_and_use_hashed_asset_names(city: 
     (sheet,) = re.findall(r'rel="stylesheet" href="([^"]+)"', answer.text)
     assert (
         "immutable"
-        in httpx2.get(city.url("registry") + sheet, trust_env=False).headers["cache-control"]
+        in httpx2.get(consoles.url("registry") + sheet, trust_env=False).headers["cache-control"]
     )

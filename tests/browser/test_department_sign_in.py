@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from demo.cluster import Cluster, free_ports
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
+from support.ports import free_ports
 
 from browser.helpers import chromium
 from browser.openid_server import CLIENT_ID, SECRET, ProviderUser, openid_provider

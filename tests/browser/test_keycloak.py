@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING
 import httpx2
 import pytest
 from city.town.issuer import write_certificate
-from demo.cluster import Cluster, free_ports
 from faults.load import wait_for
 from joserfc import jws
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.interop_tools import KEYCLOAK, QUICK_JVM
+from support.ports import free_ports
 from support.requirements import needs_file, needs_tool
 from support.reverse_proxy import Proxy, write_config
 from support.runbook_commands import code_blocks, page_section

@@ -1,4 +1,4 @@
-"""Data subjects view, verify and ask about their own access log, and no one else's."""
+"""Data subjects view and verify their own access log, and no one else's."""
 
 import json
 import re
@@ -8,19 +8,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from demo import sources, story
-from demo.cluster import TITLES, Cluster
-from demo.datasets import DATASETS
+from support.cluster import TITLES, Cluster
+from support.demo_scenes import (
+    PURPOSES,
+    Person,
+    add_residents_source,
+    generate_people,
+    share_residents,
+)
 from support.in_process_cluster import bootstrap_cluster
 
-from browser.helpers import chromium, confirm, expect, find_accessibility_violations, open_session
+from browser.helpers import chromium, expect, find_accessibility_violations, open_session
 from browser.openid_server import ProviderUser
 from browser.portal import (
     FREQUENT_INDEXING,
     PERSON,
     PORTAL,
     register_issuer,
-    reload_until,
     run_issuer,
     sign_in,
     sign_in_until_complete,
@@ -33,13 +37,13 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-NEIGHBOUR = sources.generate_people()[101]
+NEIGHBOUR = generate_people()[101]
 WHY = "allocation of social housing"
 ROWS = ".accesses tbody tr"
 
 
 @dataclass
-class City:
+class MyDataSite:
     """Three departments, one of which hosts the portal. `person` is the user who signs in."""
 
     cluster: Cluster
@@ -52,11 +56,11 @@ class City:
         options |= {"base_url": self.cluster[PORTAL].url, "ignore_https_errors": True}
         return self.browser.new_context(locale="en-GB", **options).new_page()
 
-    def use(self, who: sources.Person, case: str) -> None:
+    def use(self, who: Person, case: str) -> None:
         """Have housing access a person's data."""
         wanted = {
             "grant_id": self.grant_id,
-            "purpose": story.PURPOSES[WHY],
+            "purpose": PURPOSES[WHY],
             "case": case,
             "query": {"where": {"id_number": who.id_number}},
         }
@@ -64,22 +68,18 @@ class City:
 
 
 @pytest.fixture(scope="module")
-def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MyDataSite]:
     names = (PORTAL, "housing", "transport")
     with chromium() as browser:
         cluster = Cluster(tmp_path_factory.mktemp("city"), {name: TITLES[name] for name in names})
         try:
             bootstrap_cluster(cluster, FREQUENT_INDEXING)
-            sources.write_residents(cluster[PORTAL].folder / "residents.db")
-            table = {"kind": "sql", "dataset": "residents", "table": "residents"}
-            cluster.add_source(PORTAL, table | {"url": "sqlite:///residents.db"})
+            add_residents_source(cluster)
             with run_issuer(cluster) as person:
                 cluster.start()
-                cluster[PORTAL].client("steward").post("/v1/datasets", DATASETS[PORTAL])
-                told = story.Story(cluster, story.Summary())
-                story.approve_grant(told)
+                grant_id = share_residents(cluster)
                 register_issuer(cluster, person)
-                made = City(cluster, browser, person, told.grants["housing"])
+                made = MyDataSite(cluster, browser, person, grant_id)
                 made.use(PERSON, "H-17")
                 made.use(PERSON, "H-18")
                 made.use(NEIGHBOUR, "H-19")
@@ -90,14 +90,14 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
 
 
 @pytest.fixture(autouse=True)
-def ada(city: City) -> None:
+def ada(site: MyDataSite) -> None:
     """The default user."""
-    switch_user(city.person, PERSON.name, PERSON.id_number)
+    switch_user(site.person, PERSON.name, PERSON.id_number)
 
 
-def test_subject_verifies_access_asks_why_and_receives_reply(city: City) -> None:
-    page = city.open(viewport={"width": 390, "height": 844})
-    sign_in_until_complete(page, lambda: sign_in(page, city.person))
+def test_subject_verifies_access_and_finds_whom_to_contact(site: MyDataSite) -> None:
+    page = site.open(viewport={"width": 390, "height": 844})
+    sign_in_until_complete(page, lambda: sign_in(page, site.person))
     expect(page.locator(ROWS)).to_contain_text([WHY, WHY])
     expect(page.locator(ROWS).last).to_be_in_viewport(ratio=1)
     assert len(set(page.locator(ROWS).all_inner_texts())) == 2, "the rows show what differs"
@@ -110,50 +110,33 @@ def test_subject_verifies_access_asks_why_and_receives_reply(city: City) -> None
     page.get_by_role("link", name="Housing Bureau").first.click()
     expect(page.locator(".facts")).to_contain_text("full name")
     assert find_accessibility_violations(page) == []
-    page.get_by_role("link", name="Why was my data accessed?").click()
-    page.get_by_label("Your question").fill("I have a flat. Why did you look?")
+    expect(page.locator(".facts")).to_contain_text("H-18")
+    page.get_by_role("link", name="to correct or erase your data").click()
+    expect(page.locator(".head")).to_contain_text(f"{TITLES['civil-affairs']} is responsible")
     assert find_accessibility_violations(page) == []
-    page.get_by_role("button", name="Send this request").click()
-    expect(page.locator(".steps")).to_contain_text("must reply by")
-    request_url = page.url
 
-    housing = city.cluster["housing"]
-    office = open_session(city.browser, housing.url, housing.tokens["steward"]).new_page()
-    office.goto("/console/inbox")
-    office.get_by_role("button", name="Open request").first.click()
-    expect(office.locator("main")).to_contain_text("I have a flat")
-    expect(office.locator("main")).to_contain_text("H-18")
-    assert find_accessibility_violations(office) == []
-    office.get_by_label("Fulfil").check()
-    office.get_by_label("Your reply").fill("You are on the list for a larger one.")
-    office.get_by_role("button", name="Record decision").click()
-    confirm(office)
-    expect(office.locator("h1")).to_contain_text("Request fulfilled")
-
-    sign_in(page, city.person)
-    reload_until(page, request_url, "#reply b")
-    expect(page.locator("#reply")).to_contain_text("a larger one")
-    wait_until_indexed(city.cluster, PORTAL)
-    sign_in(page, city.person)
+    sign_in(page, site.person)
+    wait_until_indexed(site.cluster, PORTAL)
+    sign_in(page, site.person)
     expect(page.get_by_text("viewed this log on")).to_contain_text(
         "times)"
     )  # even if someone else did
-    records = city.cluster["transport"].client("auditor").get("/v1/records", limit=500)["items"]
-    assert "subject-request.decide" in {each["kind"] for each in records}
-    ledger = json.dumps(records)
-    assert not [each for each in (PERSON.id_number, "a flat", "a larger one") if each in ledger]
+    records = site.cluster["transport"].client("auditor").get("/v1/records", limit=500)["items"]
+    assert PERSON.id_number not in json.dumps(records)
 
 
-def test_downloaded_access_log_verifies_at_another_department(city: City, tmp_path: Path) -> None:
-    page = city.open()
-    wait_until_indexed(city.cluster, PORTAL)
-    sign_in(page, city.person)
+def test_downloaded_access_log_verifies_at_another_department(
+    site: MyDataSite, tmp_path: Path
+) -> None:
+    page = site.open()
+    wait_until_indexed(site.cluster, PORTAL)
+    sign_in(page, site.person)
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
     name = download.value.suggested_filename
     assert PERSON.id_number not in name and PERSON.name.split()[0].lower() not in name
-    other = city.open(base_url=city.cluster["transport"].url)
-    other.goto(f"{city.cluster['transport'].url}/verify")
+    other = site.open(base_url=site.cluster["transport"].url)
+    other.goto(f"{site.cluster['transport'].url}/verify")
     other.locator("#file").set_input_files(download.value.path())
     expect(other.locator("#result")).to_contain_text(
         "including views of this log. This log is complete up to "
@@ -170,21 +153,21 @@ def test_downloaded_access_log_verifies_at_another_department(city: City, tmp_pa
     expect(other.locator("#result")).to_contain_text("Accesses to data held by ")
 
 
-def test_times_do_not_depend_on_the_time_zone_of_the_browser(city: City) -> None:
-    page = city.open(timezone_id="Pacific/Kiritimati")
-    sign_in(page, city.person)
+def test_times_do_not_depend_on_the_time_zone_of_the_browser(site: MyDataSite) -> None:
+    page = site.open(timezone_id="Pacific/Kiritimati")
+    sign_in(page, site.person)
     with page.expect_response("**/verify/voters.json") as response:
         page.reload()
     anchor = page.locator("#anchor:not([hidden])")
     anchor.wait_for(state="attached")
-    other = city.open(timezone_id="America/St_Johns", storage_state=page.context.storage_state())
+    other = site.open(timezone_id="America/St_Johns", storage_state=page.context.storage_state())
     other.route("**/verify/voters.json", lambda route: route.fulfill(body=response.value.body()))
     other.goto("/my-data")
     expect(other.locator("#anchor")).to_have_text(anchor.text_content() or "")
 
 
-def test_log_with_missing_entry_is_never_shown_as_complete(city: City) -> None:
-    page = city.open()
+def test_log_with_missing_entry_is_never_shown_as_complete(site: MyDataSite) -> None:
+    page = site.open()
 
     def shorten(route: "Route") -> None:
         answer = route.fetch()
@@ -193,27 +176,27 @@ def test_log_with_missing_entry_is_never_shown_as_complete(city: City) -> None:
         route.fulfill(response=answer, body=json.dumps(found, indent=1) + "\n")
 
     page.route("**/my-data/list.json*", shorten)
-    sign_in(page, city.person)
+    sign_in(page, site.person)
     expect(page.locator("#check")).to_contain_text("This log failed verification")
     expect(page.locator("#complete")).to_be_hidden()
 
 
-def test_page_that_leaves_out_a_period_fails_verification(city: City) -> None:
-    page = city.open()
+def test_page_that_leaves_out_a_period_fails_verification(site: MyDataSite) -> None:
+    page = site.open()
 
     def hide(route: "Route") -> None:
         response = route.fetch()
         route.fulfill(response=response, body=response.text().replace("data-period=", "title="))
 
-    sign_in(page, city.person)
+    sign_in(page, site.person)
     page.route("**/my-data", hide)
     page.reload()
     expect(page.locator("#check")).to_contain_text("This log failed verification")
 
 
-def test_whole_history_is_prepared_and_verifies(city: City) -> None:
-    page = city.open()
-    sign_in(page, city.person)
+def test_whole_history_is_prepared_and_verifies(site: MyDataSite) -> None:
+    page = site.open()
+    sign_in(page, site.person)
     page.get_by_role("button", name="Prepare a file with all periods").click()
     expect(page.locator("h1 .tag")).to_have_text("Ready")
     assert find_accessibility_violations(page) == []
@@ -225,9 +208,9 @@ def test_whole_history_is_prepared_and_verifies(city: City) -> None:
 
 
 def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
-    city: City,
+    site: MyDataSite,
 ) -> None:
-    page = city.open()
+    page = site.open()
 
     def lose(route: "Route") -> None:
         answer = route.fetch()
@@ -237,7 +220,7 @@ def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
         )
 
     page.route("**/access-log.js*", lose)
-    sign_in(page, city.person)
+    sign_in(page, site.person)
     expect(page.locator("#check")).to_contain_text("cannot attribute to a person: 3.")
     expect(page.locator("#incomplete")).to_be_visible()
     expect(page.locator("#complete")).to_be_hidden()
@@ -250,36 +233,34 @@ def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
     assert "is complete" not in page.locator("#result").inner_text()
 
 
-def test_sign_out_is_reachable_on_phone_with_long_name(city: City) -> None:
-    switch_user(city.person, "A" * 100, PERSON.id_number)
-    page = city.open(viewport={"width": 360, "height": 640})
-    sign_in(page, city.person)
+def test_sign_out_is_reachable_on_phone_with_long_name(site: MyDataSite) -> None:
+    switch_user(site.person, "A" * 100, PERSON.id_number)
+    page = site.open(viewport={"width": 360, "height": 640})
+    sign_in(page, site.person)
     expect(page.get_by_role("button", name="Sign out")).to_be_in_viewport(ratio=1)
 
 
-def test_log_is_shown_as_unverified_without_javascript(city: City) -> None:
-    page = city.open(java_script_enabled=False)
-    sign_in(page, city.person)
+def test_log_is_shown_as_unverified_without_javascript(site: MyDataSite) -> None:
+    page = site.open(java_script_enabled=False)
+    sign_in(page, site.person)
     expect(page.locator("#check")).to_contain_text("has not verified")
     expect(page.locator("#complete")).to_be_hidden()
     page.get_by_role("link", name="Housing Bureau").first.click()
-    page.get_by_role("link", name="Objection").click()
-    page.get_by_label("The correct value, or your reason").fill("I did not apply.")
-    page.get_by_role("button", name="Send this request").click()
-    expect(page.locator("h1")).to_contain_text("Objection to processing Awaiting reply")
+    page.get_by_role("link", name="to correct or erase your data").click()
+    expect(page.locator("h1")).to_have_text("Whom to contact")
 
 
-def test_next_user_of_browser_sees_nothing_of_previous_user(city: City) -> None:
-    first = city.open()
-    sign_in(first, city.person)
+def test_next_user_of_browser_sees_nothing_of_previous_user(site: MyDataSite) -> None:
+    first = site.open()
+    sign_in(first, site.person)
     address = first.get_by_role("link", name="Housing Bureau").first.get_attribute("href")
     listed = first.locator("#check").get_attribute("data-list")
     csrf_token = first.locator("[name=csrf_token]").first.get_attribute("value")
     assert address and listed and csrf_token
 
-    switch_user(city.person, NEIGHBOUR.name, NEIGHBOUR.id_number)
+    switch_user(site.person, NEIGHBOUR.name, NEIGHBOUR.id_number)
     second = first.context.new_page()
-    sign_in(second, city.person)
+    sign_in(second, site.person)
     expect(second.locator(ROWS)).to_have_count(1)
     for stale in (address, listed):
         answer = second.request.get(stale)
@@ -287,23 +268,24 @@ def test_next_user_of_browser_sees_nothing_of_previous_user(city: City) -> None:
         assert "H-1" not in answer.text()
     first.get_by_role("link", name="Housing Bureau").first.click()
     expect(first.locator("main")).to_contain_text("Sign in")
-    mine = "/my-data/requests/new?dataset=civil-affairs/residents"
-    origin = {"Origin": city.cluster[PORTAL].url}
-    forged = {"csrf_token": csrf_token, "text": "Who is this?", "kind": "erasure"}
-    assert second.request.post(mine, form=forged, headers=origin).status == 401
+    mine = second.locator("form[action^='/my-data/history']").get_attribute("action")
+    assert mine
+    origin = {"Origin": site.cluster[PORTAL].url}
+    forged = {"csrf_token": csrf_token}
+    assert second.request.post(mine, form=forged, headers=origin).url.endswith("/my-data")
     elsewhere = {"Origin": "https://evil.example", "Sec-Fetch-Site": "cross-site"}
     assert second.request.post(mine, form=forged, headers=elsewhere).status == 422
 
     second.get_by_role("button", name="Sign out").click()
     expect(second.get_by_role("link", name="Sign in")).to_be_visible()
-    assert city.person.signed_out
+    assert site.person.signed_out
     second.go_back()
     expect(second.get_by_role("link", name="Housing Bureau")).to_have_count(0)
 
 
-def test_personal_pages_are_not_cacheable(city: City) -> None:
-    page = city.open()
-    sign_in(page, city.person)
+def test_personal_pages_are_not_cacheable(site: MyDataSite) -> None:
+    page = site.open()
+    sign_in(page, site.person)
     use = page.get_by_role("link", name="Housing Bureau").first.get_attribute("href")
     listed = page.locator("#check").get_attribute("data-list")
     for address in (
@@ -319,33 +301,27 @@ def test_personal_pages_are_not_cacheable(city: City) -> None:
     assert (cookie["httpOnly"], cookie["sameSite"], cookie["path"]) == (True, "Strict", "/my-data")
 
 
-def test_steward_in_same_browser_cannot_open_personal_pages(city: City) -> None:
-    portal = city.cluster[PORTAL]
+def test_steward_in_same_browser_cannot_open_personal_pages(site: MyDataSite) -> None:
+    portal = site.cluster[PORTAL]
     options: dict[str, Any] = {"ignore_https_errors": True}
-    context = open_session(city.browser, portal.url, portal.tokens["steward"], **options)
+    context = open_session(site.browser, portal.url, portal.tokens["steward"], **options)
     page = context.new_page()
     page.goto("/my-data")
     expect(page.get_by_role("link", name="Sign in")).to_be_visible()
     assert page.get_by_text("demo-steward").count() == 0
-    sign_in(page, city.person)
+    sign_in(page, site.person)
     page.goto("/console")
     expect(page.locator("header")).to_contain_text("demo-steward")
     assert PERSON.name not in page.content()
 
 
-def test_parent_sees_child_log_and_end_of_representation(city: City) -> None:
+def test_parent_sees_child_log_and_end_of_representation(site: MyDataSite) -> None:
     until_s = 2**33
     represented = {"number": NEIGHBOUR.id_number, "until": until_s}
-    switch_user(city.person, PERSON.name, PERSON.id_number, represents=represented)
-    page = city.open()
-    sign_in(page, city.person)
+    switch_user(site.person, PERSON.name, PERSON.id_number, represents=represented)
+    page = site.open()
+    sign_in(page, site.person)
     expect(page.locator(ROWS)).to_have_count(1)
     expect(page.locator(".head")).to_contain_text(
         f"number {NEIGHBOUR.id_number}, whom you represent"
     )
-    page.goto("/my-data/requests/new?dataset=civil-affairs/residents&kind=erasure")
-    page.locator("#text").fill("For my child.")
-    page.get_by_role("button", name="Send this request").click()
-    confirm(page)
-    expect(page.locator(".steps")).to_be_visible()
-    expect(page.locator("#represented")).to_contain_text(NEIGHBOUR.id_number)

@@ -23,7 +23,7 @@ from support.usage_indexes import EVERY_SECOND, get_index
 
 from audit.mirror import Mirror
 from audit.reports.anomalies import DENIED_MIN
-from audit.reports.council import fetch_totals
+from audit.reports.council.content import fetch_totals
 from audit.reports.metrics import compute_figures
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES
 from browser.helpers import chromium, expect, needs_browser, open_session
@@ -32,7 +32,7 @@ from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.provider import denials
 from node.exchange.provider.query_adapter import QueryAdapter
-from node.privacy import issuer_keys
+from node.oidc import issuer_keys
 from node.sources.base import SourceUnavailable
 
 pytestmark = pytest.mark.slow

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
 from faults.network import Network, assign_hosts, temporary_network

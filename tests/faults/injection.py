@@ -6,7 +6,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from demo.cluster import Department, build_command
+from support.cluster import Department, build_command
 
 
 @contextmanager

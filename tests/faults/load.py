@@ -9,7 +9,7 @@ from itertools import count, pairwise
 from pathlib import Path
 from typing import Any
 
-from demo.cluster import Cluster, Department, build_command
+from support.cluster import Cluster, Department, build_command
 
 from cli.output import CommandError
 

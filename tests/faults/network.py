@@ -14,7 +14,7 @@ from itertools import permutations
 from pathlib import Path
 from typing import Any
 
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.requirements import needs_device, needs_root, needs_tool
 
 from faults.switch import mac_address

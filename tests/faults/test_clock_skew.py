@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from demo.cluster import Cluster, Department
+from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_file
 

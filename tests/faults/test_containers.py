@@ -19,9 +19,10 @@ from typing import Any
 import httpx2
 import pytest
 import yaml
-from demo.cluster import free_ports, run
 from support import runbook_commands
+from support.cluster import run
 from support.interop_tools import TOOLS
+from support.ports import free_ports
 from support.requirements import needs_file, needs_root, needs_tool
 
 from faults.load import offer, wait_for

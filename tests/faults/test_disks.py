@@ -7,7 +7,7 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, Department, build_command
+from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_root, needs_tool
 

@@ -21,7 +21,7 @@ from typing import Any
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, Department, build_command
+from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster
 from support.mirrors import create_mirror
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
 from faults.load import offer, wait_for

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from demo.cluster import Cluster, DemoFailed, Department
+from support.cluster import Cluster, DemoFailed, Department
 from support.in_process_cluster import bootstrap_cluster
 
 from faults.load import WriteLoad, assert_consistent, wait_for

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from demo.cluster import TITLES, Cluster
 from histories.recording import record_run, verdict
+from support.cluster import TITLES, Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_tool
 

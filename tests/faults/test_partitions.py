@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from demo.cluster import Cluster, Department
 from histories.operations import Operation
 from histories.registers import broken_registers
+from support.cluster import Cluster, Department
 
 from cli.output import CommandError
 from faults.load import WriteLoad, assert_consistent, offer, wait_for

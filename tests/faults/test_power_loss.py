@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.requirements import needs_root, needs_tool
 
 from faults.load import WriteLoad, assert_consistent

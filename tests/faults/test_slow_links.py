@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from demo.cluster import Cluster, Department
+from support.cluster import Cluster, Department
 
 from cli.output import CommandError
 from faults.load import assert_consistent, is_retryable, offer, wait_for

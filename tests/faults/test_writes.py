@@ -9,9 +9,9 @@ from pathlib import Path
 import httpx2
 import pytest
 from concordat_client import Client
-from demo.cluster import Cluster, build_command
 from support import event_loop, services, write_cluster
 from support.browser_verifier import verify_in_browser
+from support.cluster import Cluster, build_command
 from support.services import Received, RegistryService
 from support.write_cluster import NOTICES, PROVIDERS, VOTER
 

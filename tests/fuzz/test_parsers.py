@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.leveldb_ledger import dataset, grant_request
 
 from audit.openings import OpenedGroup, Opening, RequestOpening, parse_opening
@@ -29,9 +29,7 @@ from ledger.checkpoints import SIGNED_CHECKPOINT
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.state_tree import StateProof
-from node.exchange.messages import CHUNK, RELEASE_HEADER, RESUME, Chunk, ReleaseHeader, Resume
-from node.peers import frames
-from node.privacy.access_log import (
+from node.access_logs.access_log import (
     ACCESS_LOG_RESPONSE,
     DETAILS_REQUEST,
     DETAILS_RESPONSE,
@@ -39,9 +37,11 @@ from node.privacy.access_log import (
     AccessDetailsRequest,
     AccessLogResponse,
 )
+from node.exchange.messages import CHUNK, RELEASE_HEADER, RESUME, Chunk, ReleaseHeader, Resume
+from node.peers import frames
 from node.replica.messages import PEER_MESSAGE, Forward
 
-CONSORTIUM = Consortium()
+CONSORTIUM = InMemoryConsortium()
 RECORD = dataset(CONSORTIUM, "health", "table")
 REQUEST = grant_request(CONSORTIUM, "housing", "health", "table")
 ZERO = bytes(32)

@@ -4,7 +4,7 @@
 
 The tests read them to catch accidental changes (`test_current_data.py`). Run this again only for a
 release, or after a deliberate break that the changelog lists. It replaces the files in `current/`.
-The data in `0.1.0/` is never recorded again: it has to be refused (`test_older_data.py`).
+The data in `0.2.0/` is never recorded again: it has to be refused (`test_older_data.py`).
 
 `interfaces.json` lists the formats, routes, commands, settings and error codes
 (`interfaces.py`). `data.tar.xz` contains:
@@ -14,7 +14,7 @@ The data in `0.1.0/` is never recorded again: it has to be refused (`test_older_
     memory/            an auditor's trusted checkpoint for their ledger
     mirror/            an auditor's mirror of that ledger, with its tables and findings
     bundles/           the evidence bundle of each exchange, saved by the Python client
-    services/          two nodes with a write, a subject request, a notice and a usage index
+    services/          two nodes with a write, a usage index and the proof of an access log
     every-kind/        a ledger with every record kind
     proofs/            a proof of each kind, evidence, and the expected statements
     elected/           proofs after a voter change, with the voter chain
@@ -42,8 +42,8 @@ for each in ("", "client", "examples", "tests"):
 
 from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change  # noqa: E402
 from concordat_client import Client  # noqa: E402
-from demo.cluster import Cluster, build_command, run  # noqa: E402
 from faults.load import has_converged, offer, wait_for  # noqa: E402
+from support.cluster import Cluster, build_command, run  # noqa: E402
 from support.forged_ledgers import Branch, write_store  # noqa: E402
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key  # noqa: E402
 from unit.contracts.golden import golden_ledger  # noqa: E402

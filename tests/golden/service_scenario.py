@@ -1,4 +1,4 @@
-"""Golden data of a write to a service, a subject request, its notice and a usage index."""
+"""Golden data of a write to a service, a usage index and an access log."""
 
 import asyncio
 import json
@@ -9,19 +9,18 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
-from demo.cluster import free_ports
 from support import id_tokens, services
-from support.corrections import correct_name, fetch_proof, record_root
+from support.api_caller import Caller
 from support.node_pair import Pair, catch_up, exchange_for_case, run
+from support.ports import free_ports
 from support.residents import ADA
-from support.subject_portal import enable_portal
-from support.subject_requests import Caller
-from support.usage_indexes import EVERY_SECOND
+from support.subject_portal import enable_portal, fetch_access_log
+from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
 from node.config import load_config
 from node.credentials.identity import load_identity
 from node.handlers.context import DepartmentContext
-from node.privacy import issuer_keys
+from node.oidc import issuer_keys
 from node.server.wiring import run_node
 
 DEPARTMENTS = ("registry", "service-desk")
@@ -39,7 +38,7 @@ async def file_notice(consumer: DepartmentContext, grant_id: bytes) -> Any:
 
 
 def make_services(folder: Path) -> None:
-    """Run the scenario, and leave its nodes, the proof of the notices and `scenario.json`."""
+    """Run the scenario, and leave its nodes, the proof of an access log and `scenario.json`."""
 
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
@@ -48,12 +47,13 @@ def make_services(folder: Path) -> None:
         grant_id = await services.grant_service(pair.provider, pair.consumer)
         assert await file_notice(pair.consumer, grant_id) == {"filed": True}
         await exchange_for_case(pair, ADA, case="A-17")
-        request_id = await correct_name(pair)
-        get_state = pair.consumer.subject_requests.get_state
-        while (state := get_state(bytes.fromhex(request_id))) is None or state.notices is None:
-            await record_root(pair)
-        (folder / "notices.json").write_bytes(await fetch_proof(pair, request_id))
-        facts = {"grant_id": grant_id.hex(), "request_id": request_id, "time_ns": time.time_ns()}
+        await publish_index(pair)
+        await wait_for_recount(pair)
+        await catch_up(pair)
+        log = await fetch_access_log(pair, id_tokens.token(ADA))
+        assert log.proof is not None
+        (folder / "access-log.json").write_text(log.proof, encoding="utf-8")
+        facts = {"grant_id": grant_id.hex(), "time_ns": time.time_ns()}
         (folder / "scenario.json").write_text(json.dumps(facts), encoding="utf-8")
 
     with FAKE_ISSUER, services.registry_service() as service:
@@ -86,8 +86,9 @@ async def check_services(folder: Path, facts: dict[str, Any]) -> None:
             while await each.node.read_barrier(timeout_s=1) is None:
                 await asyncio.sleep(0.05)
         registry, desk = nodes
-        request = await Caller(registry, "steward")(f"/v1/subject-requests/{facts['request_id']}")
-        assert request["content"]["identifiers"] == [ADA]
-        [notice] = (await Caller(desk, "steward")("/v1/notices"))["items"]
-        assert (notice["identifiers"], notice["cases"]) == ([ADA], ["A-17"])
+        while not (found := await registry.access_logs.history.find([ADA])).is_whole:
+            await asyncio.sleep(0.05)
+        assert any("name" in each.terms.fields for each in found.accesses)
+        page = await Caller(desk, "steward").get("/v1/exchanges?case=A-17&reason=test")
+        assert [each["case"] for each in page["items"]] == ["A-17"]
         assert await file_notice(desk, bytes.fromhex(facts["grant_id"])) == {"filed": True}

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from apps.differential import VerifierComparison
 from click.testing import CliRunner
-from demo.cluster import Cluster
 from faults.load import has_converged, verify, wait_for
 from support import event_loop
 from support.browser_verifier import compare
+from support.cluster import Cluster
 from support.forensics import list_exchanges
 from support.golden_data import unpack_golden
 from vectors.proof_files import proof_to_json
@@ -118,20 +118,18 @@ def test_golden_mirror_opens_and_syncs(golden: Path, monkeypatch: pytest.MonkeyP
     run_command(concordat, "audit", "findings", "--all", *mirror)
 
 
-def test_golden_bundles_and_notices_verify(golden: Path) -> None:
+def test_golden_bundles_and_access_log_verify(golden: Path) -> None:
     genesis = parse_genesis_file((golden / "genesis.json").read_bytes())
     for name in read_secrets(golden)["grants"]:
         proof = check_proof((golden / "bundles" / f"{name}.json").read_bytes(), genesis)
         assert name in json.dumps(proof_to_json(proof))
     genesis = parse_genesis_file((golden / "services/registry/genesis.json").read_bytes())
-    facts = check_proof((golden / "services/notices.json").read_bytes(), genesis).facts
-    assert [each["state"] for each in facts["recipients"]] == ["pending"]
+    facts = check_proof((golden / "services/access-log.json").read_bytes(), genesis).facts
+    assert [each["dataset"] for each in facts["accesses"]] == ["residents"]
 
 
 @pytest.mark.slow
-def test_golden_write_request_and_notice_are_read(
-    golden: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_golden_write_and_accesses_are_read(golden: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     facts = json.loads((golden / "services" / "scenario.json").read_bytes())
     # Turn the clock back to a minute after the scenario, before anything expires.
     time_ns = time.time_ns

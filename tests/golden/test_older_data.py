@@ -1,4 +1,4 @@
-"""The files that version 0.1.0 wrote are refused with a clear error, and left untouched."""
+"""The files that version 0.2.0 wrote are refused with a clear error, and left untouched."""
 
 import json
 import subprocess
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from concordat_client import Client, InvalidProof
-from demo.cluster import build_command
+from support.cluster import build_command
 from support.golden_data import unpack_golden
 
 from cli.main import main as concordat
@@ -22,7 +22,7 @@ def read_tree(directory: Path) -> dict[Path, bytes | None]:
 @pytest.fixture(autouse=True)
 def older_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Run a test inside a copy of the data, and assert that it changes nothing."""
-    unpack_golden("0.1.0", tmp_path)
+    unpack_golden("0.2.0", tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("CONCORDAT_AUDIT_STATE_DIR", str(tmp_path / "memory"))
     before = read_tree(tmp_path)

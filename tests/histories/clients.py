@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 import httpx2
-from demo.cluster import Cluster, Department
+from support.cluster import Cluster, Department
 
 from histories.operations import Operation, Recorder
 

@@ -12,10 +12,10 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from random import Random
 
 import httpx2
-from demo.cluster import Cluster, Department
 from faults.injection import inject_fault
 from faults.load import wait_for
 from faults.network import Network
+from support.cluster import Cluster, Department
 
 FAULT_DURATION_S = (1.5, 3.5)
 """Range of a fault's duration."""

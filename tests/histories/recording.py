@@ -9,9 +9,9 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from demo.cluster import Cluster
 from faults.load import assert_consistent, has_converged, wait_for
 from faults.network import Network
+from support.cluster import Cluster
 
 from histories.appends import find_list_violations
 from histories.clients import HistoryClient, Registers, appended

@@ -142,24 +142,21 @@ def check_export(folder: Path) -> dict[str, int]:
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Export a ledger with more than 256 leaves through the CLI."""
     from click.testing import CliRunner
-    from support.factories import START_MS, Consortium
+    from support.factories import START_MS, InMemoryConsortium
     from support.forged_ledgers import Branch, write_store
-    from support.leveldb_ledger import dataset
+    from support.leveldb_ledger import dataset, grant_request
     from support.mirrors import create_mirror
 
     from cli.main import main
 
     folder = tmp_path_factory.mktemp("export")
-    consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=3)
+    consortium = InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=3)
     branch = Branch(consortium)
+    request = grant_request(consortium, "housing", "health", "table-0")
+    (folder / "grant-id").write_text(request.record_id.hex())
+    records = [*(dataset(consortium, "health", f"table-{n}") for n in range(599)), request]
     for start in range(0, 600, 60):
-        branch.block(
-            *(
-                dataset(consortium, "health", f"table-{number}")
-                for number in range(start, start + 60)
-            ),
-            time_ms=START_MS + 20_000 + start,
-        )
+        branch.block(*records[start : start + 60], time_ms=START_MS + 20_000 + start)
     branch.certify(("civil-affairs", "housing"))
     write_store(branch, folder / "data")
     genesis = folder / "genesis.json"
@@ -173,7 +170,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_independent_verifier_accepts_export(folder: Path) -> None:
-    assert check_export(folder / "export") == {"dataset.publish": 600}
+    assert check_export(folder / "export") == {"dataset.publish": 599, "grant.request": 1}
     assert (folder / "export" / "tile" / "1" / "000.p" / "2").is_file()
 
 
@@ -210,10 +207,11 @@ def test_audit_commands_accept_export(folder: Path) -> None:
     assert json.loads(done.output)["relation"] == "same"
     again = run(main, ["audit", "export", "--mirror", str(folder / "mirror"), "-o", str(export)])
     assert again.exit_code == 3 and "nothing is overwritten" in again.output
+    grant_id = (folder / "grant-id").read_text()
     proofs = []
     for target in (data, export, folder / "mirror"):
         proof = folder / f"{target.name}.proof.json"
-        prove = ["audit", "prove", "datasets", "health", str(target), "--genesis", str(trusted)]
+        prove = ["audit", "prove", "grant", grant_id, str(target), "--genesis", str(trusted)]
         done = run(main, [*prove, "-o", str(proof)])
         assert done.exit_code == 0, done.output
         proofs.append(proof.read_bytes())

@@ -5,7 +5,9 @@ from typing import Any
 import pytest
 from support import id_tokens
 
-from node.privacy import issuer_keys, portal_grants, usage_index
+from node.access_logs import portal_grants
+from node.oidc import issuer_keys
+from node.usage_index import indexer
 
 
 @pytest.fixture(autouse=True)
@@ -26,5 +28,5 @@ def published_keys(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 @pytest.fixture
 def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let each node poll only at startup. Tests trigger further polls explicitly."""
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)
     monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import cache
 from hashlib import sha256
 
-from support.factories import Consortium, signer
+from support.factories import InMemoryConsortium, signer
 
 from ledger.signatures import Signer, verify
 
@@ -24,10 +24,10 @@ DEPARTMENTS = (
 
 
 @cache
-def consortium(nodes: int, voters: int) -> Consortium:
+def consortium(nodes: int, voters: int) -> InMemoryConsortium:
     """Return the cached consortium of this size."""
     others = (f"wharf-{number:03}" for number in range(nodes - len(DEPARTMENTS)))
-    result = Consortium((*DEPARTMENTS[:nodes], *others), voter_count=voters)
+    result = InMemoryConsortium((*DEPARTMENTS[:nodes], *others), voter_count=voters)
     assert result.genesis_file.ledger_id
     return result
 
@@ -42,7 +42,7 @@ def fast_check(public_key: bytes, message: bytes, signature: bytes) -> bool:
     return signature == fast_sign(public_key, message) or verify(public_key, message, signature)
 
 
-def proposal_keys(base_consortium: Consortium) -> dict[bytes, bytes]:
+def proposal_keys(base_consortium: InMemoryConsortium) -> dict[bytes, bytes]:
     """Return the proposal key of each genesis node."""
     departments = base_consortium.genesis_file.genesis.departments
     return {

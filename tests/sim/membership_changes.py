@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 
 from contracts.governance import Ballot, Propose, get_proposal
 from node.replica.rollback_guard import ReplicaStatus
@@ -13,7 +13,7 @@ from sim.world import CLOCK_MS, Options, World
 
 def start_cluster(seed: int, *, nodes: int = 3, byzantine_voters: int = 0, **options: Any) -> World:
     """Start a cluster and wait for a leader. `byzantine_voters` is the genesis setting."""
-    base_consortium = Consortium(
+    base_consortium = InMemoryConsortium(
         DEPARTMENTS[:nodes], voter_count=nodes, settings=(("byzantine-voters", byzantine_voters),)
     )
     world = World(

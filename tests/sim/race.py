@@ -25,7 +25,7 @@ from functools import cache
 from hashlib import sha256
 from typing import Any
 
-from support.factories import START_MS, Consortium, sign_in_issuer
+from support.factories import START_MS, InMemoryConsortium, sign_in_issuer
 
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.consents import NO_CONSENTS, ConsentGive, ConsentSet, ConsentWithdraw
@@ -62,9 +62,11 @@ DAY_MS = 86_400_000
 
 
 @cache
-def race_consortium() -> Consortium:
+def race_consortium() -> InMemoryConsortium:
     """Return the cached consortium of three departments."""
-    found = Consortium(DEPARTMENTS[:3], voter_count=3, settings=(("release-window-ms", WINDOW_MS),))
+    found = InMemoryConsortium(
+        DEPARTMENTS[:3], voter_count=3, settings=(("release-window-ms", WINDOW_MS),)
+    )
     assert found.genesis_file.ledger_id
     return found
 
@@ -115,7 +117,7 @@ def setup_records() -> tuple[list[list[tuple[str, bytes]]], list[tuple[bytes, by
         description = Description(name, "", (Field("name", "text", "the name"),), subject_field)
         offer = DatasetOffer(name, "internal", "conditional", True, (APPROVER,))
         add(0, PROVIDER, "dataset.publish", offer, document=encode(description))
-    proposal = Propose(AddIssuer(sign_in_issuer(APPROVER)), "a portal")
+    proposal = Propose(AddIssuer(APPROVER, sign_in_issuer()), "a portal")
     proposal_id = add(0, PROVIDER, "consortium.propose", proposal)
     add(1, APPROVER, "consortium.ballot", Ballot(proposal_id, True))
     races: list[tuple[bytes, bytes | None]] = []
@@ -127,7 +129,12 @@ def setup_records() -> tuple[list[list[tuple[str, bytes]]], list[tuple[bytes, by
         consent_id = sha256(grant_id).digest() if request.legal_basis == CONSENT else None
         if consent_id is not None:
             add(3, PROVIDER, "subjects.key", SubjectsKey(grant_id, 1, TAG_KEY))
-            add(3, APPROVER, "consent.give", ConsentGive(consent_id, grant_id, bytes(32)))
+            add(
+                3,
+                APPROVER,
+                "consent.give",
+                ConsentGive(consent_id, grant_id, bytes(32), registration=1),
+            )
         races.append((grant_id, consent_id))
     return stages, races
 

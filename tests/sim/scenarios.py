@@ -8,7 +8,7 @@ more.
 
 from collections.abc import Callable, Iterable
 
-from support.factories import Consortium, joining_enrolment
+from support.factories import InMemoryConsortium, joining_enrolment
 
 from consensus import Role, Settings
 from consensus.messages import AppendReply
@@ -287,7 +287,7 @@ def split_by_twins(
     Returns:
         The world, and the honest nodes ordered by side.
     """
-    base_consortium = Consortium(
+    base_consortium = InMemoryConsortium(
         DEPARTMENTS[:nodes], voter_count=nodes, settings=(("byzantine-voters", byzantine_voters),)
     )
     options = Options(nodes=nodes, voters=nodes)

@@ -5,7 +5,7 @@ from typing import cast
 
 import msgspec
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 
 from consensus import Role
 from consensus.messages import Append
@@ -209,7 +209,7 @@ def test_correcting_clocks_one_by_one_does_not_stall_ledger(first: int) -> None:
 
 def five_voters_tolerating_one(seed: int) -> World:
     """Start five voters, of which a certificate needs four."""
-    base_consortium = Consortium(DEPARTMENTS[:5], settings=(("byzantine-voters", 1),))
+    base_consortium = InMemoryConsortium(DEPARTMENTS[:5], settings=(("byzantine-voters", 1),))
     return World(seed, Options(nodes=5), base_consortium=base_consortium)
 
 

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from support.factories import START_MS, Consortium, node_description
+from support.factories import START_MS, InMemoryConsortium, node_description
 
 from consensus import Role
 from consensus.messages import NewTerm
@@ -82,7 +82,7 @@ class World:
         byzantine: int = 0,
         hostile: bytes | None = None,
         settings: ReplicaSettings | None = None,
-        base_consortium: Consortium | None = None,
+        base_consortium: InMemoryConsortium | None = None,
         rules_versions: dict[bytes, int] | None = None,
     ) -> None:
         """Create a cluster and start its nodes.

@@ -5,14 +5,6 @@ from typing import Any
 
 import msgspec
 
-from audit.notices import (
-    Confirmation,
-    Notice,
-    NoticeOpening,
-    NoticeReport,
-    NoticeSubject,
-    compute_notices_root,
-)
 from audit.proofs.build import Prover
 from audit.usage_index import (
     OpenedTags,
@@ -40,7 +32,6 @@ from contracts.exchanges import (
     Receipt,
     ReceiptLine,
     Receipts,
-    commitment,
     group_tags,
     subjects_root,
 )
@@ -49,23 +40,12 @@ from contracts.periods import get_period, period_end_ms, period_of
 from contracts.registry import CONTRACTS
 from contracts.retention import RetentionExpire
 from contracts.row_filters import RowCondition
-from contracts.subject_requests import (
-    RequestContent,
-    RequestDraft,
-    SubjectRequestDecide,
-    SubjectRequestNotify,
-    SubjectRequestOpen,
-    SubjectRequestState,
-    derive_request_id,
-    get_subject_request,
-)
 from contracts.subjects import SubjectsKey, subject_tag
 from contracts.usage_index import COVERED_GRANTS_KEY, SubjectsIndex, SubjectsRecount
 from ledger.attachments import items_root
 from ledger.codec import encode
-from ledger.statements import notice_confirmation_statement
 from ledger.vrf import VrfKey
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import GRANT_TERMS, grant_request
 
@@ -84,7 +64,9 @@ class PatientRegister:
     """
 
     def __init__(self, id_type: FieldType = "text") -> None:
-        self.branch = Branch(Consortium(("civil-affairs", "health", "housing"), voter_count=3))
+        self.branch = Branch(
+            InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=3)
+        )
         self.period = period_of(self.branch.replay.view(), START_MS)
         self.index: dict[bytes, bytes] = {}
         self._time_ms: int | None = None
@@ -228,37 +210,3 @@ def build_sample_register() -> PatientRegister:
     register.exchange(grant_id, {}, "export", opened=False)
     register.publish_index()
     return register
-
-
-def record_correction(
-    register: PatientRegister, grant_id: bytes, until_ms: int = UNTIL_MS
-) -> tuple[SubjectRequestState, NoticeReport]:
-    """Correct ADA's name, publish an index, and record one confirmed notice, under this grant."""
-    branch, consortium = register.branch, register.branch.consortium
-
-    def write(kind: str, body: Any, time_ms: int) -> None:
-        branch.block(consortium.record("health", kind, body, created_ms=time_ms), time_ms=time_ms)
-
-    draft = RequestDraft("rectification", "health", "My name is misspelt.", "patients", ("name",))
-    content = RequestContent(draft, "letter", "", ("ADA",), False, None, 0, bytes(32))
-    digest = commitment(
-        consortium.ledger_id, role="question", blinding=content.blinding, content=encode(content)
-    )
-    request_id = derive_request_id("health", digest)
-    write("subject-request.open", SubjectRequestOpen("health", draft.kind, digest), until_ms - 2)
-    decision = SubjectRequestDecide(request_id, "fulfilled", bytes(32))
-    write("subject-request.decide", decision, until_ms - 1)
-    register.publish_index(until_ms)
-
-    notice = Notice(request_id, grant_id, bytes(32), NoticeSubject(draft.kind, ("ADA",), ("name",)))
-    leaves = notice.notice_id + bytes(32)
-    root = SubjectRequestNotify(request_id, until_ms, compute_notices_root(leaves))
-    write("subject-request.notify", root, until_ms + 1)
-    branch.certify(consortium.departments, clock_ms=until_ms)
-
-    signer = consortium.record_signer("housing")
-    signed = notice_confirmation_statement(consortium.ledger_id, notice.notice_id, until_ms)
-    opening = NoticeOpening(notice, Confirmation(until_ms, signer.public_key, signer.sign(signed)))
-    request = get_subject_request(branch.replay.view(), request_id)
-    assert request is not None
-    return request, NoticeReport(content, leaves, (opening,), ())

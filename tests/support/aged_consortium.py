@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any
 
 import tomlkit
-from demo.cluster import Cluster
 
 from ledger.genesis import Setting
 from node.config import Config, load_config
@@ -37,6 +36,7 @@ from support.aged_history import (
     format_resident,
     open_history,
 )
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.json_api import json_api
 from support.private_ca import issue_certificates

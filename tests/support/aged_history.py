@@ -40,6 +40,9 @@ from ledger.attachments import items_root
 from ledger.codec import Format, encode
 from ledger.records import parse_record
 from ledger.vrf import VrfKey
+from node.access_logs import access_log
+from node.consent import store
+from node.consent.messages import SignedConsent, StoredConsent
 from node.credentials.identity import load_genesis, load_identity
 from node.exchange.access_table import AccessCursor, AccessRow
 from node.exchange.vault import (
@@ -51,8 +54,6 @@ from node.exchange.vault import (
     TagKey,
     Vault,
 )
-from node.privacy import access_log, consent_store
-from node.privacy.consents import SignedConsent, StoredConsent
 from node.storage.leveldb import StateView
 from support import id_tokens
 from support.aged_indexes import build_indexes
@@ -386,7 +387,7 @@ class HistoryWriter:
         self._commit()
 
     def _add_portal(self) -> None:
-        proposal = Propose(AddIssuer(id_tokens.issuer()), "for My data")
+        proposal = Propose(AddIssuer(id_tokens.PORTAL, id_tokens.issuer()), "for My data")
         proposal_id = self._add_record(PROVIDER, "consortium.propose", proposal)
         self._add_record(CONSUMER, "consortium.ballot", Ballot(proposal_id, True))
         self._publish_dataset(ACCESS_LOG_DATASET, access_log.DESCRIPTION)
@@ -566,21 +567,27 @@ class HistoryWriter:
         )
         issuer_key = json.dumps(id_tokens.KEYS["ES256"].as_dict(private=False)).encode()
         signed = SignedConsent(CONSUMER, id_token, terms)
-        stored = StoredConsent(signed, issuer_key, (person,), False, until_ms, now_ms)
+        stored = StoredConsent(
+            signed, issuer_key, (person,), False, until_ms, now_ms, registration=1
+        )
         index_values = {
-            PROVIDER: consent_store.index_by_grant(StateView(self._ledger.store), grant, person),
-            CONSUMER: consent_store.index_by_person(person),
+            PROVIDER: store.index_by_grant(StateView(self._ledger.store), grant, person),
+            CONSUMER: store.index_by_person(person),
         }
         for name, value in index_values.items():
             self._queue(
                 self._vaults[name].put_document,
-                consent_store.DOCUMENT_KIND,
+                store.DOCUMENT_KIND,
                 consent_id,
                 encode(stored),
                 scope=Scope(consent_id, 0),
                 index=[value],
             )
-        self._add_record(CONSUMER, "consent.give", ConsentGive(consent_id, grant.grant_id, digest))
+        self._add_record(
+            CONSUMER,
+            "consent.give",
+            ConsentGive(consent_id, grant.grant_id, digest, registration=1),
+        )
 
     def _add_record(
         self, author: str, kind: str, body: Format, *items: bytes, document: bytes | None = None

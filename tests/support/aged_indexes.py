@@ -8,10 +8,10 @@ from audit import usage_index
 from contracts.periods import Period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from node.exchange.vault import ProviderEntry, Vault
-from node.privacy.index_stores import IndexStores, StoreId
 from node.storage.kv_store import KeyValueStore
 from node.storage.leveldb import LedgerStore, StateView
 from node.system.alarms import Alarms
+from node.usage_index.stores import IndexStores, StoreId
 
 INDEX_DIRECTORY = Path("spool", "uses")
 """Location of the index stores in a node's directory."""

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import httpx2
-from demo.cluster import free_ports
 
 from contracts.access_modes import ALL_MODES
 from contracts.grants import Grant, get_grant
@@ -19,6 +18,7 @@ from node.http.routes.reports import NDJSON
 from node.server.app import make_app
 from node.server.wiring import run_node
 from support import event_loop
+from support.ports import free_ports
 
 ROUTES = {"receipts": "/v1/reports", "acknowledgements": "/v1/reports/acknowledgements"}
 

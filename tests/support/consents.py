@@ -3,8 +3,7 @@
 from typing import Any
 
 from node.handlers.context import DepartmentContext
-from node.handlers.schemas.consents import ConsentBody, ConsentTermsRequest
-from node.handlers.schemas.subject_requests import IdTokenBody
+from node.handlers.schemas.consents import ConsentBody, ConsentTermsRequest, IdTokenBody
 from node.http.routes import consents as routes
 from support import id_tokens
 

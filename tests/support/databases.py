@@ -12,9 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from demo.cluster import free_ports
-
 from support.interop_tools import MYSQL
+from support.ports import free_ports
 from support.requirements import needs_file, needs_package, needs_root, needs_tool, skip_or_fail
 
 STARTUP_TIMEOUT_S = 60

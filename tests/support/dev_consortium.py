@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import httpx2
-from demo.cluster import free_ports
 from faults.load import wait_for
 
+from support.ports import free_ports
 from support.runbook_commands import page_command
 
 PURPOSE = "dpv:ResearchAndDevelopment"

@@ -7,7 +7,7 @@ from contracts.grants import GrantRequest
 from contracts.limits import Limits
 from contracts.registry import CONTRACTS
 from ledger.records import Record
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request
 
@@ -18,7 +18,7 @@ class EmergencyLedger:
     """A ledger with four emergencies, each with a different outcome, and one ordinary grant."""
 
     def __init__(self) -> None:
-        self.consortium = Consortium(("health", "housing"), voter_count=1)
+        self.consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
         self.branch = Branch(self.consortium)
         self.branch.block(dataset(self.consortium, "health", "table", subject="id_number"))
         ordinary = grant_request(self.consortium, "housing", "health", "table")

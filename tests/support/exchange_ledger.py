@@ -16,7 +16,7 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.records import Record
 from ledger.vrf import VrfKey
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.ledger_checks import reconcile
 from support.leveldb_ledger import GRANT_TERMS, dataset, grant_request
@@ -39,7 +39,7 @@ class ExchangeLedger:
 
     def __init__(self) -> None:
         self.now_ms: int | None = None
-        self.consortium = Consortium(("health", "housing"), voter_count=1)
+        self.consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
         self.branch = Branch(self.consortium)
         self.branch.block(dataset(self.consortium, "health", "table", subject="id_number"))
         self.asked = grant_request(self.consortium, "housing", "health", "table")
@@ -134,7 +134,7 @@ class ExchangeLedger:
 
 def request_grant(hours: Hours | None = None, **limits: Any) -> GrantRequest:
     asked = grant_request(
-        Consortium(("health", "housing"), voter_count=1), "housing", "health", "table"
+        InMemoryConsortium(("health", "housing"), voter_count=1), "housing", "health", "table"
     )
     body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
     modes = limits.pop("modes", body.modes)

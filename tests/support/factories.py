@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from contracts.issuers import Issuer, Portal
+from contracts.issuers import Issuer
 from ledger.attachments import attach_document, attach_items
 from ledger.codec import encode
 from ledger.genesis import (
@@ -72,7 +72,7 @@ def sign_enrolment(
 def joining_enrolment(ledger_id: bytes, name: str, number: int = 0) -> EnrolmentFile:
     """Enrol node `number` of a department for an existing ledger, with its own record key.
 
-    Node 0 of a new department gets the same keys that `Consortium` would give a founder.
+    Node 0 of a new department gets the same keys that `InMemoryConsortium` would give a founder.
     """
     record_key = signer(f"{name}/records" if number == 0 else f"{name}/{number}/records")
     recovery = [signer(f"{name}/recovery")] if number == 0 else []
@@ -92,7 +92,7 @@ def joining_enrolment(ledger_id: bytes, name: str, number: int = 0) -> Enrolment
 
 
 @dataclass(frozen=True)
-class Consortium:
+class InMemoryConsortium:
     """A consortium with one node for each department; the first `voter_count` nodes vote."""
 
     departments: tuple[str, ...] = tuple(sorted(DEPARTMENTS))
@@ -202,12 +202,6 @@ class Consortium:
         return assemble_record(header, signature, attached=data)
 
 
-def sign_in_issuer(*portals: str) -> Issuer:
-    """Return an OpenID Connect issuer for the portals of these departments."""
-    return Issuer(
-        "https://id.example",
-        "sub",
-        "represents.id",
-        "represents.until",
-        tuple(Portal(department, f"my-data-{department}") for department in portals),
-    )
+def sign_in_issuer(url: str = "https://id.example") -> Issuer:
+    """Return an OpenID Connect issuer that supports representatives."""
+    return Issuer(url, "sub", "represents.id", "represents.until", "my-data")

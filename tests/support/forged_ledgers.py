@@ -24,11 +24,11 @@ from ledger.signatures import verify
 from ledger.state_tree import StateTree
 from ledger.statements import entry_hash, proposal_statement
 from ledger.types import Height
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 
 
 def cosign(
-    consortium: Consortium, department: str, checkpoint: Checkpoint, clock_ms: int = 0
+    consortium: InMemoryConsortium, department: str, checkpoint: Checkpoint, clock_ms: int = 0
 ) -> Cosignature:
     """Sign any checkpoint as the department's node."""
     signer = consortium.checkpoint_signer(department)
@@ -57,7 +57,7 @@ class Branch:
 
     is_full_store = True
 
-    def __init__(self, consortium: Consortium) -> None:
+    def __init__(self, consortium: InMemoryConsortium) -> None:
         self.consortium = consortium
         self.genesis = consortium.genesis_file
         self.replay = Replay(self.genesis)

@@ -1,14 +1,11 @@
 """Two nodes in this process, between which a test creates grants with the terms that it needs."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import msgspec
-from demo.cluster import free_ports
 
 from contracts.access_modes import ALL_MODES
 from contracts.calendars import DAY_MS
@@ -30,8 +27,7 @@ from ledger.blocks import parse_any_leaf
 from ledger.codec import Format
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
-from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _submit
-from node.config import load_config
+from node.admin.dev import YEAR_MS, _submit
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
@@ -39,8 +35,7 @@ from node.handlers.context import DepartmentContext
 from node.handlers.exchange_history import search_exchanges
 from node.handlers.exchanges import create_exchange
 from node.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody
-from node.server.wiring import run_node
-from support import event_loop
+from support import node_pair
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ONE = {"id_number": "SYN-0001"}
@@ -209,21 +204,11 @@ def make_query(where: dict[str, Any]) -> dict[str, Any]:
 
 def run(folder: Path, scenario: Callable[[Harness], Awaitable[None]]) -> None:
     """Start two nodes, run the scenario, and shut them down."""
-    port = free_ports(3)[0]
-    names = ("registry", "service-desk")
 
-    async def play() -> None:
-        async with asyncio.timeout(120), AsyncExitStack() as stack:
-            services = [
-                await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
-                for name in names
-            ]
-            plain = bytes.fromhex(await _set_up_sample_grant(services, modes=ALL_MODES))
-            await scenario(Harness(services[0], services[1], plain))
-            await services[0].provider.stop()  # stop while the denials can still be certified
+    async def play(pair: node_pair.Pair) -> None:
+        await scenario(Harness(pair.provider, pair.consumer, pair.grant_id))
 
-    _create_consortium(folder, names, f"127.0.0.1:{port}")
-    event_loop.run(play())
+    node_pair.run(folder, play, timeout_s=120)
 
 
 def emergency(harness: Harness) -> EmergencyStart:

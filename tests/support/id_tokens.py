@@ -7,8 +7,8 @@ from joserfc import jwt
 from joserfc.jwk import ECKey, OKPKey, RSAKey, import_key
 
 from contracts.issuers import Issuer, issuer_from_json
+from node.oidc.issuer_keys import IssuerKeys
 from node.outbound.http import Outgoing
-from node.privacy.issuer_keys import IssuerKeys
 
 URL = "https://id.example"
 CLIENT_ID = "my-data"
@@ -34,7 +34,7 @@ def issuer_json(**changes: Any) -> dict[str, Any]:
         "person_claim": "number",
         "represented_claim": "represents.number",
         "represented_until_claim": "represents.until",
-        "portals": [{"department": PORTAL, "client_id": CLIENT_ID}],
+        "client_id": CLIENT_ID,
     } | changes
 
 

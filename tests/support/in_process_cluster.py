@@ -13,7 +13,6 @@ from pathlib import Path
 from shutil import copy
 
 import msgspec
-from demo.cluster import CHINESE_TITLES, Cluster
 
 from ledger.codec import encode
 from ledger.genesis import EnrolledDepartment, FounderSignature, Genesis, GenesisFile, Setting
@@ -24,6 +23,7 @@ from node.config import Config, load_config
 from node.credentials.identity import load_identity
 from node.credentials.pkcs11 import Pkcs11Uri
 from node.credentials.tokens import TokenStore
+from support.cluster import CHINESE_TITLES, Cluster
 
 DAY_MS = 86_400_000
 ROLES = ("app", "steward", "auditor", "dpo", "operator", "delegate", "reporter")

@@ -12,9 +12,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from demo.cluster import free_ports
-
 from support.interop_tools import KUBERNETES
+from support.ports import free_ports
 from support.requirements import needs_file
 
 TIMEOUT_S = 180

@@ -16,7 +16,7 @@ from node.replica.replica import Replica, ports
 from node.replica.settings import ReplicaSettings
 from node.runtime.signature_pool import check_all
 from node.storage.leveldb import LedgerStore
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 
 
 @dataclass(slots=True)
@@ -28,7 +28,7 @@ class _Clock:
 
 
 class _Keys:
-    def __init__(self, consortium: Consortium, department: str) -> None:
+    def __init__(self, consortium: InMemoryConsortium, department: str) -> None:
         self._checkpoint = consortium.checkpoint_signer(department)
         self._proposal = consortium.proposal_signer(department)
 
@@ -48,7 +48,7 @@ class LedgerBuilder:
     def __init__(
         self,
         folder: Path,
-        consortium: Consortium | None = None,
+        consortium: InMemoryConsortium | None = None,
         *,
         settings: ReplicaSettings | None = None,
         department_index: int = 0,
@@ -57,7 +57,7 @@ class LedgerBuilder:
         self.folder = folder
         self._department_index = department_index
         self.settings = settings or ReplicaSettings()
-        self.consortium = consortium or Consortium(("health", "housing"), voter_count=1)
+        self.consortium = consortium or InMemoryConsortium(("health", "housing"), voter_count=1)
         self.clock = _Clock()
         self.outcomes: dict[bytes, ports.Accepted | ports.Rejected] = {}
         self._open()
@@ -132,7 +132,7 @@ GRANT_TERMS = (1, "dpv:ServiceProvision", "dpv:LegalObligation")
 
 
 def dataset(
-    consortium: Consortium, department: str, name: str, *, subject: str | None = None
+    consortium: InMemoryConsortium, department: str, name: str, *, subject: str | None = None
 ) -> Record:
     """Build a `dataset.publish` record. `subject` is the field that identifies data subjects."""
     description = Description(
@@ -152,7 +152,11 @@ def dataset(
 
 
 def grant_request(
-    consortium: Consortium, consumer: str, provider: str, name: str, nonce: bytes | None = None
+    consortium: InMemoryConsortium,
+    consumer: str,
+    provider: str,
+    name: str,
+    nonce: bytes | None = None,
 ) -> Record:
     """Build a `grant.request` record for both fields of a dataset."""
     body = grants.GrantRequest(
@@ -178,7 +182,12 @@ TAG_KEY = VrfKey(bytes(32)).public_key
 
 
 def receipts(
-    consortium: Consortium, provider: str, grant_id: bytes, numbers: range, *, epoch: int = 0
+    consortium: InMemoryConsortium,
+    provider: str,
+    grant_id: bytes,
+    numbers: range,
+    *,
+    epoch: int = 0,
 ) -> Record:
     """Build a batch of receipts for one grant. `epoch` is the subject tag epoch, or 0 for none."""
     items = tuple(
@@ -215,7 +224,7 @@ def receipts(
     )
 
 
-def build_populated_store(folder: Path) -> Consortium:
+def build_populated_store(folder: Path) -> InMemoryConsortium:
     """Write a closed store with every kind of derived key, in both LevelDB tables and the log."""
     builder = LedgerBuilder(folder)
     consortium = builder.consortium

@@ -6,8 +6,6 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 from pathlib import Path
 
-from demo.cluster import free_ports
-
 from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from ledger.genesis import FounderSignature, Genesis, GenesisFile
@@ -20,6 +18,7 @@ from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
 from node.replica import ports
 from node.server.wiring import run_node
+from support.ports import free_ports
 
 STEWARD = Token("desk", "steward", "", 2**62)
 OFFER = DatasetOffer("homes", "internal", "open", False)

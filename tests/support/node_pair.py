@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from demo.cluster import free_ports
 
 from contracts.access_modes import ALL_MODES
 from contracts.exchanges import ExchangeRequest, Item, Receipt, Void, parse_item
@@ -27,6 +26,7 @@ from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
 from support import event_loop
+from support.ports import free_ports
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 

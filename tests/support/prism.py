@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from demo.cluster import free_ports
 from faults.load import wait_for
 from hypothesis import find, strategies
 
 from support.interop_tools import NODE_MODULES, TOOLS
+from support.ports import free_ports
 from support.requirements import needs_file
 
 Json = dict[str, Any]

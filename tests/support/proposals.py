@@ -5,11 +5,11 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
-from demo.cluster import Cluster, Department, build_command, run
 from faults.load import wait_for
 
 from cli.client import Client
 from cli.output import CommandError
+from support.cluster import Cluster, Department, build_command, run
 
 ROLES = ("steward", "operator", "delegate")
 

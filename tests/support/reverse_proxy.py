@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import httpx2
-from demo.cluster import Department
 from faults.load import wait_for
 
+from support.cluster import Department
 from support.private_ca import issue_certificates
 from support.requirements import needs_address
 

@@ -12,7 +12,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from demo.cluster import build_command
+from support.cluster import build_command
 
 GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
 RUNBOOK = (

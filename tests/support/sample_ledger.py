@@ -23,7 +23,7 @@ from contracts.limits import Limits
 from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import GRANT_TERMS, TAG_KEY
 
@@ -32,7 +32,7 @@ from support.leveldb_ledger import GRANT_TERMS, TAG_KEY
 class SampleLedger:
     """A ledger under construction. `grants` maps the names used in tests to grant ids."""
 
-    branch: Branch = field(default_factory=lambda: Branch(Consortium()))
+    branch: Branch = field(default_factory=lambda: Branch(InMemoryConsortium()))
     grants: dict[str, bytes] = field(default_factory=dict)
     exchanges: int = 0
 

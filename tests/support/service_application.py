@@ -16,8 +16,9 @@ from node.exchange.vault import ProviderEntry
 from support import id_tokens, services
 from support.consents import give
 from support.forensics import list_exchanges
-from support.node_pair import Pair, pass_proposal, run
+from support.node_pair import Pair, pass_proposal
 from support.pair_servers import add_token, serve
+from support.service_pair import run_with_service
 from support.services import JSON, RegistryService, Reply
 
 GrantKind = Literal["whole", "partial", "consent"]
@@ -83,7 +84,7 @@ async def _grant(pair: Pair, kind: GrantKind) -> bytes:
     fields = ("get.name", "put.name") if kind == "partial" else ("get", "put")
     if kind != "consent":
         return await services.grant_service(pair.provider, pair.consumer, fields)
-    await pass_proposal(pair, AddIssuer(id_tokens.issuer()))
+    await pass_proposal(pair, AddIssuer(id_tokens.PORTAL, id_tokens.issuer()))
     grant_id = await services.grant_service(
         pair.provider, pair.consumer, fields, legal_basis="dpv:Consent", modes=("lookup",)
     )
@@ -99,16 +100,12 @@ def run_application(
 ) -> None:
     """Run the steps on one pair of nodes. `settings` are further lines of the source's table."""
 
-    async def scenario(pair: Pair) -> None:
-        await services.publish_service(pair.provider, services.describe_service(SERVICE))
+    async def scenario(pair: Pair, service: RegistryService) -> None:
         grant_id = await _grant(pair, kind)
         async with serve(pair, add_token(pair)) as http:
             for step in steps:
                 service.received.clear()
                 await step(Application(pair, service, http, grant_id))
 
-    def configure(_: Path) -> None:
-        service.configure(folder / "registry", settings=settings)
-
-    with services.registry_service() as service:
-        run(folder, scenario, prepare=configure)
+    description = services.describe_service(SERVICE)
+    run_with_service(folder, scenario, description=description, source_settings=settings)

@@ -1,9 +1,6 @@
 """A small REST service on 127.0.0.1, its description, and helpers to put it behind a node.
 
-    with registry_service() as service:
-        run(tmp_path, scenario, prepare=lambda folder: service.configure(folder / "registry"))
-
-In the scenario, call `publish_service` and `grant_service`.
+`support.service_pair` runs it behind a pair of nodes.
 """
 
 import json
@@ -83,6 +80,7 @@ OPERATIONS = (
         request_subjects=(SubjectLocator("json", "$.id"),),
     ),
 )
+OPERATION_NAMES = tuple(operation.name for operation in OPERATIONS)
 SERVICE = Service("rest", sha256(OPENAPI).digest(), OPERATIONS)  # type: ignore[arg-type]
 
 
@@ -208,7 +206,7 @@ async def publish_service(
 async def grant_service(
     provider: DepartmentContext,
     consumer: DepartmentContext,
-    fields: Sequence[str] = tuple(operation.name for operation in OPERATIONS),
+    fields: Sequence[str] = OPERATION_NAMES,
     *,
     dataset: str = DATASET,
     **terms: Any,

@@ -9,7 +9,8 @@ from email.message import EmailMessage
 
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
-from demo.cluster import free_ports
+
+from support.ports import free_ports
 
 
 @dataclass

@@ -4,10 +4,10 @@ import asyncio
 
 from contracts.grants import Grant
 from contracts.membership import AddIssuer
+from node.access_logs import portal_grants
 from node.credentials.tokens import Token
 from node.handlers import my_data
 from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
-from node.privacy import portal_grants
 from support import id_tokens
 from support.node_pair import Pair, pass_proposal
 
@@ -16,11 +16,11 @@ TOKEN = Token("my-data", "portal", "", 2**62)
 
 async def enable_portal(pair: Pair, *providers: str) -> None:
     """Add the issuer, and wait until the providers have approved the portal's grants."""
-    await pass_proposal(pair, AddIssuer(id_tokens.issuer()))
+    await pass_proposal(pair, AddIssuer(id_tokens.PORTAL, id_tokens.issuer()))
     for provider in providers or ("registry",):
         while True:
             for each in (pair.provider, pair.consumer, *pair.others):
-                await each.portals.reconcile()
+                await each.access_logs.portal_grants.reconcile()
             known = portal_grants.latest_portal_grant(pair.consumer.node, "service-desk", provider)
             if known is not None and known.status == "approved":
                 break

@@ -10,10 +10,10 @@ from contracts.limits import Limits
 from ledger.attachments import items_root
 from ledger.codec import Format, encode
 from node.replica.ports import Accepted
-from node.usage.reader import UsageStatsReader
-from node.usage.updater import DATABASE_FILE
-from node.usage.writer import UsageStatsWriter
-from support.factories import START_MS, Consortium
+from node.statistics.reader import UsageStatsReader
+from node.statistics.updater import DATABASE_FILE
+from node.statistics.writer import UsageStatsWriter
+from support.factories import START_MS, InMemoryConsortium
 from support.leveldb_ledger import GRANT_TERMS, LedgerBuilder, dataset
 
 CONSUMERS = ("housing", "tourism", "transport")
@@ -25,7 +25,7 @@ class UsageLedger:
 
     def __init__(self, folder: Path, seed: int = 1) -> None:
         self.random = random.Random(seed)
-        self.consortium = Consortium(("health", *CONSUMERS), voter_count=1)
+        self.consortium = InMemoryConsortium(("health", *CONSUMERS), voter_count=1)
         self.recorder = LedgerBuilder(folder, self.consortium)
         self.path = folder / DATABASE_FILE
         self.numbers = 0

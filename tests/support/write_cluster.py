@@ -3,10 +3,10 @@
 from pathlib import Path
 
 import msgspec
-from demo.cluster import Cluster
 
 from contracts.services import SubjectLocator
 from support import services
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
 CONSUMERS, PROVIDERS, VOTER = ("desk", "desk-2"), ("registry", "registry-2"), "voter"

@@ -8,7 +8,7 @@ import json
 from dataclasses import dataclass
 from functools import cache
 
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request
 
@@ -32,7 +32,7 @@ class LongRangeAttack:
 @cache
 def build_attack() -> LongRangeAttack:
     """Build the ledgers, and the proofs and voter chains that `CASES` names."""
-    consortium = Consortium(voter_count=3)
+    consortium = InMemoryConsortium(voter_count=3)
     ids = dict(zip(consortium.departments, consortium.node_ids, strict=True))
     old = Branch(consortium)
     genuine = grant_request(consortium, "housing", "health", "vaccinations")

@@ -19,12 +19,10 @@ from contracts.grants import (
     GrantRequest,
     PartialApproval,
 )
-from contracts.inquiries import InquiryOpen, InquiryReply
 from contracts.limits import Hours, Limits, Rate
 from contracts.policies import GrantForbid, GrantPermit, PolicyPublish, PolicyReference
 from contracts.retention import RetentionDestroyed, RetentionExpire
 from contracts.shared_documents import DocumentPublish
-from contracts.subject_requests import SubjectRequestDecide, SubjectRequestOpen
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import (
     AccessItem,
@@ -124,31 +122,6 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
         "admin event",
         "An access to personal data.",
         AdminEvent("queries-shown", (_ID.hex(),), "a complaint"),
-    ),
-    (
-        "inquiry open",
-        "An auditor's inquiry about a grant.",
-        InquiryOpen("housing", "rate", _ID, 5, "why so many?"),
-    ),
-    (
-        "inquiry open without grant",
-        "An inquiry about requests without a grant.",
-        InquiryOpen("housing", "denials", None, 0, "who asked?"),
-    ),
-    (
-        "inquiry reply",
-        "The reply to an inquiry.",
-        InquiryReply(_ID, "a new clerk learned the register"),
-    ),
-    (
-        "subject request open",
-        "A data subject's request for rectification.",
-        SubjectRequestOpen("housing", "rectification", _ID),
-    ),
-    (
-        "subject request decide",
-        "The decision on a data subject's request.",
-        SubjectRequestDecide(_ID, "fulfilled", _ID),
     ),
     (
         "write outcome",

@@ -35,7 +35,7 @@ SECOND_NODE = joining_enrolment(CITY.ledger_id, "health", 1)
 OLD_NODE = CITY.node_ids[1]
 NEW_KEY = signer("health/records/next")
 
-ISSUER = sign_in_issuer("civil-affairs")
+ISSUER = sign_in_issuer()
 
 PROPOSED_ACTIONS: tuple[Action, ...] = (
     AdmitDepartment(NEWCOMER.signed()),
@@ -54,7 +54,7 @@ PROPOSED_ACTIONS: tuple[Action, ...] = (
     ChangeSetting("voters-min", 1),
     UpgradeRules(2),
     UpgradeRules(2, cancel=True),
-    AddIssuer(ISSUER),
+    AddIssuer("civil-affairs", ISSUER),
     RemoveIssuer(ISSUER.url),
     RemoveCoApprover("health", "residents", "housing"),
 )

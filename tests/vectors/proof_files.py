@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from support.bundles import BundleLedger
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, dataset, grant_request, receipts
 
@@ -30,9 +30,9 @@ from contracts.calendars import DAY_MS
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
 from contracts.grants import GrantApprove, GrantDecision, GrantRequest
-from contracts.issuers import Issuer, Portal
+from contracts.issuers import Issuer
 from contracts.limits import Limits
-from contracts.membership import AddIssuer
+from contracts.membership import AddIssuer, RemoveIssuer
 from contracts.periods import get_provider_periods
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import SubjectsIndex
@@ -45,7 +45,7 @@ EXCHANGE = (13).to_bytes(32, "big")
 
 def golden_branch() -> tuple[Branch, bytes, bytes]:
     """Return the ledger that the proofs refer to, an active grant's ID and a revoked one's."""
-    consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=3)
+    consortium = InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=3)
     branch = Branch(consortium)
     for name in ("addresses", "vaccinations"):
         branch.block(dataset(consortium, "health", name))
@@ -116,10 +116,10 @@ def bundle_proof(branch: Branch) -> bytes:
 
 
 def consent_proof(branch: Branch) -> bytes:
-    """Build the proof of a consent that was given and then withdrawn."""
+    """Build the proof of a consent that was given and withdrawn, and whose issuer was removed."""
     sign = partial(branch.consortium.record, created_ms=START_MS + 9_000)
-    portals = (Portal("civil-affairs", "my-data"),)
-    branch.decide(AddIssuer(Issuer("https://id.example", "sub", "", "", portals)), ballots=1)
+    issuer = Issuer("https://id.example", "sub", "", "", "my-data")
+    branch.decide(AddIssuer("civil-affairs", issuer), ballots=1)
     branch.block(dataset(branch.consortium, "health", "patients", subject="id_number"))
     request = GrantRequest(
         provider="health",
@@ -139,9 +139,12 @@ def consent_proof(branch: Branch) -> bytes:
     branch.block(record, sign("health", "grant.approve", GrantApprove(grant_id, 1)))
     agreed = (request.fields, request.purpose, request.description, request.valid_until_ms)
     terms = ConsentTerms(consent_id, grant_id, 1, *agreed, blinding=bytes(range(32, 64)))
-    given = ConsentGive(consent_id, grant_id, terms.commit(branch.consortium.ledger_id))
+    given = ConsentGive(
+        consent_id, grant_id, terms.commit(branch.consortium.ledger_id), registration=1
+    )
     branch.block(sign("civil-affairs", "consent.give", given))
     branch.block(sign("civil-affairs", "consent.withdraw", ConsentWithdraw(consent_id)))
+    branch.decide(RemoveIssuer(issuer.url), ballots=1)
     branch.certify(branch.consortium.departments)
     return Prover(branch.genesis, branch).consent(terms)
 
@@ -156,12 +159,7 @@ def golden_proofs() -> dict[str, bytes]:
         "record.json": prover.record(revoked),
         "receipt.json": prover.receipt(EXCHANGE),
         "grant.json": prover.grant(revoked),
-        "absence.json": prover.absence("housing", "health", "addresses"),
         "receipts.json": prover.receipts(granted),
-        "grants.json": prover.grants("health", "vaccinations"),
-        "datasets.json": prover.datasets("health"),
-        "timeline.json": prover.timeline(revoked),
-        "emergencies.json": prover.emergencies(),
         "bundle.json": bundle_proof(branch.copy()),
         "consent.json": consent_proof(branch.copy()),
         "omission.json": omission_proof(branch.copy()),

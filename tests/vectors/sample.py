@@ -1,6 +1,6 @@
 """Sample data for the vectors: three records, three blocks, two certificates and a state."""
 
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 
 from ledger import statements
 from ledger.blocks import BlockHeader, ConfigChange, Entry, VoterSets, block_hash
@@ -9,8 +9,10 @@ from ledger.codec import encode
 from ledger.state_tree import StateTree
 from ledger.tree import leaf_hash, root_of
 
-CITY = Consortium(voter_count=3)
-VILLAGE = Consortium(departments=("health",), voter_count=1, settings=(("grace-ms", 600_000),))
+CITY = InMemoryConsortium(voter_count=3)
+VILLAGE = InMemoryConsortium(
+    departments=("health",), voter_count=1, settings=(("grace-ms", 600_000),)
+)
 OLD_VOTERS = tuple(sorted(CITY.node_ids[:3]))
 NEW_VOTERS = tuple(sorted(CITY.node_ids[2:]))
 ITEMS = (b"receipt 0", b"receipt 1", b"receipt 2")

@@ -110,7 +110,7 @@ async function yieldToPage() {
 yieldToPage.since = 0;
 
 /** Returns the person's access lists by index key, and whether no tag key was lost. */
-async function verifyLists(root, provider, log, grants, dataset) {
+async function verifyLists(root, provider, log, grants) {
   const lists = new Map();
   const entries = log.accesses.map((all) => new Map(all.map((each) => [`${hex(each.grant_id)} ${each.epoch}`, each])));
   let isWhole = true;
@@ -121,7 +121,6 @@ async function verifyLists(root, provider, log, grants, dataset) {
     require(grant.request.provider === provider, "unindexed-use");
     for (const [i, identifier] of epoch ? log.identifiers.entries() : []) {
       const entry = entries[i].get(`${hex(grantId)} ${epoch}`);
-      if (!entry && dataset && dataset !== grant.request.dataset) continue;
       if (!entry && epoch <= (grant.expiry?.epoch ?? 0)) continue;
       require(entry || epoch < grant.subjects_epoch, "missing-use");
       isWhole &&= Boolean(entry);
@@ -141,13 +140,12 @@ const describeParties = ({ grant_id, consumer, request: { provider, dataset } })
   ({ grant_id, consumer, provider, dataset });
 
 /** Describes each access or, under a folded grant, each day's accesses with the same terms. */
-function describeAccesses({ grant, items }, termsByDigest, unfolded) {
+function describeAccesses({ grant, items }, termsByDigest) {
   const entries = new Map();
   // An item is a record ID (32 bytes), the receipt's index (2), the time (8) and a digest (32).
   for (const [i, item] of items.entries()) {
     const [time, terms] = [fromEightBytes(item.slice(34, 42)), termsByDigest.get(hex(item.slice(42)))];
     require(terms, "missing-use");
-    unfolded.push({ grant_id: hex(grant.grant_id), time_ms: time, fields: terms.fields });
     const { version, mode, purpose, legal_basis } = terms;
     const key = grant.request.disclosure === "folded" ? `${[Math.floor(time / DAY_MS), version, mode]}` : i;
     const description = version === grant.version ? grant.request.description : "";
@@ -169,14 +167,14 @@ function describeNotice(grant) {
 }
 
 /** Verifies a usage index and the person's log in it. */
-async function verifyIndex(root, provider, { state, log }, grants, { dataset, unfolded }) {
+async function verifyIndex(root, provider, { state, log }, grants) {
   require(state.value && [log.period, log.until_ms].every(Number.isSafeInteger), "unknown-id");
   await verifyKey(root, join(utf8.encode(`index/${provider}/`), toEightBytes(log.period), toEightBytes(log.until_ms)), state);
   const { index, confirmed, differing } = INDEX_STATE(unpack(state.value));
-  const { lists, isWhole } = await verifyLists(index.root, provider, log, grants, dataset);
+  const { lists, isWhole } = await verifyLists(index.root, provider, log, grants);
   const terms = new Map();
   for (const encoded of log.terms) terms.set(hex(await sha(encoded)), ACCESS_TERMS(unpack(encoded)));
-  const accesses = lists.flatMap((list) => describeAccesses(list, terms, unfolded));
+  const accesses = lists.flatMap((list) => describeAccesses(list, terms));
   const unopenedIds = log.covered.items.filter((item) => fromEightBytes(item.slice(72))).map((item) => hex(item.slice(0, 32)));
   const unopenedGrants = [...new Set(unopenedIds)].sort().map((grantId) => describeParties(grants.get(grantId)));
   return { cutoff: index.until_ms, unopened: index.unopened, unopenedGrants, confirmed, differing, isWhole, accesses };
@@ -185,12 +183,12 @@ async function verifyIndex(root, provider, { state, log }, grants, { dataset, un
 // Periods, like `audit/proofs/access_log_periods.py`
 
 /** Returns a listed provider's retained periods, except those whose grants are all still deferred. */
-export function listDisclosedPeriods({ provider, periods }, now) {
+function listDisclosedPeriods({ provider, periods }, now) {
   const isDisclosed = (period) => period.grants > period.disclosures.filter((time) => time > now).length;
   return PROVIDER_PERIODS(unpack(periods.value)).periods.filter(isDisclosed).map((period) => ({ ...period, provider }));
 }
 
-export const hasDisclosureBetween = (period, cutoff, now) => period.disclosures.some((time) => cutoff < time && time <= now);
+const hasDisclosureBetween = (period, cutoff, now) => period.disclosures.some((time) => cutoff < time && time <= now);
 
 /** Returns the distinct periods among all providers' parts, newest first. */
 function summarizePeriods(parts, expiredUntil) {
@@ -288,9 +286,7 @@ async function verifyCoveredGrants(root, listed, logs) {
   return grants;
 }
 
-// `options` are for a statement that contains an access log: `unfolded` collects every single access,
-// and with `dataset` the logs may omit the grants on other datasets.
-CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root, time_ms: now }, options = { unfolded: [] }) => {
+CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root, time_ms: now }) => {
   const expiredUntil = await verifyPeriods(root, statement);
   const logs = statement.providers.flatMap(({ indexes }) => indexes.map(({ log }) => log));
   const grants = await verifyCoveredGrants(root, statement.grants, logs);
@@ -301,7 +297,7 @@ CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root,
   const verified = new Map();
   for (const { provider, indexes } of statement.providers) {
     for (const index of indexes)
-      verified.set(`${provider} ${index.log.period}`, await verifyIndex(root, provider, index, grants, options));
+      verified.set(`${provider} ${index.log.period}`, await verifyIndex(root, provider, index, grants));
   }
   const parts = statement.providers.flatMap((listed) => listDisclosedPeriods(listed, now));
   const periods = summarizePeriods(parts, expiredUntil);

@@ -140,7 +140,7 @@ export const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
     "pending emergency total before window in_window acknowledged voided denied " +
     "events receipts original_request subjects_epoch deferral also_suspended " +
-    "searches exports exported_ms first_exported_ms normalization tag_epochs expiry holds margin_ms",
+    "searches exports exported_ms normalization tag_epochs expiry holds margin_ms",
   {
     request: REQUEST, requested: EVENT, decided: EVENT, total: COUNTS, before: COUNTS,
     expiry: fields("period epoch until_ms event"),
@@ -148,9 +148,10 @@ export const GRANT = fields(
   },
 );
 const CONSENT_TERMS = fields("consent_id grant_id grant_version fields purpose description valid_until_ms blinding");
-const CONSENT = fields("consent_id grant_id terms expires_ms given withdrawn withdrawal_record withdrawal_reason is_replaced", {
+const CONSENT = fields("consent_id grant_id terms registration expires_ms given withdrawn withdrawal_record withdrawal_reason is_replaced", {
   given: EVENT, withdrawn: EVENT,
 });
+const REGISTRATION = fields("ended_ms");
 
 // Part 15: files are canonical JSON, so every member is validated
 
@@ -187,7 +188,7 @@ export const STATEMENTS = new Map(Object.entries({
   record: { record: RECORD_PART },
   receipt: { item: bytes, line: number, item_index: number, path: bytes, record: RECORD_PART },
   grant: { grant_id: id, state: STATE_PART },
-  consent: { terms: bytes, state: STATE_PART, grant: STATE_PART },
+  consent: { terms: bytes, state: STATE_PART, grant: STATE_PART, registration: STATE_PART },
 }));
 const PROOF = members({
   format: literal("concordat/proof/1"),
@@ -300,7 +301,7 @@ const LOW_ORDER = [
 ];
 
 /** Verifies an Ed25519 signature. Rejects low-order points, which allow forgery. */
-export async function isSigned(key, message, signature) {
+async function isSigned(key, message, signature) {
   for (const point of [key, signature.slice(0, 32)]) {
     const y = hex([...point.slice(0, 31), point[31] & 127]);
     if (LOW_ORDER.includes(y) || /^(e[d-f]|f.)(ff){30}7f$/.test(y)) return false;
@@ -314,7 +315,7 @@ export async function isSigned(key, message, signature) {
 /** Verifies the genesis file and the voter chain, and returns the trust root. */
 async function loadTrust(genesis, voters) {
   const { concordat, genesis: encoded, signatures, ...file } = JSON.parse(genesis);
-  require(concordat !== "genesis/1", "unsupported-version");
+  require(!["genesis/1", "genesis/2"].includes(concordat), "unsupported-version");
   const raw = unbase64(encoded);
   const values = unpack(raw);
   const isSuccessor = values.length === 9;
@@ -322,7 +323,7 @@ async function loadTrust(genesis, voters) {
   require(config.suite === 1, "unsupported-version");
   const ledgerId = await sha(raw);
   const fingerprint = await fingerprintOf(ledgerId);
-  const isGenesis = concordat === "genesis/2" && file.fingerprint === fingerprint;
+  const isGenesis = concordat === "genesis/3" && file.fingerprint === fingerprint;
   const [count, all] = [signatures.length, config.departments.length];
   const enough = isSuccessor ? 2 * count > all && count <= all : count === all;
   require(isGenesis && enough, "invalid-genesis");
@@ -468,9 +469,12 @@ export const CHECKS = {
     const commitments = await Promise.all(ledgers.map((ledger) => sha(prefix, unhex(ledger), blinding, statement.terms)));
     require(commitments.some((each) => equal(each, consent.terms)) && equal(consent.grant_id, terms.grant_id), "wrong-terms");
     const { consumer, request } = GRANT(await stateValue(root, "grant/", hex(terms.grant_id), statement.grant));
+    const registrationId = consent.registration.toString(16).padStart(16, "0");
+    const registration = REGISTRATION(await stateValue(root, "registration/", registrationId, statement.registration));
     return {
       ...terms, consumer, provider: request.provider, dataset: request.dataset, portal: consent.given.department,
       given_ms: consent.given.time_ms, withdrawn_ms: consent.withdrawn?.time_ms ?? null,
+      deregistered_ms: registration.ended_ms,
     };
   },
 };

@@ -14,6 +14,9 @@ config:
     listen: 0.0.0.0:7400
   http:
     listen: 0.0.0.0:8400
+  # Required if the department is the portal:
+  # console:
+  #   my_data_issuer: https://login.example/realms/citizens
 
 # Keep the node stopped and its volume mounted in the `setup` container, for recovery commands.
 paused: false

@@ -80,7 +80,7 @@ def format_instructions(town: Town) -> str:
         _("Consoles: open the URL and sign in with the token."),
     ]
     co_approvers = {name for register in REGISTERS.values() for name in register.co_approvers}
-    departments = {"steward": tuple(town.departments), "dpo": (PORTAL, "tax-office", "housing")}
+    departments = {"steward": tuple(town.departments), "dpo": (PORTAL, "tax-office")}
     for role, title in ROLES.items():
         lines += ["", _(title)]
         for name in departments.get(role, (PORTAL,)):

@@ -143,7 +143,7 @@ class Town(Cluster):
             "city.identity",
             issuer_port,
             shared | {"ISSUER": issuer, "APP": app, "KEY": json.dumps(key.as_dict(private=True))},
-            tls=self._trust_issuer(portal, app),
+            tls=self._trust_issuer(issuer, portal, app),
         )
         echo(_("starting {count} nodes", count=len(NODES)))
         systems = self._start_systems(systems_port)
@@ -209,7 +209,6 @@ class Town(Cluster):
         (folder / "genesis.json").write_bytes(self.genesis.read_bytes())
         for name, member in self.departments.items():
             (folder / f"{name}.token").write_text(member.tokens["auditor"])
-        (folder / "housing-steward.token").write_text(self["housing"].tokens["steward"])
         providers = (f"--provider {self[name].url}=@{name}.token" for name in self.departments)
         variables = {name.upper().replace("-", "_"): self[name].url for name in self.departments}
         variables |= {"PERSON": VISITOR, "PROVIDERS": " ".join(providers)}
@@ -250,7 +249,7 @@ class Town(Cluster):
         settings = {"NODES": str(nodes), "REGISTER": str(self["tax-office"].folder / "incomes.db")}
         return self._start_server("city.town.operators", port, settings)
 
-    def _trust_issuer(self, portal: Department, app: str) -> Path:
+    def _trust_issuer(self, issuer: str, portal: Department, app: str) -> Path:
         """Create the issuer's certificate, make every node trust it, and return its path."""
         path = self.folder / "issuer.pem"
         write_certificate(path)
@@ -259,6 +258,7 @@ class Town(Cluster):
                 file.write(f"\n[outgoing]\nca_file = {json.dumps(str(path.resolve()))}\n")
         with (portal.folder / "node.toml").open("a", encoding="utf-8") as file:
             file.write(f'\n[console]\npublic_url = "{portal.url}"\nreturn_origins = "{app}"\n')
+            file.write(f'my_data_issuer = "{issuer}"\n')
         return path
 
     def _start_server(

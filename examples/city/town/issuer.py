@@ -20,12 +20,8 @@ def generate_key() -> ECKey:
 
 def build_add_issuer_action(url: str, portal: str) -> dict[str, Any]:
     """Build the governance action that registers the issuer for the department `portal`."""
-    issuer = {
-        "url": url,
-        "person_claim": "sub",
-        "portals": [{"department": portal, "client_id": CLIENT_ID}],
-    }
-    return {"action": "add-issuer", "issuer": issuer}
+    issuer = {"url": url, "person_claim": "sub", "client_id": CLIENT_ID}
+    return {"action": "add-issuer", "portal": portal, "issuer": issuer}
 
 
 def write_certificate(path: Path) -> None:

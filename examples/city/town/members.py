@@ -67,6 +67,9 @@ FIELD_TITLES = (
 )
 """The title of each field in the catalogue."""
 
+CONTACT = "Send questions and corrections to privacy@city.example"
+"""The description of each register, which residents see in "My data"."""
+
 
 @dataclass(frozen=True)
 class Register:
@@ -90,6 +93,8 @@ class Register:
             "name": name,
             "title": _(self.title),
             "translations": _.get_translations(self.title),
+            "description": _(CONTACT),
+            "description_translations": _.get_translations(CONTACT),
             "fields": [
                 {
                     "name": field,

@@ -1,8 +1,8 @@
 """The Tax Office's own system, in which its staff correct the register of incomes.
 
-Concordat never writes to a register. Staff correct a value here, and then record their decision on
-the request for rectification in the console. REGISTER is the path of the SQLite database. There is
-no sign-in, because the data is synthetic.
+Concordat never writes to a register. Staff correct a value here, and an access report in the
+console tells them whom to notify. REGISTER is the path of the SQLite database. There is no sign-in,
+because the data is synthetic.
 """
 
 import os

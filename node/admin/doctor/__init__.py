@@ -22,7 +22,7 @@ from node.health.checks import (
 )
 from node.outbound.http import Outgoing
 from node.runtime.clock_guard import read_guarded_time_ms
-from node.system.threads import run_in_daemon_thread
+from node.system.threads import in_thread, run_in_daemon_thread
 
 EXTERNAL_TIMEOUT_S = 60.0
 """Timeout of one `ExternalCheck`, in case its own timeouts do not end it."""
@@ -48,9 +48,9 @@ async def _run_checks(
     now_ms = read_guarded_time_ms(config)
     hosted = is_hosted(config)
     sources, external, local, running = await asyncio.gather(
-        _catch_errors("sources", asyncio.to_thread(check_all_sources, config, hosted_configs)),
+        _catch_errors("sources", in_thread(check_all_sources, config, hosted_configs)),
         _check_external_systems(config, hosted_configs, live=live),
-        asyncio.to_thread(run_local_checks, config, now_ms=now_ms),
+        in_thread(run_local_checks, config, now_ms=now_ms),
         _catch_errors(
             "node", check_running_node(config) if live and not hosted else asyncio.sleep(0, [])
         ),

@@ -6,15 +6,15 @@ import secrets
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from contracts.issuers import get_portal_client_ids
+from contracts.issuers import Issuer, get_issuers, get_portal
 from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.errors import ConfigInvalid
 from node.health.checks import HealthCheck, check_issuers
+from node.oidc.issuer_client import IssuerRefusal, IssuerUnavailable, discover, request_token
+from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls
 from node.outbound.http import Outgoing
-from node.privacy.issuer_client import IssuerRefusal, IssuerUnavailable, discover, request_token
-from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.errors import NodeError
 
 _PUBLIC_CLIENT_REMEDY = (
@@ -38,39 +38,42 @@ def check_identity_providers(config: Config) -> list[HealthCheck]:
     A client secret is sent only to the issuer that the configuration names for it.
     """
 
-    def read(view: View) -> tuple[list[str], dict[str, str]]:
-        return list_issuer_urls(config, view), get_portal_client_ids(view, config.node.department)
+    def read(view: View) -> tuple[list[str], tuple[Issuer, ...]]:
+        is_portal = get_portal(view).department == config.node.department
+        return list_issuer_urls(config, view), get_issuers(view) if is_portal else ()
 
     stored = None
     with contextlib.suppress(NodeError):
         stored = read_stored_state(config, read)
-    urls, portal_client_ids = stored or (list_issuer_urls(config, None), {})
+    urls, portal_issuers = stored or (list_issuer_urls(config, None), ())
     console = config.console
     if not (console.enabled and console.public_url):
         return asyncio.run(_check(config, urls, []))
     clients, checks = [], []
-    if portal_client_ids and console.my_data_secret_file and not console.my_data_issuer:
-        checks.append(_report_missing_issuer(list(portal_client_ids)))
+    portal_urls = [issuer.url for issuer in portal_issuers]
+    if portal_urls and console.my_data_issuer not in portal_urls:
+        checks.append(_report_wrong_issuer(console.my_data_issuer, portal_urls))
     else:
-        for issuer, client_id in portal_client_ids.items():
-            setting = "console.my_data_secret_file" if issuer == console.my_data_issuer else None
-            clients.append(_Client(issuer, client_id, setting, "/my-data"))
+        for issuer in portal_issuers:
+            has_secret = console.my_data_secret_file and issuer.url == console.my_data_issuer
+            setting = "console.my_data_secret_file" if has_secret else None
+            clients.append(_Client(issuer.url, issuer.client_id, setting, "/my-data"))
     if console.issuer:
         setting = "console.client_secret_file"
         clients.append(_Client(console.issuer, console.client_id, setting, "/console"))
     return [*asyncio.run(_check(config, urls, clients)), *checks]
 
 
-def _report_missing_issuer(issuers: list[str]) -> HealthCheck:
+def _report_wrong_issuer(configured: str, approved: list[str]) -> HealthCheck:
+    if configured:
+        text = f"console.my_data_issuer is {configured}, which the consortium has not approved"
+    else:
+        text = "nobody can sign in to /my-data, because console.my_data_issuer is not set"
     remedy = (
-        "Set console.my_data_issuer to the issuer that the secret is for, and restart the node. "
-        f"The ledger lists: {', '.join(issuers)}"
+        "Set console.my_data_issuer to an approved issuer, and console.my_data_secret_file to the "
+        f"client secret there, if any. Restart the node. The ledger lists: {', '.join(approved)}"
     )
-    if len(issuers) > 1:
-        text = "the client secret of /my-data is not used, because the portal has several issuers"
-        return HealthCheck("sign-in", "failed", text, remedy)
-    text = "the client secret of /my-data was not tested, because its issuer is not configured"
-    return HealthCheck("sign-in", "warning", text, remedy)
+    return HealthCheck("sign-in", "failed", text, remedy)
 
 
 async def _check(config: Config, urls: list[str], clients: list[_Client]) -> list[HealthCheck]:

@@ -34,7 +34,7 @@ from node.replica.errors import NodeError
 from node.runtime.clock_guard import read_saved_clock
 from node.runtime.peer_monitor import PeerClocks
 from node.storage.sync_monitor import SLOW_SYNCS_MIN, STALLED_S, SlowDisk, get_slow_threshold_s
-from node.system.threads import run_in_daemon_thread
+from node.system.threads import in_thread, run_in_daemon_thread
 
 _START_REMEDY = (
     "Start it: `systemctl start concordat`, or `concordat-node run`. If it has just started, "
@@ -146,7 +146,7 @@ def _check_peer_address(config: Config, genesis: GenesisFile, node_id: NodeId) -
 
 async def _check_peers(config: Config, probe: PeerProbe, own_id: NodeId) -> list[HealthCheck]:
     """Probe the other members to check connectivity and clock skew."""
-    members = await asyncio.to_thread(_load_members, config, probe.genesis)
+    members = await in_thread(_load_members, config, probe.genesis)
     node_ids = {member.node_id for member in members}
     others = [  # skip the department's old node while its replacement awaits admission
         member

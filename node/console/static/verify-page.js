@@ -49,12 +49,6 @@ async function checkAccessLog(...files) {
   return verifyLog(...files);
 }
 
-/** Verifies the notices of a correction. */
-async function checkNotices(...files) {
-  const { verifyNotices: verifyFile } = typeof verifyNotices === "function" ? { verifyNotices } : await import("./notices.js");
-  return verifyFile(...files);
-}
-
 /** Verifies an evidence bundle, and the content file if one is selected. */
 async function checkBundle(...files) {
   const { verifyBundle: verifyFile } = typeof verifyBundle === "function" ? { verifyBundle } : await import("./bundle.js");
@@ -135,16 +129,6 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
   return [names.map((name) => `uses-${name}`), values];
 }
 
-/** Like `summarize`, for the notices of a correction. `verifyNotices` documents its facts. */
-function summarizeNotices({ identifiers, holder, dataset, recipients, is_whole: isWhole, is_recounted: isRecounted }) {
-  const titles = (isConfirmed) =>
-    list(recipients.filter(({ state }) => (state === "confirmed") === isConfirmed).map(({ department }) => title(department)));
-  const [confirmed, unconfirmed] = [titles(true), titles(false)];
-  const applies = { recorded: true, incomplete: !isWhole || !isRecounted, confirmed, unconfirmed, scope: true };
-  const names = Object.keys(applies).filter((name) => applies[name]);
-  return [names.map((name) => `notices-${name}`), { person: identifiers[0], holder: title(holder), dataset, confirmed, unconfirmed }];
-}
-
 /** Returns the list of an access log's searches, exports and accesses. */
 function listAccessLog({ accesses, notices }) {
   const item = (entry, applies, values) => {
@@ -174,10 +158,13 @@ function listAccessLog({ accesses, notices }) {
 function summarizeConsent(facts) {
   const parties = { consumer: title(facts.consumer), provider: title(facts.provider), portal: title(facts.portal) };
   const terms = { dataset: facts.dataset, fields: list(facts.fields), purpose: facts.description || label(facts.purpose) };
-  const [given, withdrawn] = [facts.given_ms, facts.withdrawn_ms].map(formatDateTime);
+  const [given, withdrawn, deregistered] = [facts.given_ms, facts.withdrawn_ms, facts.deregistered_ms].map(formatDateTime);
+  let status = "consent-standing";
+  if (facts.withdrawn_ms !== null) status = "consent-withdrawn";
+  else if (facts.deregistered_ms !== null) status = "consent-ended";
   return [
-    ["consent", facts.withdrawn_ms === null ? "consent-standing" : "consent-withdrawn", "consent-anonymous"],
-    { ...parties, ...terms, given, withdrawn, until: formatDate(facts.valid_until_ms - 1) },
+    ["consent", status, "consent-anonymous"],
+    { ...parties, ...terms, given, withdrawn, deregistered, until: formatDate(facts.valid_until_ms - 1) },
   ];
 }
 
@@ -185,7 +172,6 @@ function summarizeConsent(facts) {
 function summarize({ kind, facts, time_ms: time }) {
   if (kind === "access-log") return summarizeAccessLog(facts);
   if (kind === "bundle") return summarizeBundle(facts);
-  if (kind === "notices") return summarizeNotices(facts);
   if (kind === "consent") return summarizeConsent(facts);
   if (kind === "record") {
     const created = formatDateTime(facts.created_ms);
@@ -232,7 +218,7 @@ function details({ kind, facts, voters, height, time_ms: time, fingerprint, anch
       ["users", interpolate(message(applications.length ? "applications" : "stewards"), { names: list(applications) })],
     );
   }
-  if (["access-log", "bundle", "notices"].includes(kind)) return [...rows, ["ledger", [element("code", fingerprint)]]];
+  if (["access-log", "bundle"].includes(kind)) return [...rows, ["ledger", [element("code", fingerprint)]]];
   const id = facts.exchange_id ?? facts.consent_id ?? facts.grant_id ?? facts.record_id;
   const code = element("code", id);
   return [...rows, [`${kind}-id`, [code]], ["ledger", [element("code", fingerprint)]]];
@@ -275,8 +261,8 @@ async function check(file) {
   try {
     if (file.size > FILE_BYTES_MAX) throw new InvalidProof("too-long");
     const text = decodeText(new Uint8Array(await file.arrayBuffer()));
-    const [, kind] = text.match(/"kind": "(access-log|bundle|notices)"/) ?? [];
-    const result = await verifyAnchored({ "access-log": checkAccessLog, bundle: checkBundle, notices: checkNotices }[kind] ?? verify, text);
+    const [, kind] = text.match(/"kind": "(access-log|bundle)"/) ?? [];
+    const result = await verifyAnchored({ "access-log": checkAccessLog, bundle: checkBundle }[kind] ?? verify, text);
     attach.hidden = kind !== "bundle";
     const isMismatch = result.facts.content === "does-not-match";
     const [names, values] = summarize(result);

@@ -4,7 +4,7 @@ from node.console.dashboard import get_breakdown, get_usage_stats
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.periods import get_period_choice
 from node.console.usage_tables import build_usage_table
-from node.usage.reader import Selection
+from node.statistics.reader import Selection
 
 FAILING_MAX = 100
 """Maximum number of failing grants on the page."""

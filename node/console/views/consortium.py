@@ -43,7 +43,7 @@ ACTIONS = {
     "change-setting": N_("%(what)s: change to %(value)s"),
     "adopt-document": N_("Adopt the %(what)s"),
     "upgrade-rules": N_("Upgrade to rules version %(what)s"),
-    "add-issuer": N_("Allow sign-in to My data with %(what)s"),
+    "add-issuer": N_("Allow sign-in to My data at %(who)s with %(what)s"),
     "remove-issuer": N_("Disable sign-in with %(what)s"),
     "remove-co-approver": N_("Remove %(what)s as a co-approver of %(dataset)s"),
 }
@@ -113,7 +113,7 @@ class DepartmentTitles:
                 return ", ".join([*joined, *(f"− {self.title(key)}" for key in leaving)])
             case {"holders": holders}:
                 return ", ".join(map(self.title, holders))
-            case {"issuer": {"url": url}} | {"url": url}:
+            case {"url": url}:
                 return str(url)
         name = next(
             action[key] for key in ("department", "node_id", "key", "number") if key in action
@@ -135,6 +135,8 @@ class DepartmentTitles:
                 return translator(
                     sentence, what=self.title(department), dataset=f"{publisher}/{name}"
                 )
+            case {"portal": portal, "issuer": {"url": url}}:
+                return translator(sentence, who=self.title(portal), what=url)
             case {"kind": kind, "publisher": publisher}:
                 return translator(
                     sentence, what=translator(DOCUMENTS[kind], who=self.title(publisher))

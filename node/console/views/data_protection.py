@@ -8,12 +8,13 @@ from node.console.grant_cache import READ_MAX
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table, last_day_cell
 from node.console.views.grants import purpose_cell
-from node.console.views.subject_requests import ROLES
+from node.handlers.grant_descriptions import get_grant_dataset
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.processing_activities import get_processing_record
-from node.privacy.grant_descriptions import get_grant_dataset
-from node.privacy.processing_record import build_processing_record
+from node.handlers.processing_record import build_processing_record
 from node.storage.leveldb import StateView
+
+ROLES = ("steward", "dpo")
 
 
 def _list_grants(ctx: PageContext, view: StateView) -> list[Grant]:

@@ -19,11 +19,11 @@ from node.console.tables import Table, select_table
 from node.console.usage_tables import build_dependents_table, build_usage_table, get_used_versions
 from node.console.widgets import Widgets
 from node.errors import LocalizedText
+from node.handlers.grant_descriptions import get_grant_dataset
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
-from node.privacy.grant_descriptions import get_grant_dataset
 from node.roles import READER_ROLES
-from node.usage.reader import Selection
+from node.statistics.reader import Selection
 
 
 def _show_department(ctx: PageContext) -> PageResponse:

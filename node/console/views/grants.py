@@ -17,8 +17,8 @@ from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import PAGE_ROWS_MAX
 from node.handlers.problems import Problem
 from node.roles import READER_ROLES
+from node.statistics.reader import Selection
 from node.storage.leveldb import StateView
-from node.usage.reader import Selection
 
 PAGE_SIZE = 50
 

@@ -1,4 +1,4 @@
-"""The steward's inbox: pending decisions, inquiries, outgoing requests and expiring grants."""
+"""The steward's inbox: pending decisions, outgoing requests and expiring grants."""
 
 from typing import NamedTuple
 
@@ -9,8 +9,6 @@ from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.access_changes import list_access_changes
 from node.console.views.grant_history import HistoryEntry, recent_history
 from node.console.views.grants import STATUSES, get_grant_status
-from node.console.views.notices import list_unconfirmed
-from node.console.views.subject_requests import KIND_LABELS
 from node.handlers.ledger_reads import open_snapshot
 from node.storage.leveldb import StateView
 
@@ -51,7 +49,6 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
         incoming.sort(key=_by_deadline)
         outgoing.sort(key=_by_deadline)
         expiring.sort(key=lambda grant: (grant.request.valid_until_ms, grant.grant_id))
-        inquiries = ctx.inquiries.unanswered(view, own_department)
         changes = [
             (grant, change)
             for grant, change in list_access_changes(
@@ -59,18 +56,10 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
             )
             if ctx.token.covers(grant.request.dataset_name)
         ]
-        subject_requests = ctx.department.subject_requests.list_by_deadline(limit=SHOWN_MAX)
         deadlines = [awaited.due_ms for _, awaited in incoming if awaited.due_ms]
-        deadlines += [request.deadline_ms for request in subject_requests]
         return ctx.render(
             "inbox.html",
-            inquiries=select_fairly(
-                inquiries, SHOWN_MAX, owner_of=lambda item: item.event.department
-            ),
-            subject_requests=subject_requests,
             has_overdue=any(deadline_ms < now_ms for deadline_ms in deadlines),
-            kinds=KIND_LABELS,
-            notices=list_unconfirmed(ctx),
             incoming=[
                 _build_item(view, *item)
                 for item in select_fairly(

@@ -17,9 +17,9 @@ from node.console.subject_sessions import (
     SubjectSession,
     await_session,
     get_tagged_session,
-    in_thread,
     load_period,
     render_sign_in,
+    run_in_thread,
 )
 from node.console.views.my_data_consents import ConsentsSection, build_consents_section
 from node.errors import LocalizedText
@@ -68,7 +68,7 @@ async def _show_access_log(ctx: PageContext) -> PageResponse:
         return await render_sign_in(ctx, status=200)
     stored = await load_period(ctx, session, ctx.query.get("period", ""))
     consents = await build_consents_section(ctx, session)
-    return await in_thread(ctx, _render_access_log, ctx, session, stored, consents)
+    return await run_in_thread(ctx, _render_access_log, ctx, session, stored, consents)
 
 
 def _render_access_log(
@@ -176,14 +176,14 @@ async def _download(ctx: PageContext) -> PageResponse:
     if not stored.compressed_proof:
         raise Problem("not-found", LocalizedText("the proof could not be built; sign in again"))
     day = ctx.translator.format_iso_date(ctx.department.node.clock.now_ms())
-    proof = await in_thread(ctx, zlib.decompress, stored.compressed_proof)
+    proof = await run_in_thread(ctx, zlib.decompress, stored.compressed_proof)
     return file_response(proof, "application/json", f"my-data-{day}-period-{stored.number}.json")
 
 
 # Access details
 
 
-async def get_access(ctx: PageContext, session: SubjectSession, number: str) -> AccessLogEntry:
+async def _get_access(ctx: PageContext, session: SubjectSession, number: str) -> AccessLogEntry:
     """Return an entry of the person's access log. Raises Problem.
 
     Args:
@@ -192,7 +192,7 @@ async def get_access(ctx: PageContext, session: SubjectSession, number: str) -> 
     """
     if match := re.fullmatch("([0-9]{1,15})-([0-9]{1,6})-([0-9]{1,15})", number):
         stored = await load_period(ctx, session, match[1])
-        entries, index = (await in_thread(ctx, stored.to_view)).entries, int(match[2])
+        entries, index = (await run_in_thread(ctx, stored.to_view)).entries, int(match[2])
         if index < len(entries) and entries[index].time_ms == int(match[3]):
             return entries[index]
     raise Problem("not-found", LocalizedText("the access log has no such entry"))
@@ -202,14 +202,13 @@ async def _show_access(ctx: PageContext) -> PageResponse:
     session, number = await get_tagged_session(ctx), ctx.path_params["number"]
     if session is None:
         return await render_sign_in(ctx)
-    access = await get_access(ctx, session, number)
-    [row] = await in_thread(ctx, _describe_fields, ctx, [access])
+    access = await _get_access(ctx, session, number)
+    [row] = await run_in_thread(ctx, _describe_fields, ctx, [access])
     return ctx.render(
         "my_data_access.html",
         subject_session=session,
         access=access,
         fields=row.fields,
-        number=number,
         period=number.partition("-")[0],
     )
 

@@ -2,7 +2,7 @@
 
     application ──> /my-data/consents/new ──> issuer ──> sign-in callback ──> application
 
-Agreeing is a sign-in whose nonce commits to the terms (`node.privacy.consents`). Declining is a
+Agreeing is a sign-in whose nonce commits to the terms (`node.consent.messages`). Declining is a
 sign-in too, because it withdraws the person's earlier consents, and a session in this browser may
 be somebody else's. Both start only from a same-origin form, and `state` and PKCE tie the callback
 to this browser as for any sign-in.
@@ -17,12 +17,13 @@ from typing import Literal, NamedTuple
 from urllib.parse import urlencode
 
 import msgspec
-from anyio.to_thread import run_sync
 from starlette.datastructures import URL
 
 from audit.proofs.build import Unprovable
 from contracts.consents import ConsentTerms
 from contracts.grants import Grant, get_grant
+from node.consent.messages import ConsentEntry
+from node.consent.sync import ConsentGaps
 from node.console.confirmation import require_confirmation
 from node.console.field_labels import list_meanings, load_description
 from node.console.oidc import TokenResponse
@@ -38,14 +39,13 @@ from node.console.subject_sessions import (
     HOME,
     SubjectSession,
     citizen_errors,
-    explain_unlisted,
     get_client,
     get_tagged_session,
     has_valid_csrf_token,
-    in_thread,
     list_registrations,
     parse_return_url,
     render_sign_in,
+    run_in_thread,
 )
 from node.errors import LocalizedText
 from node.exchange.errors import ExchangeRefused
@@ -55,10 +55,9 @@ from node.handlers.my_data import authenticate_person
 from node.handlers.problems import Problem
 from node.handlers.proofs import wait_until_certified
 from node.handlers.schemas.my_data import AccessLogEntry
-from node.privacy.consents import ConsentEntry
-from node.privacy.document_sync import DocumentGaps
-from node.privacy.id_token import VerifiedSubject
+from node.oidc.id_token import VerifiedSubject
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
+from node.system.threads import in_thread
 
 NEW = f"{HOME}/consents/new"
 
@@ -84,15 +83,15 @@ class TermsView(NamedTuple):
 
 
 class ConsentsSection(NamedTuple):
-    """A person's consents at this portal, newest first, each with its terms in words."""
+    """A person's consents, newest first, each with its terms in words."""
 
     entries: list[tuple[ConsentEntry, TermsView]]
-    gaps: DocumentGaps
+    gaps: ConsentGaps
 
     def find_declined(self, grant_id: str) -> str:
         """Return a well-formed grant id if all her consents to it have ended, and otherwise ""."""
         has_none = not self.gaps.is_recovering and all(
-            entry.status in ("withdrawn", "expired", "replaced")
+            entry.status in ("withdrawn", "expired", "ended", "replaced")
             for entry, _ in self.entries
             if entry.terms.grant_id.hex() == grant_id
         )
@@ -103,17 +102,23 @@ class ConsentsSection(NamedTuple):
         violations = {}
         for number, access in enumerate(accesses):
             earlier = [
-                entry.state
+                entry
                 for entry, _ in self.entries
                 if entry.terms.grant_id.hex() == access.grant_id
                 and entry.state.given.time_ms <= access.time_ms
             ]
-            if access.consent != "relied-on" or not earlier or earlier[0].withdrawn is None:
+            if access.consent != "relied-on" or not earlier:
                 continue
-            withdrawn_ms = earlier[0].withdrawn.time_ms
+            latest = earlier[0]
+            if latest.state.withdrawn is None:
+                continue
+            # The portal may have moved away and back, and does not know the consents in between.
+            if latest.deregistered_ms is not None and latest.deregistered_ms <= access.time_ms:
+                continue
+            withdrawn_ms = latest.state.withdrawn.time_ms
             margin_ms = 0 if access.outcome == "received" else IN_FLIGHT_MS_MAX
             is_after = access.time_ms > withdrawn_ms + margin_ms
-            is_requested = earlier[0].withdrawal_reason == "requested"
+            is_requested = latest.state.withdrawal_reason == "requested"
             # She may have agreed again with a consent that this portal lacks.
             if is_after and is_requested and not self.gaps.overlaps(withdrawn_ms, access.time_ms):
                 violations[number] = withdrawn_ms
@@ -173,10 +178,10 @@ async def _handle_request(ctx: PageContext) -> PageResponse:
         agreement = _Agreement(
             grant_id, terms.grant_version, terms.consent_id, terms.blinding, return_to
         )
-        nonce = ctx.department.consents.compute_nonce(terms)
+        nonce = ctx.department.consent.portal.compute_nonce(terms)
         return await _start_sign_in(ctx, agreement, f"{HOME}#consents", nonce)
-    [asked] = await in_thread(ctx, _describe_terms, ctx, [terms])
-    issuers = await in_thread(ctx, list_registrations, ctx.department)
+    [asked] = await run_in_thread(ctx, _describe_terms, ctx, [terms])
+    issuers = await run_in_thread(ctx, list_registrations, ctx.department)
     if not issuers:
         return await render_sign_in(ctx, status=404)
     return ctx.render(
@@ -221,7 +226,7 @@ async def record_decision(
         return redirect_page(_add_result(return_to, result)) if return_to else None
     return ctx.render(
         "my_data_consent_result.html",
-        status=200 if result == "declined-here" else 409,
+        status=409,
         result=result,
         again_url=_request_url(decision.grant_id, return_to),
         return_to=return_to and _add_result(return_to, "unknown"),
@@ -238,7 +243,7 @@ async def _agree(department: DepartmentContext, agreement: _Agreement, id_token:
     if terms.grant_version != agreement.grant_version:
         return "version-mismatch"
     try:
-        await department.consents.give(terms, id_token)
+        await department.consent.portal.give(terms, id_token)
     except ExchangeRefused as error:
         return error.code
     return "given"
@@ -246,21 +251,17 @@ async def _agree(department: DepartmentContext, agreement: _Agreement, id_token:
 
 async def _withdraw_all(
     department: DepartmentContext, grant_id: bytes, person: VerifiedSubject
-) -> Literal["declined", "declined-here", "not-withdrawn"]:
-    """Withdraw a person's consents to a grant.
-
-    The result is "declined-here" if a consent given at another portal may remain.
-    """
+) -> Literal["declined", "not-withdrawn"]:
     try:
-        has_none_left = await department.consents.withdraw_all(person, grant_id)
+        await department.consent.portal.withdraw_all(person, grant_id)
     except ExchangeRefused:
         return "not-withdrawn"
-    return "declined" if has_none_left else "declined-here"
+    return "declined"
 
 
 def _build_terms(department: DepartmentContext, grant_id: bytes) -> ConsentTerms:
     try:
-        return department.consents.build_terms(grant_id)
+        return department.consent.portal.build_terms(grant_id)
     except ExchangeRefused:
         detail = LocalizedText("this request for consent does not exist or has ended")
         raise Problem("not-found", detail) from None
@@ -286,15 +287,15 @@ def _parse_id(text: str) -> bytes:
 async def build_consents_section(ctx: PageContext, session: SubjectSession) -> ConsentsSection:
     """Return the signed-in person's consents with their current status. Raises Problem."""
     entries, gaps = await _list_consents(ctx, session)
-    terms = await in_thread(ctx, _describe_terms, ctx, [each.terms for each in entries])
+    terms = await run_in_thread(ctx, _describe_terms, ctx, [each.terms for each in entries])
     return ConsentsSection(list(zip(entries, terms, strict=True)), gaps)
 
 
 async def _list_consents(
     ctx: PageContext, session: SubjectSession
-) -> tuple[list[ConsentEntry], DocumentGaps]:
+) -> tuple[list[ConsentEntry], ConsentGaps]:
     person = await authenticate_person(ctx.department, session.id_token)
-    return await ctx.department.consents.list_for(person)
+    return await ctx.department.consent.portal.list_for(person)
 
 
 async def _withdraw(ctx: PageContext) -> PageResponse:
@@ -304,7 +305,7 @@ async def _withdraw(ctx: PageContext) -> PageResponse:
     if session is None or not has_valid_csrf_token(ctx, session):
         return ctx.render("my_data_consent_result.html", status=401, result="signed-out")
     terms = await _get_terms(ctx, session)
-    [asked] = await in_thread(ctx, _describe_terms, ctx, [terms])
+    [asked] = await run_in_thread(ctx, _describe_terms, ctx, [terms])
     url = f"{HOME}#consents"
     require_confirmation(
         ctx, "confirm_withdrawal.html", asked=asked, subject_session=session, cancel_url=url
@@ -313,8 +314,7 @@ async def _withdraw(ctx: PageContext) -> PageResponse:
     # She may have agreed again since the page was shown, so this is not about one consent.
     result = await _withdraw_all(ctx.department, terms.grant_id, person)
     if result != "declined":
-        status = 200 if result == "declined-here" else 503
-        return ctx.render("my_data_consent_result.html", status=status, result=result)
+        return ctx.render("my_data_consent_result.html", status=503, result=result)
     return ctx.redirect(url)
 
 
@@ -331,7 +331,8 @@ async def _download_proof(ctx: PageContext) -> PageResponse:
 
     try:
         await wait_until_certified(node)
-        proof = await run_sync(prove, limiter=ctx.department.access_log.proofs)
+        async with ctx.department.access_logs.service.proof_lock:
+            proof = await in_thread(prove)
     except (NotCertified, Unprovable):
         raise Problem("busy", "", retry_after_ms=1_000) from None
     return file_response(proof, "application/json", f"consent-{terms.consent_id.hex()[:8]}.json")
@@ -344,7 +345,12 @@ async def _get_terms(ctx: PageContext, session: SubjectSession) -> ConsentTerms:
     for entry in entries:
         if entry.terms.consent_id == consent_id:
             return entry.terms
-    raise explain_unlisted(gaps, LocalizedText("you gave no such consent at this portal"))
+    if gaps.is_recovering:
+        detail = LocalizedText("this portal is still recovering its records; try again later")
+        raise Problem("busy", detail)
+    if gaps.lost is not None:
+        raise Problem("not-found", LocalizedText("this portal has no such record; it may be lost"))
+    raise Problem("not-found", LocalizedText("you gave no such consent at this portal"))
 
 
 PAGES = (

@@ -27,7 +27,7 @@ from node.console.views.my_data_consents import record_decision
 from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
-from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
+from node.oidc.id_token import SIGN_IN_AGE_MS_MAX
 
 
 def _cookie_header(ctx: PageContext, value: str, max_age_s: int) -> tuple[str, str]:
@@ -61,8 +61,6 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
     session = SubjectSession(
         name, tokens.claims["iss"], tokens.id_token, subject.principal, subject.expires_ms
     )
-    if subject.represents_until_ms is not None:
-        session.represented = subject.identifiers[0]
     sessions.add(session)
     remaining_s = (session.until_ms - ctx.department.node.clock.now_ms()) / 1000
     asyncio.get_running_loop().call_later(remaining_s, sessions.remove, session.key)

@@ -14,7 +14,7 @@ from node.console.tables import Cell, Table, select_table
 from node.console.widgets import Widgets
 from node.handlers.ledger_reads import open_snapshot
 from node.roles import READER_ROLES
-from node.usage.reader import ROWS_MAX, Selection
+from node.statistics.reader import ROWS_MAX, Selection
 
 RELOAD_S = 15
 """How often the page reloads if a user without JavaScript asks for that."""

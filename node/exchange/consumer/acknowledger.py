@@ -1,7 +1,5 @@
 """Records a consumer's acknowledgements, which prove delivery, at most once per exchange."""
 
-import asyncio
-
 from cachetools import LRUCache
 
 from contracts.exchanges import (
@@ -15,6 +13,7 @@ from node.exchange.consumer.release_fetcher import Attempt
 from node.exchange.receipt_lookup import find_item_record, read_items
 from node.exchange.task_set import TaskSet
 from node.runtime.node import Node
+from node.system.threads import in_thread
 
 BATCH_DELAY_S = 0.2
 """How long acknowledgements are collected into one record."""
@@ -83,7 +82,7 @@ class Acknowledger:
         request = attempt.request
         self._acknowledged[request.exchange_id] = True
         item = _acknowledgement(receipt_record, receipt)
-        existing = await asyncio.to_thread(
+        existing = await in_thread(
             find_item_record,
             self._node.store,
             item,

@@ -23,7 +23,6 @@ from contracts.consortium import may_act_for
 from contracts.exchanges import (
     QUERY_BYTES_MAX,
     ROWS_MEDIA_TYPE,
-    AccessLogScope,
     ExchangeRequest,
     commitment,
 )
@@ -62,6 +61,7 @@ from node.exchange.vault import ConsumerEntry, StoredFailure, Vault
 from node.protocols.messages import ParsedRequest
 from node.runtime.node import Node
 from node.system import tracing
+from node.system.threads import in_thread
 
 TRANSIENT_FAILURES = (
     "busy",
@@ -103,7 +103,7 @@ class DataRequest:
         official: Pseudonym of the person or service that acts; empty for the application itself.
         id_token: ID token of a data subject who requests their access log; otherwise empty.
         application: The token's application, or None for a steward and for My data.
-        access_log: The requested part of that access log.
+        access_log_period: The requested period of that access log.
     """
 
     grant_id: bytes
@@ -115,7 +115,7 @@ class DataRequest:
     official: str = ""
     id_token: str = ""
     application: str | None = None
-    access_log: AccessLogScope | None = None
+    access_log_period: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -439,7 +439,7 @@ class Consumer:
         elif result.is_small:
             single_chunk = verify_rows(request, receipt, result)
         else:
-            single_chunk = await asyncio.to_thread(verify_rows, request, receipt, result)
+            single_chunk = await in_thread(verify_rows, request, receipt, result)
         if is_retry:
             self.acknowledger.acknowledge_retry(attempt, header.receipt_record, receipt)
         else:
@@ -542,7 +542,7 @@ class Consumer:
 
         is_complete = False
         try:
-            await asyncio.to_thread(fill)
+            await in_thread(fill)
             is_complete = True
             return result
         except SpoolFull as error:
@@ -615,11 +615,11 @@ class Consumer:
         if isinstance(data_request, CallRequest):
             fields = data_request.parsed.operation.select_fields(grant.request.fields)
             query = _check_size(encode_call(data_request.parsed.call))
-            id_token, access_log = "", None
+            id_token, access_log_period = "", None
         else:
             fields = data_request.fields or grant.request.fields
             query = encode_query(data_request.query)
-            id_token, access_log = data_request.id_token, data_request.access_log
+            id_token, access_log_period = data_request.id_token, data_request.access_log_period
         case_blinding = secrets.token_bytes(32)
         actor_blinding = secrets.token_bytes(32)
         actor = (data_request.official or data_request.actor).encode()
@@ -645,7 +645,7 @@ class Consumer:
             created_ms=self._node.clock.now_ms(),
             repeatable=repeatable,
             id_token=id_token,
-            access_log=access_log,
+            access_log_period=access_log_period,
             application=data_request.application,
         )
         if dataset is not None and isinstance(data_request, DataRequest):

@@ -23,6 +23,7 @@ from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.spool import ResultDiscarded
 from node.runtime.node import Node
+from node.system.threads import in_thread
 
 JOBS_MAX = 64
 """Maximum number of jobs in any state. One application may have half of them."""
@@ -164,7 +165,7 @@ class ExportJobs:
         last = max(span.stop - 1, 0) // FILE_CHUNK_BYTES
         for number in range(first, last + 1):
             try:
-                chunk = await asyncio.to_thread(response.result.chunk, number)
+                chunk = await in_thread(response.result.chunk, number)
             except ResultDiscarded as error:
                 raise job.failure or error from None
             if time.monotonic() >= barrier_due_s:

@@ -28,6 +28,7 @@ from node.exchange.errors import ExchangeRefused
 from node.exchange.receipt_lookup import is_voided
 from node.replica.errors import StoreCorrupt
 from node.runtime.node import Node
+from node.system.threads import in_thread
 
 log = structlog.get_logger("concordat.exchange")
 
@@ -180,7 +181,7 @@ class IdempotentExchanges:
             request.grant_id, request.grant_version, stored.consents, timeout_s=timeout_s
         )
         grant = self._get_grant(request.grant_id)
-        if grant.voided != entry.voided and await asyncio.to_thread(
+        if grant.voided != entry.voided and await in_thread(
             is_voided,
             self._node.store,
             request.exchange_id,

@@ -33,6 +33,7 @@ from node.replica.errors import StoreCorrupt
 from node.storage.group_commit import GroupCommitWriter
 from node.storage.kv_store import KeyValueStore
 from node.system.alarms import Alarms
+from node.system.threads import in_thread
 
 log = structlog.get_logger("concordat.exchange")
 
@@ -123,7 +124,7 @@ class IdempotencyStore:
         """Return an entry, or None if it does not exist or has expired."""
         if name not in self._locations:
             return None
-        _, entry = await asyncio.to_thread(self._read, self._locations[name])
+        _, entry = await in_thread(self._read, self._locations[name])
         return entry if entry is not None and entry.expires_ms > self._now_ms() else None
 
     async def begin(self, name: bytes, entry: IdempotencyEntry) -> None:
@@ -159,7 +160,7 @@ class IdempotencyStore:
         if result.is_small and result.count == 1:
             puts |= self._encrypt(_chunk_key(location, 0), result.chunk(0))
         else:
-            await asyncio.to_thread(self._write_chunks, location, response)
+            await in_thread(self._write_chunks, location, response)
             if name not in self._quotas:  # evicted meanwhile
                 self._writer.write(
                     {_chunk_key(location, number): None for number in range(result.count)}
@@ -194,6 +195,7 @@ class IdempotencyStore:
         for timer in self._timers.values():
             timer.cancel()
         await self._writer.flush()
+        self._writer.close()
         self._store.close()
 
     async def _locate(self, name: bytes, entry: IdempotencyEntry) -> bytes | None:

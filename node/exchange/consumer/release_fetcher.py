@@ -29,6 +29,7 @@ from node.exchange.spool import SpooledResult, is_long_transfer
 from node.peers.rpc import PeerUnavailable, RpcError, first_chunk, method_name_at
 from node.runtime.node import Node
 from node.system import tracing
+from node.system.threads import in_thread
 
 RESUMPTIONS_MAX = 20
 """Maximum number of attempts to resume an interrupted release without receiving a chunk."""
@@ -136,7 +137,7 @@ class IncomingTransfer:
                     self._accept_header(chunk)
                     is_header = False
                 elif self.is_long:
-                    await asyncio.to_thread(self._accept_chunk, chunk)
+                    await in_thread(self._accept_chunk, chunk)
                 else:
                     self._accept_chunk(chunk)
                 if self._progress is not None and self.header is not None:
@@ -179,7 +180,7 @@ class IncomingTransfer:
         if self.result.count != len(self.header.hashes):
             raise ExchangeRefused("receipt-mismatch", "the release ended early")
         if self.is_long:
-            await asyncio.to_thread(self.result.finish)
+            await in_thread(self.result.finish)
         else:
             self.result.finish()
         return self.header

@@ -30,6 +30,7 @@ from node.protocols.restrictions import CallRestrictions
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
 from node.sources.service import ServiceSource
+from node.system.threads import in_thread
 
 BODIES_MAX = 16
 """Quota for fetched bodies, in units of `limits.call_body_bytes_max`. A consumer gets half."""
@@ -80,7 +81,7 @@ class CallReceiver:
             with source.lease():
                 if fetched_bytes:
                     body = await self._fetch_body(sender, request, fetched_bytes)
-                    parsed = await asyncio.to_thread(_parse_and_verify, dataset, call, body)
+                    parsed = await in_thread(_parse_and_verify, dataset, call, body)
                 else:
                     parsed = _parse_and_verify(dataset, call, envelope.body)
                 _check_xroad_client(parsed, source, request.consumer)

@@ -16,7 +16,7 @@ A chunk passes only if all of these conditions hold:
    closes every window.
 3. This node is not itself submitting a revocation or suspension of the grant.
 4. The grant is valid according to this node's clock and its *executed* state, durable or not.
-5. By the same clock and state, none of the exchange's consents is withdrawn or expired.
+5. By the same clock and state, none of the exchange's consents is withdrawn or has ended.
 
 The caller must write each chunk in the same event loop iteration in which the gate lets it pass.
 

@@ -454,7 +454,7 @@ class ResponseBuilder:
                 source = await self._access_log.source(request, named_subjects(query))
             except SignInRefused as error:
                 raise Denied(error.code, error.detail) from None
-        elif request.access_log is not None:  # or a consumer could cancel without a receipt
+        elif request.access_log_period is not None:  # or a consumer could cancel without a receipt
             raise Denied("query-refused", f"{name} is not an access log")
         assert source is not None, "checked above"
         published = {field.name: field for field in query.published}

@@ -62,6 +62,7 @@ from node.peers.rpc import ResponsePart, RpcError
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
 from node.system import tracing
+from node.system.threads import in_thread
 
 KEEP_ALIVE_S = 1.0
 """Interval between keep-alives while an export or a service's response is read."""
@@ -100,7 +101,7 @@ class _Preparation:
     @property
     def is_access_log(self) -> bool:
         """True if a portal requests a person's access log."""
-        return self.call is None and self.request.access_log is not None
+        return self.call is None and self.request.access_log_period is not None
 
     @property
     def is_cancellable(self) -> bool:
@@ -578,7 +579,7 @@ class Provider:
     async def _read_ahead(self, exchange: ProviderExchange, number: int) -> bytes | None:
         """Return a chunk, or None if the exchange has ended, in which case its gate says why."""
         try:
-            return await asyncio.to_thread(exchange.prepared.result.chunk, number)
+            return await in_thread(exchange.prepared.result.chunk, number)
         except ResultDiscarded:
             return None
         except Unavailable as error:

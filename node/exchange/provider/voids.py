@@ -1,7 +1,5 @@
 """Voids the receipts of releases that did not complete, including those cut off by a restart."""
 
-import asyncio
-
 from contracts.exchanges import Void
 from ledger.codec import encode
 from node.credentials.record_signer import VALID_MS, RecordSigner
@@ -12,6 +10,7 @@ from node.exchange.task_set import TaskSet
 from node.exchange.vault import UnfinishedExchange, Vault
 from node.replica import ports
 from node.runtime.node import Node
+from node.system.threads import in_thread
 
 RETRY_S = 1.0
 """Delay before a void is resubmitted, or the ledger is searched again during recovery."""
@@ -73,7 +72,7 @@ class VoidRecorder:
         while unfinished and not self._tasks.is_stopping:
             height = self._node.events.height
             expired = self._node.tip().time_ms > expiry_ms
-            plan = await asyncio.to_thread(
+            plan = await in_thread(
                 plan_recovery, self._node.store, unfinished, department=self._department
             )
             for exchange_id, record_id in plan.to_void.items():

@@ -267,7 +267,7 @@ class BulkImporter(ABC):
         self, reader: _StreamReader, result: ImportResult, actor: str
     ) -> None:
         """Record the entries that arrive within `TIME_SLICE_S`."""
-        await asyncio.to_thread(self._journal.load)
+        await in_thread(self._journal.load)
         await self._journal.ready()
         await self._sync_journal()
         await self._recover()
@@ -422,7 +422,7 @@ class BulkImporter(ABC):
             ImportInterrupted: The outcome is unknown, or the ledger is busy.
         """
         raw = record.to_bytes()
-        await asyncio.to_thread(self._journal.begin, self._side, record.record_id, raw)
+        await in_thread(self._journal.begin, self._side, record.record_id, raw)
         [response] = await self._node.submit_all([record], wait="certified", timeout_s=TIMEOUT_S)
         if isinstance(response, OutcomeUnknown) or (
             isinstance(response, ports.Rejected) and response.code == "busy"
@@ -434,7 +434,7 @@ class BulkImporter(ABC):
         return response
 
     async def _journal_outcome(self, record_id: bytes, exchange_ids: Collection[bytes]) -> None:
-        await asyncio.to_thread(self._journal.end(self._side, record_id, exchange_ids))
+        await in_thread(self._journal.end(self._side, record_id, exchange_ids))
         self._journaled.add(record_id)
 
     def _is_certified(self, record_id: bytes) -> bool:
@@ -476,7 +476,7 @@ class BulkImporter(ABC):
             start, record_id, ids = await in_thread(self._find_unjournaled, start, step_stop)
             if ids:
                 await self._journal_outcome(record_id, ids)
-            await asyncio.to_thread(self._journal.set_next_leaf, self._side, start)
+            await in_thread(self._journal.set_next_leaf, self._side, start)
             await asyncio.sleep(time.monotonic() - start_s)
         self._journaled.clear()
 

@@ -5,11 +5,21 @@ from typing import Annotated
 from pydantic import BaseModel, Field
 
 from contracts.catalogue import FIELDS_MAX
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from node.consent.messages import Status
 from node.handlers.schemas.sharing import Hex32, RequestModel
-from node.handlers.schemas.subject_requests import IdTokenBody, PersonalList
-from node.privacy.consents import Status
 
 Timestamp = Annotated[int, Field(ge=0, lt=2**53)]
+
+
+class IdTokenBody(RequestModel):
+    """A signed-in person.
+
+    Attributes:
+        id_token: Her ID token, issued for this portal within the last few minutes.
+    """
+
+    id_token: str = Field(min_length=1, max_length=ID_TOKEN_LENGTH_MAX)
 
 
 class ConsentTermsRequest(RequestModel):
@@ -60,9 +70,11 @@ class ConsentView(ConsentOffer):
         status: Only `active` allows lookups. `withdrawing` is not certified yet. `outdated`: the
             grant now has further fields or another purpose. `replaced`: she later gave or withdrew
             another consent to this grant. `needs-renewal`: a restored portal or provider could not
-            verify it, and has withdrawn it.
+            verify it, and has withdrawn it. `ended`: its portal or identity provider was
+            deregistered.
         valid_until_ms: Earlier than in the terms if a representation ends before them.
         withdrawal_record: The record that proves when it was withdrawn.
+        deregistered_ms: When its portal or identity provider was deregistered.
     """
 
     status: Status
@@ -71,9 +83,25 @@ class ConsentView(ConsentOffer):
     valid_until_ms: int
     withdrawn_ms: int | None
     withdrawal_record: str | None
+    deregistered_ms: int | None
 
 
-class ConsentList(PersonalList):
-    """A person's consents at this portal, newest first."""
+class LossPeriod(BaseModel):
+    """The Unix times at which the first and the last of the lost consents were recorded."""
 
+    from_ms: int
+    until_ms: int
+
+
+class ConsentList(BaseModel):
+    """A person's consents, newest first. A portal must also show what the list may lack.
+
+    Attributes:
+        incomplete: The portal is still recovering consents, some of which may be hers.
+        lost: Null unless every copy of some consents was lost, so that nobody knows whose they
+            were. They have been withdrawn.
+    """
+
+    incomplete: bool
+    lost: LossPeriod | None
     consents: list[ConsentView]

@@ -4,7 +4,6 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
 
-from contracts.issuers import PORTALS_MAX
 from ledger.genesis import GENESIS_FILE_BYTES_MAX
 from node.handlers.schemas.sharing import Hex32, Hex64, Name, Reason, RequestModel
 
@@ -121,13 +120,6 @@ class UpgradeRulesJson(RequestModel):
     cancel: bool = False
 
 
-class PortalJson(RequestModel):
-    """A department's portal. `client_id` is its OpenID Connect client ID at the issuer."""
-
-    department: Name
-    client_id: str = Field(min_length=1, max_length=200)
-
-
 class IssuerJson(RequestModel):
     """An issuer of ID tokens.
 
@@ -136,24 +128,32 @@ class IssuerJson(RequestModel):
         person_claim: The claim with the person's identifier.
         represented_claim: The claim with the identifier of a person whom the user represents.
         represented_until_claim: The claim with the end of that representation, in Unix seconds.
+        client_id: The portal's OpenID Connect client ID at the issuer.
     """
 
     url: str = Field(max_length=200, pattern="^https://[!-~]+$", examples=["https://id.example"])
     person_claim: str = Field(default="sub", min_length=1, max_length=100)
     represented_claim: str = Field(default="", max_length=100)
     represented_until_claim: str = Field(default="", max_length=100)
-    portals: list[PortalJson] = Field(min_length=1, max_length=PORTALS_MAX)
+    client_id: str = Field(min_length=1, max_length=200)
 
 
 class AddIssuerJson(RequestModel):
-    """Adds an issuer of ID tokens, or replaces the one with the same URL."""
+    """Adds an issuer of ID tokens, or updates the one with the same URL.
+
+    Changing the portal, or a claim that identifies people, ends the consents given through it.
+
+    Attributes:
+        portal: The portal's department. It can change only if there is no other issuer.
+    """
 
     action: Literal["add-issuer"]
+    portal: Name
     issuer: IssuerJson
 
 
 class RemoveIssuerJson(RequestModel):
-    """Removes an issuer of ID tokens."""
+    """Removes an issuer of ID tokens, and permanently ends the consents given through it."""
 
     action: Literal["remove-issuer"]
     url: str = Field(max_length=200)
@@ -248,6 +248,8 @@ class ProposalView(BaseModel):
         status: open, expired, decided, rejected or withdrawn.
         needed: Number of approvals required.
         departments: Number of currently active departments.
+        ends_consents_of: URLs of the issuers whose consents would end permanently if the proposal
+            were adopted now. Empty unless it is open.
     """
 
     proposal_id: Hex32
@@ -263,6 +265,7 @@ class ProposalView(BaseModel):
     rejections: int
     needed: int
     departments: int
+    ends_consents_of: list[str]
 
 
 class ProposalPage(BaseModel):
@@ -331,6 +334,7 @@ class Consortium(BaseModel):
         voters: The current voters.
         incoming: The second voter set during joint consensus, otherwise empty.
         target_voters: The voter set that was approved.
+        portal: The department at which data subjects sign in, if there is one.
         issuers: In the same format as in proposals.
         time_ms: The newest block's Unix time. A client that signs its own records dates them no
             earlier than this.
@@ -346,5 +350,6 @@ class Consortium(BaseModel):
     target_voters: list[Hex32]
     settings: dict[str, int]
     next_rules: NextRulesView | None
+    portal: str | None
     issuers: list[IssuerJson]
     time_ms: int

@@ -1,4 +1,4 @@
-"""The routes through which a portal collects and withdraws consents (`node.privacy.consents`)."""
+"""The routes through which a portal collects and withdraws consents (`node.consent.messages`)."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +11,7 @@ from contracts.consents import ConsentTerms
 from contracts.grants import Grant, get_grant
 from ledger.codec import encode
 from ledger.errors import Malformed
+from node.consent.messages import TERMS, ConsentEntry
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.handlers.my_data import authenticate_person
@@ -22,12 +23,12 @@ from node.handlers.schemas.consents import (
     ConsentTermsBody,
     ConsentTermsRequest,
     ConsentView,
+    IdTokenBody,
+    LossPeriod,
 )
 from node.handlers.schemas.sharing import Hex32
-from node.handlers.schemas.subject_requests import IdTokenBody, describe_gaps
 from node.http.authorization import DepartmentDep, Portal
 from node.http.routing import StrictRoute
-from node.privacy.consents import TERMS, ConsentEntry
 
 router = APIRouter(prefix="/my-data/consents", tags=["people"], route_class=StrictRoute)
 
@@ -44,7 +45,9 @@ async def create_consent_terms(
     """
     grant_id = bytes.fromhex(payload.grant_id)
     with _as_problems():
-        terms = department.consents.build_terms(grant_id, valid_until_ms=payload.valid_until_ms)
+        terms = department.consent.portal.build_terms(
+            grant_id, valid_until_ms=payload.valid_until_ms
+        )
     grant = get_grant(department.node.executed_view(), grant_id)
     assert grant is not None, "the terms are this grant's"
     return _describe_terms(department, terms, grant)
@@ -61,16 +64,17 @@ async def give_consent(department: DepartmentDep, _: Portal, payload: ConsentBod
     values |= {name: bytes.fromhex(values[name]) for name in _BINARY_TERMS}
     with _as_problems():
         terms = TERMS.decode(encode(ConsentTerms(**values)))  # validates the remaining limits
-        return _describe(department, await department.consents.give(terms, payload.id_token))
+        return _describe(department, await department.consent.portal.give(terms, payload.id_token))
 
 
 @router.post("/list")
 async def list_consents(department: DepartmentDep, _: Portal, payload: IdTokenBody) -> ConsentList:
     """List the consents that this portal has recorded for the signed-in person."""
     person = await authenticate_person(department, payload.id_token)
-    entries, gaps = await department.consents.list_for(person)
+    entries, gaps = await department.consent.portal.list_for(person)
     consents = [_describe(department, entry) for entry in entries]
-    return ConsentList(consents=consents, **describe_gaps(gaps))
+    lost = None if gaps.lost is None else LossPeriod(**gaps.lost._asdict())
+    return ConsentList(consents=consents, incomplete=gaps.is_recovering, lost=lost)
 
 
 @router.post("/{consent_id}/withdraw")
@@ -85,7 +89,7 @@ async def withdraw_consent(
     """
     person = await authenticate_person(department, payload.id_token)
     with _as_problems():
-        entry = await department.consents.withdraw(person, bytes.fromhex(consent_id))
+        entry = await department.consent.portal.withdraw(person, bytes.fromhex(consent_id))
     return _describe(department, entry)
 
 
@@ -111,7 +115,7 @@ def _describe_terms(
         consumer=grant.consumer,
         dataset=grant.request.dataset_name,
         terms=ConsentTermsBody(**values),
-        nonce=department.consents.compute_nonce(terms),
+        nonce=department.consent.portal.compute_nonce(terms),
     )
 
 
@@ -125,4 +129,5 @@ def _describe(department: DepartmentContext, entry: ConsentEntry) -> ConsentView
         valid_until_ms=entry.stored.valid_until_ms,
         withdrawn_ms=None if state.withdrawn is None else state.withdrawn.time_ms,
         withdrawal_record=state.withdrawal_record.hex() if state.withdrawal_record else None,
+        deregistered_ms=entry.deregistered_ms,
     )

@@ -27,13 +27,12 @@ from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, blocks_missing
 from node.handlers.schemas.sharing import RecordView
-from node.handlers.scope import iter_unconfirmed_notices, may_see_grant_id, may_see_record
+from node.handlers.scope import may_see_grant_id, may_see_record
 from node.handlers.serializers import record_view
 from node.http.authorization import DepartmentDep, ReaderOrApp
 from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.parameters import KindQuery
 from node.http.routing import StrictRoute
-from node.privacy.notices import ReceivedNotice
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
 
@@ -127,12 +126,7 @@ async def stream_events(
     """Stream certified records as Server-Sent Events, starting with the block after `after_height`.
 
     An event's ID is "height/index". To resume after a lost connection without gaps or duplicates,
-    send the last ID as `Last-Event-ID`. An application receives only the records of its own grants,
-    and the `subject-request.open` and `.decide` records of requests from or to its department.
-
-    Without `kind`, an application also receives an event of type `notice` for each unconfirmed
-    notice of its grants (`GET /v1/notices`), within ten seconds and again on each new connection.
-    It does not name the person, and repeats the stream's position as its ID.
+    send the last ID as `Last-Event-ID`. An application receives only the records of its own grants.
     """
     position = Position(after_height + 1, 0)
     if last_event_id is not None:
@@ -162,17 +156,7 @@ async def _stream(
     node = department.node
     clock = asyncio.get_running_loop().time
     last_sent_s = clock()
-    notice_count, announced = None, set[str]()
     while department.tokens.is_still_valid(token, node.clock.now_ms()):
-        if token.role == "app" and not kind and notice_count != department.notices.received_count:
-            notice_count = department.notices.received_count
-            notices = await anyio.to_thread.run_sync(
-                lambda: list(iter_unconfirmed_notices(department, token))
-            )
-            for notice in notices:
-                if notice.notice_id not in announced:
-                    yield _encode_notice(notice, position)
-            announced = {notice.notice_id for notice in notices}
         if position.height > node.events.certified_height:
             if not await _wait_for_block(node, position.height):
                 return
@@ -185,13 +169,6 @@ async def _stream(
         if clock() - last_sent_s >= HEARTBEAT_S:
             yield HEARTBEAT
             last_sent_s = clock()
-
-
-def _encode_notice(notice: ReceivedNotice, position: Position) -> str:
-    data = json.dumps(
-        {"kind": "notice", "notice_id": notice.notice_id, "grant_id": notice.grant_id}
-    )
-    return f"id: {position.height}/{position.index - 1}\nevent: notice\ndata: {data}\n\n"
 
 
 async def _wait_for_block(node: Node, height: int) -> bool:

@@ -26,9 +26,7 @@ from node.http.authorization import (
     DepartmentDep,
     GrantPath,
     ReaderOrApp,
-    ReaderOrPortal,
     RecordPath,
-    RequestPath,
     Verifier,
 )
 from node.http.openapi_bodies import BYTES_TYPE, produces
@@ -72,22 +70,6 @@ async def prove_grant(
     return await _proof_response(
         request, lambda: prove_from_state(department, lambda prover: prover.grant(grant))
     )
-
-
-@router.get("/subject-requests/{request_id}/proof", **produces(BYTES_TYPE))
-async def prove_subject_request(
-    department: DepartmentDep, request: Request, _: ReaderOrPortal, request_id: RequestPath
-) -> Response:
-    """Get the proof file of a request's deadline and status as of the latest block.
-
-    It shows that a request is overdue or was decided late, and names no person.
-    """
-
-    def build(prover: Prover) -> bytes:
-        return prover.subject_request(bytes.fromhex(request_id))
-
-    await wait_until_certified(department.node)
-    return await _proof_response(request, lambda: prove_from_state(department, build))
 
 
 @router.get("/ledger/voters", **produces(BYTES_TYPE))

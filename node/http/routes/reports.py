@@ -116,7 +116,9 @@ async def report_exchanges(
     Reports with an `id` are idempotent. If a request is interrupted, send it again: immediately to
     this node, or after two minutes to another node of the department.
     """
-    return await _ingest(department, department.bulk_receipts, request, _parse_report, token)
+    return await _ingest(
+        department, department.bulk_imports.receipts, request, _parse_report, token
+    )
 
 
 @router.post("/acknowledgements", openapi_extra=consumes(JSON, NDJSON, BYTES_TYPE))
@@ -127,7 +129,7 @@ async def acknowledge_reports(
 
     An entry has `grant_id`, and either the gateway's `id` or the `exchange_id`.
     """
-    importer = department.bulk_acknowledgements
+    importer = department.bulk_imports.acknowledgements
     return await _ingest(department, importer, request, _parse_delivery, token)
 
 

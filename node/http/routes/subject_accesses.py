@@ -14,7 +14,7 @@ from node.handlers.scope import check_unscoped
 from node.handlers.subject_accesses import audit_subject_accesses
 from node.http.authorization import AuditorOrDpo, DepartmentDep
 from node.http.routing import StrictRoute
-from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
+from node.oidc.id_token import IDENTIFIER_LENGTH_MAX
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

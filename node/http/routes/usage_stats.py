@@ -1,4 +1,4 @@
-"""Routes for the node's usage statistics (`node.usage.updater`)."""
+"""Routes for the node's usage statistics (`node.statistics.updater`)."""
 
 from typing import Annotated
 
@@ -16,7 +16,7 @@ from node.handlers.schemas.sharing import Name
 from node.handlers.scope import check_unscoped
 from node.http.authorization import DepartmentDep, Reader
 from node.http.routing import StrictRoute
-from node.usage.updater import UsageStats
+from node.statistics.updater import UsageStats
 
 router = APIRouter(prefix="/usage", tags=["audit"], route_class=StrictRoute)
 

@@ -8,9 +8,9 @@ import time
 from datetime import UTC, datetime
 from functools import partial
 
-from demo.cluster import Department, build_command, run
 from support.aged_consortium import AgedConsortium
 from support.aged_history import DEPARTMENTS, PROVIDER, quarter_start_ms
+from support.cluster import Department, build_command, run
 from support.proposals import admit_department, init_new_department
 
 from bench.ageing.manual_jobs import TIMEOUT_S

@@ -16,9 +16,9 @@ from functools import partial, partialmethod
 from typing import Any
 
 from contracts.calendars import DAY_MS
-from node.privacy.retention import RetentionEnforcer
-from node.privacy.unindexed_accesses import AccessTableUpdater
-from node.privacy.usage_index import UsageIndexer
+from node.retention.enforcer import RetentionEnforcer
+from node.usage_index.indexer import UsageIndexer
+from node.usage_index.unindexed_accesses import AccessTableUpdater
 
 LAUNCHER = (sys.executable, "-m", "bench.ageing.manual_jobs")
 
@@ -42,7 +42,7 @@ async def _compare_indexes(indexer: UsageIndexer) -> None:
 
 async def _schedule_consents(enforcer: RetentionEnforcer) -> None:
     """Give each consent its due date, as a node does in the hour after it is given."""
-    await enforcer._sweeper.sweep_documents(enforcer._indexer.settled_ms())
+    await enforcer._sweeper.sweep_consents(enforcer._indexer.settled_ms())
 
 
 JOBS: dict[Any, dict[str, _Job]] = {

@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import count
 from typing import NamedTuple
 
-from demo.cluster import Department
 from faults.load import wait_for
 from support.aged_consortium import SOURCE_RESIDENTS, AgedConsortium
 from support.aged_history import format_resident
+from support.cluster import Department
 
 from bench.machine import process_cpu_s, usage
 

@@ -16,9 +16,9 @@ from audit.reports.metrics import TOTAL_NAMES
 from audit.reports.usage_stats import COUNTER_NAMES
 from contracts.calendars import DAY_MS, MINUTE_MS
 from node.credentials.identity import load_genesis
-from node.usage import database
-from node.usage.database import ANY, DAYS, HOURS, MINUTES, SPAN_MS
-from node.usage.updater import DATABASE_FILE
+from node.statistics import database
+from node.statistics.database import ANY, DAYS, HOURS, MINUTES, SPAN_MS
+from node.statistics.updater import DATABASE_FILE
 
 OFFICE_HOURS = range(9, 17)
 

@@ -17,7 +17,7 @@ from pathlib import Path
 import click
 import httpx2
 import msgspec
-from demo.cluster import free_ports
+from support.ports import free_ports
 
 from bench.driver import Run, drive
 from bench.http_client import Connection

@@ -13,8 +13,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import nats
-from demo.cluster import free_ports
 from nats.errors import Error
+from support.ports import free_ports
 
 from bench.driver import Run, drive
 from bench.machine import Usage, usage

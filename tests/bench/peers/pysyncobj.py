@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import click
-from demo.cluster import free_ports
+from support.ports import free_ports
 
 from bench.driver import Run
 from bench.machine import Usage, usage

@@ -11,10 +11,10 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from demo.cluster import Cluster
 from support import event_loop
 from support.aged_consortium import build_aged_consortium
 from support.aged_history import ADA, BEN, PROVIDER, Plan, open_history
+from support.cluster import Cluster
 from support.grants import request_grant
 from support.in_process_cluster import bootstrap_cluster
 
@@ -31,9 +31,9 @@ from node.exchange.batcher import Batcher, CertifiedItem
 from node.exchange.receipt_lookup import read_items
 from node.exchange.report_receipts import PreparedReceipt, resolve_report
 from node.handlers.context import DepartmentContext
-from node.privacy import unindexed_accesses
-from node.privacy.usage_index import UsageIndexer
 from node.server.wiring import run_node
+from node.usage_index import unindexed_accesses
+from node.usage_index.indexer import UsageIndexer
 
 pytestmark = pytest.mark.slow
 
@@ -50,11 +50,9 @@ def stop_background_work(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unindexed_accesses, "RECEIPTS_MAX", 3)
 
 
-async def find(
-    department: DepartmentContext, person: str, dataset: str | None = None
-) -> tuple[list[bytes], bool]:
+async def find(department: DepartmentContext, person: str) -> tuple[list[bytes], bool]:
     """Return the exchange ids of a person's accesses, and whether they are said to be all."""
-    found = await department.access_history.find([person], dataset)
+    found = await department.access_logs.history.find([person])
     receipts = (read_receipt(department.node.store.get, x.access_id) for x in found.accesses)
     return sorted(receipt.exchange_id for receipt in receipts), found.is_whole
 
@@ -75,7 +73,7 @@ def scan(nodes: Sequence[DepartmentContext], grants: Sequence[bytes], person: st
 
 
 async def check_cancellation(provider: DepartmentContext) -> None:
-    history, started, cancelled = provider.access_history, Event(), Event()
+    history, started, cancelled = provider.access_logs.history, Event(), Event()
 
     def block(*_: Any) -> None:
         started.set()
@@ -109,10 +107,9 @@ def test_search_covers_every_period_and_does_not_read_the_backlog(tmp_path: Path
                 patch.object(vault, "get", wraps=vault.get) as vault_get,
             ):
                 assert await find(provider, ADA) == (expected, True)
-            some = [each for each in grants if history.requests[each].dataset == "residents-1"]
-            assert await find(provider, BEN, "residents-1") == (scan([provider], some, BEN), True)
+            assert await find(provider, BEN) == (scan([provider], grants, BEN), True)
             for period in plan.periods[:-1]:
-                response = await provider.access_history.audit_subject(ADA, period)
+                response = await provider.access_logs.history.audit_subject(ADA, period)
                 [access] = response.unindexed
                 assert response.log and access.grant_id == history.deferred_grant.hex()
             await check_cancellation(provider)
@@ -191,16 +188,18 @@ def test_search_is_whole_only_if_every_receipt_was_opened(tmp_path: Path) -> Non
         vault.mkdir()
         async with run_node(configs[2]) as other:
             await catch_up(other)
-            while (await other.access_history.find([ADA])).unsearched:  # until it has reconnected
+            while (
+                await other.access_logs.history.find([ADA])
+            ).unsearched:  # until it has reconnected
                 await asyncio.sleep(0.1)
             assert await find(other, ADA) == (expected, True), "the first node has copies"
             await record(other, await prepare(other, grant_id, [ADA]))
 
         await catch_up(one)  # the second node is lost for good, with the only opening
-        found = await one.access_history.find([ADA])
+        found = await one.access_logs.history.find([ADA])
         assert (found.unsearched, found.unopened) == ({grant_id}, set())
-        with patch("node.privacy.index_builder.get_outage_wait_ms", return_value=0):
-            found = await one.access_history.find([ADA])
+        with patch("node.usage_index.builder.get_outage_wait_ms", return_value=0):
+            found = await one.access_logs.history.find([ADA])
         assert (found.unsearched, found.unopened) == (set(), {grant_id})
 
     async def main() -> None:

@@ -24,10 +24,10 @@ from support.usage_indexes import EVERY_SECOND, publish_index
 from audit.proofs.verify import check_proof
 from audit.usage_index import VerifiableAccessLog
 from contracts.catalogue import ACCESS_LOG_DATASET
-from contracts.exchanges import AccessLogScope
 from contracts.grants import Grant, GrantDecision, get_grant
 from contracts.membership import AddIssuer, RetireDepartment
 from contracts.state import View, consumer_grants_list
+from node.access_logs import portal_grants
 from node.admin.dev import YEAR_MS, _submit
 from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
@@ -35,8 +35,8 @@ from node.handlers import my_data
 from node.handlers.disconnects import cancel_on_disconnect
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogRequest, MissingView, ProviderView
-from node.privacy import lookup_rate_limiter, portal_grants
 from node.server.app import make_app
+from node.system import lookup_rate_limiter
 from node.system.threads import Abandoned
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
@@ -71,7 +71,7 @@ def test_access_log_shows_exchanges_and_subjects_own_lookups(tmp_path: Path) -> 
             ("exchange", 1),
         ]
         assert again.entries[0].purpose == "dpv:RightsFulfilment"
-        await pair.consumer.portals.reconcile()
+        await pair.consumer.access_logs.portal_grants.reconcile()
         held = consumer_grants_list("service-desk", "registry", ACCESS_LOG_DATASET)
         assert len(list(portal_grants.iter_grants(pair.consumer.node, held))) == 1
 
@@ -93,7 +93,7 @@ def test_reconcile_ignores_grants_requested_by_other_members(
         assert access is not None
         await _submit(pair.provider, "grant.request", access.request, None)
         monkeypatch.setattr(portal_grants, "get_grant", reading)
-        await pair.provider.portals.reconcile()
+        await pair.provider.access_logs.portal_grants.reconcile()
         assert read == [access.grant_id]
 
     run(tmp_path, scenario)
@@ -101,10 +101,9 @@ def test_reconcile_ignores_grants_requested_by_other_members(
 
 def test_portal_department_also_shows_accesses_to_its_own_data(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
-        portal = [{"department": "registry", "client_id": id_tokens.CLIENT_ID}]
-        await pass_proposal(pair, AddIssuer(id_tokens.issuer(portals=portal)))
+        await pass_proposal(pair, AddIssuer("registry", id_tokens.issuer()))
         for _ in ("publish and request", "approve"):
-            await pair.provider.portals.reconcile()
+            await pair.provider.access_logs.portal_grants.reconcile()
         await exchange_for_case(pair, ADA, case="A-17")
         await publish_index(pair)
         request = AccessLogRequest(id_token=id_tokens.token(ADA))
@@ -199,7 +198,7 @@ def test_unavailable_refusing_or_retired_provider_is_reported(
         revoked = GrantDecision(access.grant_id, "no time for people")
         await _submit(pair.provider, "grant.revoke", revoked, None)
         assert await missing() == "grant-revoked"
-        await pair.consumer.portals.reconcile()
+        await pair.consumer.access_logs.portal_grants.reconcile()
         assert await missing() == "grant-revoked", "no node asks again against a decision"
         await pass_proposal(pair, RetireDepartment("registry"))
         assert await missing() == "department-retired"
@@ -231,7 +230,7 @@ def test_provider_that_omits_grant_is_reported_and_its_entries_withheld(
         await exchange_for_case(pair, ADA, case="A-17")
         await exchange_for_case(pair, ADA, case="hushed up", by=await create_grant(pair))
         await publish_index(pair)
-        access_log = pair.provider.access_log
+        access_log = pair.provider.access_logs.service
         honest = access_log.build_access_log
 
         def lying(*asked: Any) -> VerifiableAccessLog:
@@ -254,7 +253,7 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
         period = (await publish_index(pair)).index.period
-        access_log = pair.provider.access_log
+        access_log = pair.provider.access_logs.service
         old = access_log.build_access_log((ADA,), period, asyncio.get_running_loop())
         monkeypatch.setattr(my_data, "INDEX_GRACE_MS", 0)
         await exchange_for_case(pair, ADA, case="hushed up")
@@ -361,7 +360,7 @@ def test_work_stops_when_the_client_disconnects(
         await publish_index(pair)
         monkeypatch.setattr("node.exchange.provider.query_adapter.ACCESS_LOG_TIMEOUT_S", 3_600)
         if side == "provider":
-            monkeypatch.setattr(pair.provider.access_log, "build_access_log", work)
+            monkeypatch.setattr(pair.provider.access_logs.service, "build_access_log", work)
         else:
             monkeypatch.setattr(VerifiableAccessLog, "check", work)
         request = Request({"type": "http"}, disconnect)
@@ -377,8 +376,8 @@ def test_work_stops_when_the_client_disconnects(
 
 def test_other_datasets_cannot_be_requested_as_a_cancellable_access_log(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
-        query, scope = {"where": {"id_number": ADA}}, AccessLogScope(1)
-        request = DataRequest(pair.grant_id, PURPOSE, "", query, None, "", access_log=scope)
+        query = {"where": {"id_number": ADA}}
+        request = DataRequest(pair.grant_id, PURPOSE, "", query, None, "", access_log_period=1)
         with pytest.raises(ExchangeRefused, match="not an access log"):
             await pair.consumer.consumer.exchange(request, timeout_s=10.0)
 
@@ -451,7 +450,7 @@ def test_data_tracker_api_returns_same_entries_and_logs_no_identifiers(
                 "trying out Concordat",
                 "Service Desk",
             )
-            looks = pair.consumer.access_log.portal_rate_limiter
+            looks = pair.consumer.access_logs.service.portal_rate_limiter
             with monkeypatch.context() as counted:
                 counted.setattr(looks, "acquire", lambda *_: pytest.fail("nobody has looked"))
                 other = await client.get("/v2/findUsage", params={"userCode": CLEO}, headers=signed)

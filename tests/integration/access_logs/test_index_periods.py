@@ -30,9 +30,10 @@ from contracts.periods import get_provider_periods
 from contracts.usage_index import IndexState, SubjectsRecount, get_latest_index
 from node.admin.dev import _submit
 from node.handlers.context import DepartmentContext
-from node.privacy import index_builder, usage_index
-from node.privacy.index_recounter import list_due_recounters
 from node.server.wiring import run_node
+from node.usage_index import builder
+from node.usage_index import indexer as usage_index
+from node.usage_index.recounter import list_due_recounters
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +46,7 @@ def poll_explicitly(monkeypatch: pytest.MonkeyPatch) -> None:
         pass
 
     monkeypatch.setattr(usage_index.UsageIndexer, "run", do_nothing)
-    monkeypatch.setattr(index_builder, "TIME_SLICE_S", 0)
+    monkeypatch.setattr(builder, "TIME_SLICE_S", 0)
     monkeypatch.setattr("audit.usage_index.RECEIPTS_MAX", 2)
 
 
@@ -149,7 +150,7 @@ def test_late_closing_root_is_recounted_from_scratch(
         indexer, sender = nodes.provider.usage_indexer, nodes.recounter.node.identity.node_id
         ids = b"".join(access.exchange_id for access in aged.history.accesses[ADA])
         response = [part async for part in indexer.serve_tags(sender, period.to_bytes(8) + ids)]
-        old, new = index_builder._TAGS_RESPONSE.decode(b"".join(response))
+        old, new = builder._TAGS_RESPONSE.decode(b"".join(response))
         assert old is None and new is not None, "a recounter gets no tags of other periods"
 
         get = nodes.provider.vault.get

@@ -27,8 +27,8 @@ from node.admin.doctor.running_node import check_running_node
 from node.handlers.context import DepartmentContext
 from node.health import lateness
 from node.http.metrics import render_metrics
-from node.privacy.retention import RetentionEnforcer
-from node.privacy.usage_index import UsageIndexer
+from node.retention.enforcer import RetentionEnforcer
+from node.usage_index.indexer import UsageIndexer
 
 pytestmark = pytest.mark.slow
 

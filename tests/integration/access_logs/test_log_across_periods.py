@@ -27,8 +27,8 @@ from contracts.retention import list_unconfirmed_custodians
 from ledger.genesis import Setting
 from node.admin import dev
 from node.handlers.problems import Problem
-from node.privacy import usage_index
-from node.privacy.lookup_rate_limiter import LookupRateLimiter
+from node.system.lookup_rate_limiter import LookupRateLimiter
+from node.usage_index import indexer
 
 PERIOD_MS, MARGIN_MS = 4_000, 1_000
 SETTINGS = (Setting("index-interval-ms", 1_000), Setting("retention-period-ms", PERIOD_MS))
@@ -170,7 +170,7 @@ def test_verified_log_equals_what_happened_in_every_period(
                 await tick(pair)
 
     set_retention(SHORT)
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 0.1)
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 0.1)
     monkeypatch.setattr(LookupRateLimiter, "acquire", lambda *_, **__: 0)
     options = {"prepare": add_second_source, "others": ("tax-office",), "timeout_s": 240}
     with capture_logs() as lines:

@@ -14,9 +14,9 @@ from typing import Any
 import httpx2
 import pytest
 from joserfc.jwk import ECKey
+from msgspec.structs import replace
 from starlette.requests import Request
 from support import id_tokens
-from support.console_client import confirm, is_confirmation
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO
 from support.subject_portal import TOKEN, enable_portal
@@ -28,12 +28,13 @@ from contracts.row_filters import RowCondition
 from ledger.genesis import Setting
 from node.console import subject_sessions
 from node.console.app import ANONYMOUS_THREADS_MAX, Console
+from node.console.field_labels import load_description
 from node.console.oidc import TokenResponse
-from node.console.views import my_data, my_data_sign_in
+from node.console.views import my_data, my_data_contacts, my_data_sign_in
 from node.exchange.consumer.client import DataRequest
 from node.handlers import my_data as handlers
 from node.http.routes import data_tracker
-from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
+from node.oidc.id_token import SIGN_IN_AGE_MS_MAX
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
@@ -192,15 +193,6 @@ def test_pages_list_every_field_and_report_searches_and_exports(
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-async def send_request(browser: httpx2.AsyncClient, url: str, **form: str) -> httpx2.Response:
-    """Submit the form for a request, confirm it if necessary, and follow the redirect."""
-    [token] = set(re.findall('name="csrf_token" value="([^"]+)"', (await browser.get(url)).text))
-    headers = {"Origin": "http://node"}
-    data = {"csrf_token": token} | form
-    page = await browser.post(url, data=data, headers=headers, follow_redirects=True)
-    return await confirm(browser, page) if is_confirmation(page) else page
-
-
 def test_periods_are_read_one_at_a_time_or_downloaded_together(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -221,9 +213,7 @@ def test_periods_are_read_one_at_a_time_or_downloaded_together(
             for link, case in zip(links, ("newer", "older"), strict=True):
                 details = (await browser.get(link)).text
                 assert case in details
-            [url] = re.findall(r'href="(/my-data/requests/new\?access=[^"]+)"', details)
-            sent = await send_request(browser, unescape(url), text="Why?")
-            assert 'data-status="open"' in sent.text
+            assert 'href="/my-data/contacts/registry/residents"' in details
             for unknown in ("1", "x"):
                 assert (await browser.get(f"/my-data?period={unknown}")).status_code == 404
 
@@ -250,33 +240,41 @@ def test_periods_are_read_one_at_a_time_or_downloaded_together(
     run(tmp_path, scenario, settings=(*EVERY_SECOND, Setting("retention-period-ms", 1_000)))
 
 
-def test_requests_about_an_unread_dataset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_contact_for_an_unread_dataset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
-        browsers = Browsers(pair, monkeypatch)
-        async with browsers.sign_in(ADA) as ada, browsers.sign_in("X-1") as other:
-            registers = (await ada.get("/my-data/requests/new")).text
-            [url] = re.findall(r'href="(/my-data/requests/new\?dataset=[^"]+)"', registers)
-            for form, said in (
-                ({"kind": "explanation"}, "Your request was not sent."),
-                ({"kind": "erasure", "csrf_token": "stale"}, "Your session has expired."),
-            ):
-                refused = await send_request(ada, url, text="I have a flat.", **form)
-                assert said in refused.text and "I have a flat." in refused.text
-            assert "no requests" in (await ada.get("/my-data/requests")).text
-            assert (await ada.get(f"{url}&return_to=https://evil.example/")).status_code == 422
-            assert (await ada.get(f"{url}-x")).status_code == 404
+        async with Browsers(pair, monkeypatch).sign_in(ADA) as ada:
+            registers = (await ada.get("/my-data/contacts")).text
+            [url] = re.findall('href="(/my-data/contacts/[^"]+)"', registers)
+            assert "is responsible for the register <b>Residents" in (await ada.get(url)).text
+            assert (await ada.get(f"{url}?return_to=https://evil.example/")).status_code == 422
+            for unknown in (f"{url}-x", f"{url}\xe9"):
+                assert (await ada.get(unknown)).status_code == 404
+            ada.cookies.clear()
+            assert (await ada.get(url)).status_code == 401
 
-            sent = await send_request(ada, url, kind="erasure", text="Cafe\u0301?")
-            assert "Caf\xe9?" in sent.text and 'data-status="open"' in sent.text
-            assert (await send_request(ada, url, kind="erasure", text="Caf\xe9?")).url == sent.url
-            assert (await ada.get("/my-data/requests")).text.count(sent.url.path) == 1
-            assert (await other.get(sent.url)).status_code == 404
-            service = pair.consumer.subject_requests
-            for status, said in (("overdue", "No reply."), ("abandoned", "has left")):
-                with monkeypatch.context() as patch:
-                    patch.setattr(service, "get_status", lambda _, s=status: s)
-                    assert said in (await ada.get(sent.url)).text
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_contact_page_shows_only_web_and_email_addresses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = "Suspects: 致信dpo@city.example, https://city.example/dpo. "
+    text += 'javascript:alert(1) <a href="data:,">x</a>'
+    monkeypatch.setattr(
+        my_data_contacts,
+        "load_description",
+        lambda *arguments: replace(load_description(*arguments), description=text),
+    )
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        async with Browsers(pair, monkeypatch).sign_in(ADA) as ada:
+            page = (await ada.get("/my-data/contacts/registry/residents")).text
+        [section] = re.findall('(?s)id="addresses".*?</section>', page)
+        assert "Suspects" not in page
+        links = re.findall('href="([^"]+)"', section)
+        assert links == ["mailto:dpo@city.example", "https://city.example/dpo"]
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 

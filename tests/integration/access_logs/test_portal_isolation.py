@@ -15,13 +15,13 @@ from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.grants import Grant, GrantApprove, get_grant
 from ledger.codec import encode
+from node.access_logs import portal_grants
+from node.access_logs.access_log import DETAILS_METHOD, DETAILS_RESPONSE, AccessDetailsRequest
 from node.admin.dev import _submit
 from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError, method_name_at
-from node.privacy import portal_grants
-from node.privacy.access_log import DETAILS_METHOD, DETAILS_RESPONSE, AccessDetailsRequest
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
@@ -125,7 +125,7 @@ def test_portal_grant_that_hides_lookups_is_not_auto_approved(tmp_path: Path) ->
         open_id = await _submit(pair.consumer, "grant.request", usual, None)
         hidden_id = await _submit(pair.consumer, "grant.request", hidden, None)
         async for _ in pair.provider.node.events.heights(-1, certified=True):
-            await pair.provider.portals.reconcile()
+            await pair.provider.access_logs.portal_grants.reconcile()
             view = pair.provider.node.view()
             known = [get_grant(view, each) for each in (hidden_id, open_id)]
             statuses = [each and each.status for each in known]

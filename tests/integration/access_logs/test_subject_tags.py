@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from demo.cluster import Cluster
 from support import event_loop
+from support.cluster import Cluster
 from support.grant_harness import Harness, Row
 from support.grant_harness import run as run_with_harness
 from support.grants import grant_seen_by, request_grant

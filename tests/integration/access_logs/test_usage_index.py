@@ -9,8 +9,8 @@ from threading import get_ident
 from typing import Any
 
 import pytest
-from demo.cluster import Cluster
 from support import event_loop
+from support.cluster import Cluster
 from support.grants import grant_seen_by, request_grant
 from support.in_process_cluster import bootstrap_cluster
 from support.node_pair import Pair, run
@@ -38,9 +38,9 @@ from contracts.subjects import subject_tag
 from node.config import load_config
 from node.exchange.vault import ProviderEntry
 from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError
-from node.privacy import index_builder, usage_index
-from node.privacy.usage_index import UsageIndexer
 from node.server.wiring import run_node
+from node.usage_index import builder, indexer
+from node.usage_index.indexer import UsageIndexer
 
 pytestmark = pytest.mark.slow
 
@@ -48,7 +48,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let each node poll only at startup. Tests trigger further polls explicitly."""
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)
 
 
 def omit_first_exchange(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -61,7 +61,7 @@ def omit_first_exchange(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
             kept = [each for each in batch.receipts if each.receipt != hidden]
             yield replace(batch, receipts=kept)
 
-    monkeypatch.setattr(index_builder, "iter_pending_batches", iter_batches)
+    monkeypatch.setattr(builder, "iter_pending_batches", iter_batches)
 
 
 def test_recount_confirms_correct_index(tmp_path: Path) -> None:
@@ -100,12 +100,12 @@ def test_shutdown_does_not_wait_for_throttled_indexer(
         loop, begun = asyncio.get_running_loop(), asyncio.Event()
 
         def noted(*found: Any) -> dict[bytes, bytes]:
-            monkeypatch.setattr(index_builder, "THROTTLE_STEP_S", 0)
-            monkeypatch.setattr(index_builder, "THROTTLE_FACTOR", 1_000_000_000)
+            monkeypatch.setattr(builder, "THROTTLE_STEP_S", 0)
+            monkeypatch.setattr(builder, "THROTTLE_FACTOR", 1_000_000_000)
             loop.call_soon_threadsafe(begun.set)
             return index_batch(*found)
 
-        monkeypatch.setattr(index_builder, "index_batch", noted)
+        monkeypatch.setattr(builder, "index_batch", noted)
         publishing = asyncio.create_task(publish_index(pair))
         await begun.wait()
         publishing.cancel()
@@ -170,7 +170,7 @@ def test_endless_provider_response_is_cut_off_by_recount_budget(
         async for part in (honest if asked_for.is_set() else endless)(self, sender, body):
             yield part
 
-    monkeypatch.setattr(index_builder, "RPC_BUDGET_S", 0.2)
+    monkeypatch.setattr(builder, "RPC_BUDGET_S", 0.2)
     monkeypatch.setattr(UsageIndexer, "serve_tags", served)
 
     async def scenario(pair: Pair) -> None:
@@ -199,8 +199,8 @@ def test_node_stops_during_endless_provider_response(
             yield b"\x91"
             await asyncio.sleep(0.01)
 
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 0.1)
-    monkeypatch.setattr(index_builder, "RPC_BUDGET_S", 3_600.0)
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 0.1)
+    monkeypatch.setattr(builder, "RPC_BUDGET_S", 3_600.0)
     monkeypatch.setattr(UsageIndexer, "serve_tags", endless)
 
     async def scenario(pair: Pair) -> None:

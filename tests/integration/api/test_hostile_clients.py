@@ -13,8 +13,8 @@ from pathlib import Path
 import httpx2
 import pytest
 from cryptography import x509
-from demo.cluster import Cluster, Department
 from faults.load import offer, wait_for
+from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_device, needs_tool
 

@@ -11,8 +11,8 @@ from typing import Any
 import httpx2
 import msgspec
 import pytest
-from demo.cluster import Cluster, Department, build_command, run
 from faults.load import has_converged, offer, verify, wait_for
+from support.cluster import Cluster, Department, build_command, run
 from support.in_process_cluster import bootstrap_cluster
 from support.mirrors import create_mirror
 
@@ -322,49 +322,6 @@ def test_presigned_records_are_accepted_once_and_invalid_ones_rejected(cluster: 
     assert_problem(send(node, b"\x00" * 5_000_000), "body-too-large")
     assert_problem(send(node, RecordFactory(cluster, "housing").record()), "wrong-role")
     assert call_api(node, "GET", "/readyz", role=None).status_code == 200
-
-
-def send_batch(node: Department, raws: list[bytes]) -> httpx2.Response:
-    headers = {"Content-Type": "application/msgpack"}
-    content = msgspec.msgpack.encode(raws)
-    return call_api(node, "POST", "/v1/records/batch", content=content, headers=headers)
-
-
-def test_batch_records_are_validated_independently(cluster: Cluster) -> None:
-    node = cluster["health"]
-    maker = RecordFactory(cluster, "health")
-    good = [maker.record(name=f"together-{number}") for number in range(40)]
-    raws = [*good[:20], maker.record(spoil=True), *good[20:], good[0]]
-    answer = send_batch(node, raws).json()
-    outcomes = answer["outcomes"]
-    assert answer["accepted"] == 41 and answer["certified"]
-    assert outcomes[20]["code"] == "bad-signature"
-    placed = [outcome["leaf_index"] for outcome in outcomes if "leaf_index" in outcome]
-    assert len(set(placed)) == 40 and outcomes[41] == outcomes[0]
-    for raw, outcome in zip(good, [*outcomes[:20], *outcomes[21:]], strict=False):
-        shown = call_api(node, "GET", f"/v1/records/{outcome['record_id']}").json()
-        assert base64.b64decode(shown["raw"]) == raw and shown["height"] == outcome["height"]
-
-
-def test_malformed_batch_writes_nothing(cluster: Cluster) -> None:
-    node = cluster["health"]
-    maker = RecordFactory(cluster, "health")
-    good = maker.record(name="left-out")
-    revocation = maker.record(kind="grant.revoke", attached=None)
-    assert (
-        assert_problem(send_batch(node, [good, b"\x00"]), "refused")["code"] == "malformed-record"
-    )
-    assert_problem(
-        send_batch(node, [good, RecordFactory(cluster, "housing").record()]), "wrong-role"
-    )
-    assert_problem(send_batch(node, [good, revocation]), "invalid-request")
-    assert_problem(send_batch(node, []), "invalid-request")
-    assert_problem(send_batch(node, [good] * 1_001), "invalid-request")
-    assert_problem(call_api(node, "POST", "/v1/records/batch", content=b"\xc1"), "invalid-request")
-    assert_problem(
-        call_api(node, "POST", "/v1/records/batch", role="auditor", content=b"\x90"), "wrong-role"
-    )
-    assert send(node, good).status_code == 201
 
 
 def test_pagination_returns_each_item_once_during_concurrent_writes(cluster: Cluster) -> None:

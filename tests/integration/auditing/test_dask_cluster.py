@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 import yaml
 from click.testing import CliRunner
-from demo.cluster import free_ports
 from support.exchange_ledger import ExchangeLedger
 from support.mirrors import mirror_branch
+from support.ports import free_ports
 from support.private_ca import issue_certificates
 from support.requirements import needs_package
 from support.runbook_commands import code_blocks, page_section

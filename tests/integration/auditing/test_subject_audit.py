@@ -23,7 +23,7 @@ from node.exchange.consumer.client import DataRequest
 from node.exchange.vault import ProviderEntry
 from node.handlers import access_logging
 from node.handlers.problems import Problem
-from node.privacy import usage_index
+from node.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ async def prepare_accesses(pair: Pair) -> list[str]:
     await exchange_for_case(pair, ADA, case="deferred", by=deferred)
     hers = [receipt.exchange_id.hex() for receipt in pair.receipts()]
     await exchange_for_case(pair, BEN, case="another person")
-    early = await pair.provider.access_history.audit_subject(ADA)
+    early = await pair.provider.access_logs.history.audit_subject(ADA)
     assert len(early.unindexed) == 2 and early.is_unindexed_whole
     await publish_index(pair)
     await wait_for_recount(pair)
@@ -82,7 +82,7 @@ async def check_route(pair: Pair, url: str, auditor: str, hers: list[str]) -> No
 def test_auditor_lists_accesses_to_one_person_and_learns_of_nobody_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)
     mirror = tmp_path / "mirror"
 
     async def audit(auditor: str, *providers: str) -> tuple[int, Any]:

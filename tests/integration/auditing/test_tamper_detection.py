@@ -5,7 +5,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.leveldb_ledger import build_populated_store
 
 from audit.sources.directory import DirectorySource
@@ -16,17 +16,17 @@ POSITIONS = 200
 
 
 @pytest.fixture(scope="module")
-def ledger(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Consortium]:
+def ledger(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, InMemoryConsortium]:
     folder = tmp_path_factory.mktemp("ledger") / "data"
     return folder, build_populated_store(folder)
 
 
-def verify(folder: Path, consortium: Consortium) -> Report:
+def verify(folder: Path, consortium: InMemoryConsortium) -> Report:
     with DirectorySource(folder) as source:
         return Verifier(consortium.genesis_file, source).run()
 
 
-def test_unmodified_store_verifies(ledger: tuple[Path, Consortium]) -> None:
+def test_unmodified_store_verifies(ledger: tuple[Path, InMemoryConsortium]) -> None:
     folder, consortium = ledger
     before = {path.name: path.read_bytes() for path in folder.iterdir()}
     report = verify(folder, consortium)
@@ -79,7 +79,7 @@ def positions(folder: Path) -> list[tuple[str, int]]:
 
 @pytest.mark.slow
 def test_every_changed_byte_is_detected_and_located(
-    ledger: tuple[Path, Consortium], tmp_path: Path
+    ledger: tuple[Path, InMemoryConsortium], tmp_path: Path
 ) -> None:
     folder, consortium = ledger
     dice = Random(7)
@@ -97,7 +97,7 @@ def test_every_changed_byte_is_detected_and_located(
         shutil.rmtree(copy)
 
 
-def finding_locations(folder: Path, consortium: Consortium) -> list[str]:
+def finding_locations(folder: Path, consortium: InMemoryConsortium) -> list[str]:
     """Return the locations of the auditor's findings. A store that cannot be opened is one."""
     try:
         return [finding.location for finding in verify(folder, consortium).findings]
@@ -106,7 +106,7 @@ def finding_locations(folder: Path, consortium: Consortium) -> list[str]:
 
 
 def test_unverified_files_are_listed_with_reason(
-    ledger: tuple[Path, Consortium],
+    ledger: tuple[Path, InMemoryConsortium],
 ) -> None:
     folder, consortium = ledger
     listed = unverified_files(folder)

@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 import httpx2
+from support import id_tokens
 
 PORTAL, APP = "https://portal.example", "https://apps.example"
 
@@ -12,6 +13,7 @@ PORTAL, APP = "https://portal.example", "https://apps.example"
 def configure_portal(folder: Path) -> None:
     with (folder / "service-desk" / "node.toml").open("a", encoding="utf-8") as file:
         file.write(f'\n[console]\npublic_url = "{PORTAL}"\nreturn_origins = "{APP}"\n')
+        file.write(f'my_data_issuer = "{id_tokens.URL}"\n')
 
 
 def find(pattern: str, page: httpx2.Response) -> str:

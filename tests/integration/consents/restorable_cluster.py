@@ -7,22 +7,22 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
-from demo.cluster import Cluster
 from support import event_loop, id_tokens
+from support.cluster import Cluster
 from support.consents import BY_CONSENT, TOKEN
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.node_pair import Pair, create_grant, pass_proposal
 
 from contracts.grants import get_grant
-from contracts.membership import AddIssuer
+from contracts.membership import Action, AddIssuer
 from integration.consents.portal_browser import configure_portal
 from node.admin.backup import create_backup, restore_vault
 from node.admin.dev import _set_up_sample_grant
 from node.config import load_config
+from node.consent.lookup import ConsentLookup
 from node.handlers.context import DepartmentContext
-from node.handlers.schemas.subject_requests import IdTokenBody
+from node.handlers.schemas.consents import IdTokenBody
 from node.http.routes.consents import list_consents
-from node.privacy.consent_lookup import ConsentLookup
 from node.server.wiring import run_node
 
 DESK, REGISTRY, SIBLING, VOTER = "service-desk", "registry", "registry-2", "health"
@@ -53,9 +53,8 @@ class RestorableCluster:
         await self._stacks.pop(name).aclose()
 
     async def back_up(self, name: str) -> None:
-        """Back up a running node, including its current position in the ledger's lists."""
-        for sync in self[name].document_syncs:
-            await sync.poll()
+        """Back up a running node, including its current position in the list of consents."""
+        await self[name].consent.sync.poll()
         paths = self._folder / name / "node.toml", self._folder / f"{name}.backup"
         await asyncio.to_thread(create_backup, *paths)
 
@@ -72,6 +71,12 @@ class RestorableCluster:
                     restore_vault(file, get_recovery_key(name), config)
         await asyncio.gather(*map(self.start, names))
 
+    async def pass_proposal(self, action: Action) -> None:
+        """Decide an action without the provider, and wait until the running nodes know it."""
+        await pass_proposal(Pair(self[DESK], self[VOTER], b""), action)
+        for department in self.running.values():
+            await department.node.certified_barrier(timeout_s=10)
+
     async def list_consents(self, number: str) -> Any:
         return await list_consents(self[DESK], TOKEN, IdTokenBody(id_token=id_tokens.token(number)))
 
@@ -82,10 +87,11 @@ class RestorableCluster:
         """Return True if a node of the provider finds an active consent of the person."""
         provider = self[at]
         await provider.node.certified_barrier(timeout_s=10)
+        await provider.vault.ready()
         grant = get_grant(provider.node.view(), self.grant_id)
         assert grant is not None
         lookup = ConsentLookup(
-            node=provider.node, store=provider.consent_store, sync=provider.consent_sync
+            node=provider.node, store=provider.consent.store, sync=provider.consent.sync
         )
         return await lookup.find_active(grant, [number]) is not None
 
@@ -96,16 +102,12 @@ def run(
     *,
     has_sibling: bool = False,
 ) -> None:
-    """Run a scenario with a grant that relies on consent. The registry has a portal too."""
+    """Run a scenario with a grant that relies on consent."""
     second_nodes = {SIBLING: REGISTRY} if has_sibling else {}
     names = (VOTER, REGISTRY, DESK, *second_nodes)
     layout = Cluster(folder, {name: name for name in names})
     bootstrap_cluster(layout, voters={VOTER}, second_nodes=second_nodes)
     configure_portal(folder)
-    portals = [
-        {"department": DESK, "client_id": id_tokens.CLIENT_ID},
-        {"department": REGISTRY, "client_id": REGISTRY},
-    ]
 
     async def main() -> None:
         cluster = RestorableCluster(folder)
@@ -115,7 +117,7 @@ def run(
                 parties = [cluster[REGISTRY], cluster[DESK]]
                 sample_id = bytes.fromhex(await _set_up_sample_grant(parties))
                 pair = Pair(parties[0], parties[1], sample_id, cluster[VOTER])
-                await pass_proposal(pair, AddIssuer(id_tokens.issuer(portals=portals)))
+                await pass_proposal(pair, AddIssuer(DESK, id_tokens.issuer()))
                 cluster.grant_id = await create_grant(pair, **BY_CONSENT)
                 await scenario(cluster)
         finally:

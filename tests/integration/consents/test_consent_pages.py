@@ -25,11 +25,11 @@ from integration.consents.portal_browser import (
     next_url,
     open_my_data,
 )
+from node.consent import portal as consent_portal
+from node.consent.lookup import ConsentLookup
+from node.consent.sync import ConsentGaps, ConsentSync
 from node.console.app import Console
 from node.exchange.errors import ExchangeRefused
-from node.privacy import consent_portal
-from node.privacy.consent_lookup import ConsentLookup
-from node.privacy.document_sync import DocumentGaps, DocumentSync
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling", "fake_issuer")]
 
@@ -106,8 +106,8 @@ def test_application_is_told_of_a_refusal_only_if_no_consent_can_be_in_force(
     async def time_out(*_: Any, **__: Any) -> None:
         raise ExchangeRefused("unknown-outcome", "not certified yet")
 
-    async def find_gaps(_: Any) -> DocumentGaps:
-        return DocumentGaps(is_recovering=True, lost=None)
+    async def find_gaps(_: Any) -> ConsentGaps:
+        return ConsentGaps(is_recovering=True, lost=None)
 
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
@@ -117,10 +117,7 @@ def test_application_is_told_of_a_refusal_only_if_no_consent_can_be_in_force(
         pages = httpx2.ASGITransport(Console(pair.consumer))
         async with httpx2.AsyncClient(transport=pages, base_url=PORTAL) as browser:
             with monkeypatch.context() as patch:
-                patch.setattr(consent_portal, "get_portal_departments", lambda _: {"registry"})
-                assert_unknown(await decide(browser, url, "decline"), "at another portal")
-            with monkeypatch.context() as patch:
-                patch.setattr(DocumentSync, "find_gaps", find_gaps)
+                patch.setattr(ConsentSync, "find_gaps", find_gaps)
                 assert_unknown(await decide(browser, url, "decline"), "still in force")
 
             await decide(browser, url, "agree")

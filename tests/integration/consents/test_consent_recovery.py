@@ -1,4 +1,4 @@
-"""A restored portal or provider recovers consents and requests, or says that it cannot."""
+"""A restored portal or provider recovers consents, or says that it cannot."""
 
 import asyncio
 import time
@@ -9,13 +9,12 @@ import httpx2
 import pytest
 from msgspec.structs import replace
 from support import id_tokens
-from support.consents import TOKEN, give, withdraw
+from support.consents import give, withdraw
 from support.residents import ADA, BEN, CLEO
-from support.subject_requests import Caller, submit
 
 from contracts.consents import get_consent
 from contracts.grants import GrantAmend, GrantApprove, get_grant
-from contracts.subject_requests import RequestDraft
+from contracts.membership import AddIssuer
 from integration.consents.portal_browser import PORTAL, open_my_data
 from integration.consents.restorable_cluster import (
     DESK,
@@ -27,31 +26,24 @@ from integration.consents.restorable_cluster import (
 )
 from ledger.codec import encode
 from node.admin.dev import _submit
+from node.consent import recovery, sync
+from node.consent.recovery import ConsentRecovery
 from node.console.app import Console
 from node.handlers.problems import Problem
-from node.handlers.schemas.subject_requests import IdTokenBody
-from node.handlers.subject_requests import submit_for_person
-from node.health.missing_documents import check_missing_documents
-from node.http.routes.subject_requests import list_own_requests
+from node.health.missing_consents import check_missing_consents
+from node.oidc import issuer_keys
+from node.oidc.issuer_client import IssuerUnavailable
 from node.peers.rpc import RpcError
-from node.privacy import document_sync, issuer_keys
-from node.privacy.consent_recovery import ConsentRecovery
-from node.privacy.department_rpc import call_department
-from node.privacy.issuer_client import IssuerUnavailable
+from node.runtime.department_rpc import call_department
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling", "fake_issuer")]
 
 
-async def read_page(cluster: RestorableCluster, number: str, path: str = "/my-data") -> str:
+async def read_page(cluster: RestorableCluster, number: str) -> str:
     transport = httpx2.ASGITransport(Console(cluster[DESK]))
     async with httpx2.AsyncClient(transport=transport, base_url=PORTAL) as browser:
         await open_my_data(browser, number)
-        return (await browser.get(path)).text
-
-
-async def list_requests(cluster: RestorableCluster) -> Any:
-    body = IdTokenBody(id_token=id_tokens.token(ADA))
-    return await list_own_requests(cluster[DESK], TOKEN, body)
+        return (await browser.get("/my-data")).text
 
 
 async def get_withdrawal_reason(cluster: RestorableCluster, consent_id: bytes) -> str | None:
@@ -63,32 +55,24 @@ async def get_withdrawal_reason(cluster: RestorableCluster, consent_id: bytes) -
 
 def test_restored_portal_waits_for_the_provider_and_then_has_everything(tmp_path: Path) -> None:
     async def scenario(cluster: RestorableCluster) -> None:
-        request_id = (await submit(Caller(cluster[DESK], "portal")))["request_id"]
         await cluster.back_up(DESK)
         consent_id = await give(cluster[DESK], cluster.grant_id, ADA)
-        path = f"/v1/subject-requests/{request_id}/decision"
-        await Caller(cluster[REGISTRY], "dpo")(path, outcome="rejected", reply="It is right.")
-        await submit_for_person(
-            cluster[DESK], id_tokens.token(ADA), RequestDraft("access", REGISTRY, "A copy, please.")
-        )
         await cluster.stop(REGISTRY)
         await cluster.restore(DESK)
 
         assert (await cluster.list_consents(ADA)).incomplete
-        assert (await list_requests(cluster)).incomplete
         assert "This list may be incomplete" in await read_page(cluster, ADA)
         with pytest.raises(Problem, match="has not recovered this consent"):
             await withdraw(cluster[DESK], consent_id, ADA)
         assert await get_withdrawal_reason(cluster, consent_id) is None
-        consents, requests = check_missing_documents(cluster[DESK].document_syncs)
-        assert "lacks 1 of its consents" in consents.text and "lacks 2 of" in requests.text
+        [consents] = check_missing_consents([cluster[DESK].consent.sync])
+        assert "lacks 1 of its consents" in consents.text
 
         await cluster.start(REGISTRY)
         assert await cluster.list_statuses(ADA) == ["active"]
-        listed = await list_requests(cluster)
-        assert [each.reply for each in listed.items] == [None, "It is right."]
+        listed = await cluster.list_consents(ADA)
         assert not listed.incomplete and listed.lost is None
-        assert not list(check_missing_documents(cluster[DESK].document_syncs))
+        assert not list(check_missing_consents([cluster[DESK].consent.sync]))
         await withdraw(cluster[DESK], consent_id, ADA)
         assert not await cluster.would_release(ADA)
 
@@ -102,7 +86,6 @@ def test_what_both_parties_lost_is_withdrawn_and_stated(tmp_path: Path) -> None:
         await asyncio.gather(cluster.back_up(DESK), cluster.back_up(REGISTRY))
         lost_id = await give(cluster[DESK], cluster.grant_id, ADA)
         given_ms = (await cluster.list_consents(ADA)).consents[0].given_ms
-        request_id = (await submit(Caller(cluster[DESK], "portal")))["request_id"]
         await cluster.restore(DESK, REGISTRY)
 
         while (listed := await cluster.list_consents(ADA)).incomplete:
@@ -114,10 +97,6 @@ def test_what_both_parties_lost_is_withdrawn_and_stated(tmp_path: Path) -> None:
         with pytest.raises(Problem, match="was lost"):
             await withdraw(cluster[DESK], lost_id, ADA)
         assert "have been withdrawn" in await read_page(cluster, ADA)
-        page = await read_page(cluster, ADA, "/my-data/requests")
-        assert "please send it again" in page and "no requests" not in page
-        officer = Caller(cluster[REGISTRY], "dpo")
-        assert (await officer(f"/v1/subject-requests/{request_id}"))["is_lost"]
 
     run(tmp_path, scenario)
 
@@ -125,9 +104,10 @@ def test_what_both_parties_lost_is_withdrawn_and_stated(tmp_path: Path) -> None:
 @pytest.mark.extended
 def test_provider_that_is_its_own_portal_has_no_second_copy(tmp_path: Path) -> None:
     async def scenario(cluster: RestorableCluster) -> None:
-        consent_id = await give(cluster[REGISTRY], cluster.grant_id, ADA, aud=REGISTRY)
+        await cluster.pass_proposal(AddIssuer(REGISTRY, id_tokens.issuer()))
+        consent_id = await give(cluster[REGISTRY], cluster.grant_id, ADA)
         await cluster.restore(REGISTRY)
-        gaps = await cluster[REGISTRY].consent_sync.find_gaps()
+        gaps = await cluster[REGISTRY].consent.sync.find_gaps()
         assert gaps.lost is not None and not gaps.is_recovering
         assert await get_withdrawal_reason(cluster, consent_id) == "lost"
 
@@ -150,11 +130,11 @@ def test_consent_under_a_rotated_key_needs_renewal(
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(issuer_keys, "fetch_keys", refuse)
             await cluster.restore(restored)
-            await cluster[restored].consent_sync.poll()
-            assert len(cluster[restored].consent_sync.list_missing()) == 3
+            await cluster[restored].consent.sync.poll()
+            assert len(cluster[restored].consent.sync.list_missing()) == 3
             assert await get_withdrawal_reason(cluster, ids[CLEO]) is None
 
-        await cluster[restored].consent_sync.poll()
+        await cluster[restored].consent.sync.poll()
         assert await cluster.would_release(CLEO) and not await cluster.would_release(ADA)
         assert await cluster.list_statuses(ADA) == ["needs-renewal"]
         page = await read_page(cluster, ADA)
@@ -174,12 +154,12 @@ def test_other_party_cannot_substitute_the_person(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restored: str, liar: str
 ) -> None:
     async def scenario(cluster: RestorableCluster) -> None:
-        store, later_s = cluster[liar].consent_store, int(time.time()) + 3_600
+        store, later_s = cluster[liar].consent.store, int(time.time()) + 3_600
         forged = {}
         for number in ("relabelled", "ordinary-sign-in", "later-sign-in"):
             stored = store.get(await give(cluster[DESK], cluster.grant_id, number))
             assert stored is not None
-            nonce = cluster[DESK].consents.compute_nonce(stored.signed.terms)
+            nonce = cluster[DESK].consent.portal.compute_nonce(stored.signed.terms)
             times: Any = {"iat": later_s, "auth_time": later_s, "exp": later_s + 300}
             tokens = {
                 "relabelled": stored.signed.id_token,
@@ -190,33 +170,15 @@ def test_other_party_cannot_substitute_the_person(
             forged[signed.terms.consent_id] = replace(stored, signed=signed, identifiers=(BEN,))
         monkeypatch.setattr(store, "get", forged.get)
         await cluster.restore(restored)
-        await cluster[restored].consent_sync.poll()
+        await cluster[restored].consent.sync.poll()
 
         reasons = [await get_withdrawal_reason(cluster, each) for each in forged]
         assert reasons == [None, "unverifiable", "unverifiable"]
         assert await cluster.would_release("relabelled") and not await cluster.would_release(BEN)
         assert "active" not in await cluster.list_statuses(BEN)
-        body = encode(document_sync.FetchRequest(1, tuple(forged)))
+        body = encode(sync.FetchRequest(1, tuple(forged)))
         responses = await call_department(cluster[VOTER].node, liar, "consent-fetch", body)
         assert responses == [encode(())], "a third department gets no copy"
-
-    run(tmp_path, scenario)
-
-
-def test_consent_does_not_count_while_a_later_one_from_another_portal_is_missing(
-    tmp_path: Path,
-) -> None:
-    async def scenario(cluster: RestorableCluster) -> None:
-        for number in (ADA, BEN):
-            await give(cluster[REGISTRY], cluster.grant_id, number, aud=REGISTRY)
-        await cluster.back_up(REGISTRY)
-        await withdraw(cluster[DESK], await give(cluster[DESK], cluster.grant_id, ADA), ADA)
-        await cluster.stop(DESK)
-        await cluster.restore(REGISTRY)
-        with pytest.raises(RpcError, match="still recovering"):
-            await cluster.would_release(ADA)
-        await cluster.start(DESK)
-        assert not await cluster.would_release(ADA) and await cluster.would_release(BEN)
 
     run(tmp_path, scenario)
 
@@ -228,7 +190,7 @@ def test_provider_does_not_deny_a_consent_that_it_has_yet_to_fetch(tmp_path: Pat
         await give(cluster[DESK], cluster.grant_id, ADA)
         await cluster.stop(DESK)
         await cluster.restore(REGISTRY)
-        assert list(check_missing_documents(cluster[REGISTRY].document_syncs))
+        assert list(check_missing_consents([cluster[REGISTRY].consent.sync]))
         with pytest.raises(RpcError, match="still recovering"):
             await cluster.would_release(ADA)
         assert await cluster.would_release(BEN)
@@ -242,8 +204,8 @@ def test_empty_vault_is_filled_in_pages_and_a_restart_reads_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node's sibling is down, and the grant has been amended since the consents."""
-    monkeypatch.setattr(document_sync, "PAGE_ITEMS", 3)
-    monkeypatch.setattr(document_sync, "BATCH_ITEMS", 2)
+    monkeypatch.setattr(sync, "PAGE_ITEMS", 3)
+    monkeypatch.setattr(sync, "BATCH_ITEMS", 2)
     numbers = [f"SYN-{number}" for number in range(5)]
 
     async def scenario(cluster: RestorableCluster) -> None:
@@ -256,13 +218,13 @@ def test_empty_vault_is_filled_in_pages_and_a_restart_reads_nothing(
         await _submit(cluster[REGISTRY], "grant.approve", GrantApprove(grant_id, 2), None)
         await cluster.stop(REGISTRY)
         await cluster.restore(SIBLING)
-        while await cluster[SIBLING].consent_sync.poll() != document_sync.SYNC_INTERVAL_S:
+        while await cluster[SIBLING].consent.sync.poll() != sync.SYNC_INTERVAL_S:
             await asyncio.sleep(0.05)
 
         await cluster.stop(DESK)
         await cluster.stop(SIBLING)
         checked: list[Any] = []
-        monkeypatch.setattr(ConsentRecovery, "get_completeness", checked.append)
+        monkeypatch.setattr(ConsentRecovery, "is_missing", checked.append)
         await cluster.start(SIBLING)
         for number in numbers:
             assert await cluster.would_release(number, at=SIBLING)
@@ -278,11 +240,11 @@ def test_consent_past_its_retention_is_not_fetched_back(
         ended_id = await give(cluster[DESK], cluster.grant_id, ADA)
         await withdraw(cluster[DESK], ended_id, ADA)
         active_id = await give(cluster[DESK], cluster.grant_id, BEN)
-        monkeypatch.setattr(document_sync, "get_document_retention_ms", lambda _: 0)
+        monkeypatch.setattr(recovery, "get_consent_retention_ms", lambda _: 0)
         for name in (REGISTRY, DESK):
             await cluster.restore(name)
-            assert await cluster[name].consent_sync.find_gaps() == (False, None)
-            store = cluster[name].consent_store
+            assert await cluster[name].consent.sync.find_gaps() == (False, None)
+            store = cluster[name].consent.store
             assert store.get(ended_id) is None and store.get(active_id) is not None
 
     run(tmp_path, scenario)

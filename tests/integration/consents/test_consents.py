@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from demo.cluster import Cluster
 from support import event_loop, id_tokens, services
+from support.cluster import Cluster
 from support.consents import BY_CONSENT, TOKEN, give, withdraw
 from support.in_process_cluster import bootstrap_cluster
 from support.node_pair import PURPOSE, Pair, create_grant, pass_proposal, run
@@ -18,11 +18,14 @@ from support.residents import ADA, BEN, CLEO
 
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.grants import GrantAmend, GrantApprove, get_grant
-from contracts.membership import AddIssuer
+from contracts.membership import AddIssuer, RemoveIssuer
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.config import load_config
+from node.consent.lookup import ConsentLookup
+from node.consent.messages import CONSENT_STORE_METHOD, SignedConsent
+from node.consent.store import find_consent_end_ms
 from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.provider.query_adapter import QueryAdapter
@@ -30,14 +33,11 @@ from node.exchange.vault import ProviderEntry, Scope
 from node.handlers.consent_url import exchange_problem
 from node.handlers.context import DepartmentContext
 from node.handlers.my_data import authenticate_person
-from node.handlers.schemas.subject_requests import IdTokenBody
+from node.handlers.schemas.consents import IdTokenBody
 from node.http.routes import consents as routes
 from node.peers.rpc import RpcError
-from node.privacy.consent_lookup import ConsentLookup
-from node.privacy.consent_store import find_consent_end_ms
-from node.privacy.consents import CONSENT_STORE_METHOD, SignedConsent
-from node.privacy.department_rpc import call_department
-from node.privacy.request_store import UNRECORDED_MS
+from node.retention.vault_sweeper import UNRECORDED_MS
+from node.runtime.department_rpc import call_department
 from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow
@@ -92,15 +92,17 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
         signed = SignedConsent(portal.name, id_tokens.token(number, nonce=nonce), terms)
         await call_department(portal.node, "registry", CONSENT_STORE_METHOD, encode(signed))
 
-    seen = portal.consents.build_terms(grant_id, valid_until_ms=int(time.time() + 600) * 1_000)
-    nonce = portal.consents.compute_nonce(seen)
+    seen = portal.consent.portal.build_terms(
+        grant_id, valid_until_ms=int(time.time() + 600) * 1_000
+    )
+    nonce = portal.consent.portal.compute_nonce(seen)
     longer = msgspec.structs.replace(seen, valid_until_ms=seen.valid_until_ms + 1)
     fewer = msgspec.structs.replace(seen, fields=("name",))
     for terms, signed_nonce, code in (
         (seen, "of an ordinary sign-in", "sign-in-refused"),
         (longer, nonce, "sign-in-refused"),
         (msgspec.structs.replace(seen, consent_id=bytes(32)), nonce, "sign-in-refused"),
-        (fewer, portal.consents.compute_nonce(fewer), "version-mismatch"),
+        (fewer, portal.consent.portal.compute_nonce(fewer), "version-mismatch"),
     ):
         with pytest.raises(RpcError, match=code):
             await store(terms, CLEO, signed_nonce)
@@ -116,9 +118,11 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(vault._scoped, "is_locked", True)
         vault._scoped._ciphers.pop(scope)
-        await sweeper.sweep_documents(now_ms)
+        await sweeper.sweep_consents(now_ms)
         assert vault.is_used(scope), "the sweep that unlocks a restored vault must not fail on it"
-    swapped = ConsentGive(seen.consent_id, grant_id, longer.commit(portal.node.genesis.ledger_id))
+    swapped = ConsentGive(
+        seen.consent_id, grant_id, longer.commit(portal.node.genesis.ledger_id), registration=1
+    )
     await _submit(portal, "consent.give", swapped, None)
     assert not await is_released(pair, grant_id, CLEO), "the ledger has other terms"
 
@@ -126,26 +130,26 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
 async def check_withdrawal(pair: Pair, grant_id: bytes) -> None:
     portal = pair.consumer
     first = await give(portal, grant_id, ["SYN-NEW", ADA])
-    terms = portal.consents.build_terms(grant_id)
-    id_token = id_tokens.token(ADA, nonce=portal.consents.compute_nonce(terms))
-    await portal.consents.give(terms, id_token)
+    terms = portal.consent.portal.build_terms(grant_id)
+    id_token = id_tokens.token(ADA, nonce=portal.consent.portal.compute_nonce(terms))
+    await portal.consent.portal.give(terms, id_token)
     assert await list_statuses(portal, ADA) == ["active", "replaced"]
     assert await is_released(pair, grant_id, ADA, key="once")
     assert await is_released(pair, grant_id, ADA, key="once")
     assert not await is_released(pair, grant_id, ADA, BEN)
     with pytest.raises(ExchangeRefused, match="unknown-consent"):
         other_person = await authenticate_person(portal, id_tokens.token(BEN))
-        await portal.consents.withdraw(other_person, first)
+        await portal.consent.portal.withdraw(other_person, first)
     await withdraw(portal, first, ADA)
     assert await list_statuses(portal, ADA) == ["withdrawn", "withdrawn"]
     with pytest.raises(ExchangeRefused, match="consent-exists"):
-        await portal.consents.give(terms, id_token)
+        await portal.consent.portal.give(terms, id_token)
     assert not await is_released(pair, grant_id, ADA)
     assert not await is_released(pair, grant_id, ADA, key="once")
 
 
 async def check_withdrawal_outlasts_earlier_consent(pair: Pair, grant_id: bytes) -> None:
-    """Only the later consent is withdrawn, as if she had given the earlier at another portal."""
+    """Only the later consent is withdrawn, as if the portal had no copy of the earlier one."""
     earlier, later = [await give(pair.consumer, grant_id, CLEO) for _ in range(2)]
     await _submit(pair.provider, "consent.withdraw", ConsentWithdraw(later), None)
     assert not await is_released(pair, grant_id, CLEO)
@@ -174,7 +178,7 @@ async def check_guardian_and_amendment(pair: Pair, grant_id: bytes) -> None:
     grant = get_grant(pair.provider.node.view(), grant_id)
     assert grant is not None
     lookup = ConsentLookup(
-        node=pair.provider.node, store=pair.provider.consent_store, sync=pair.provider.consent_sync
+        node=pair.provider.node, store=pair.provider.consent.store, sync=pair.provider.consent.sync
     )
     found = await lookup.find_active(grant, [BEN])
     assert found is not None and found.valid_until_ms == until_s * 1_000
@@ -192,7 +196,7 @@ def test_table_is_released_only_under_standing_consent(tmp_path: Path) -> None:
             file.write('\n[consoles]\nservice-desk = "https://desk.example"\n')
 
     async def scenario(pair: Pair) -> None:
-        await pass_proposal(pair, AddIssuer(id_tokens.issuer()))
+        await pass_proposal(pair, AddIssuer(id_tokens.PORTAL, id_tokens.issuer()))
         grant_id = await create_grant(pair, **BY_CONSENT)
         await pair.consumer.node.read_barrier(timeout_s=10)
         await check_nobody_is_released_without_consent(pair, grant_id)
@@ -203,6 +207,30 @@ def test_table_is_released_only_under_standing_consent(tmp_path: Path) -> None:
         await check_guardian_and_amendment(pair, grant_id)
 
     run(tmp_path, scenario, prepare=name_portal)
+
+
+def test_deregistration_stops_running_and_retried_exchanges(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        register = AddIssuer(id_tokens.PORTAL, id_tokens.issuer())
+        await pass_proposal(pair, register)
+        grant_id = await create_grant(pair, **BY_CONSENT)
+        await give(pair.consumer, grant_id, ADA)
+        assert await is_released(pair, grant_id, ADA, key="once")
+        loop, fetch, reads = asyncio.get_running_loop(), QueryAdapter.fetch, []
+
+        def deregister_and_fetch(adapter: QueryAdapter, result: Any) -> int:
+            vote = pass_proposal(pair, RemoveIssuer(id_tokens.URL))
+            reads.append(asyncio.run_coroutine_threadsafe(vote, loop).result())
+            return fetch(adapter, result)
+
+        monkeypatch.setattr(QueryAdapter, "fetch", deregister_and_fetch)
+        assert not await is_released(pair, grant_id, ADA) and len(reads) == 1
+        await pass_proposal(pair, register)
+        assert not await is_released(pair, grant_id, ADA, key="once")
+
+    run(tmp_path, scenario)
 
 
 async def check_calls(
@@ -235,7 +263,9 @@ def test_every_node_enforces_consent_for_service_calls(tmp_path: Path) -> None:
 
     async def scenario(desk: DepartmentContext, service: services.RegistryService) -> None:
         async with start("registry") as one:
-            await pass_proposal(Pair(one, desk, b""), AddIssuer(id_tokens.issuer()))
+            await pass_proposal(
+                Pair(one, desk, b""), AddIssuer(id_tokens.PORTAL, id_tokens.issuer())
+            )
             await services.publish_service(one)
             operations = ("file_notice", "get_certificate", "get_person")
             grant_id = await services.grant_service(one, desk, operations, **BY_CONSENT)
@@ -247,7 +277,7 @@ def test_every_node_enforces_consent_for_service_calls(tmp_path: Path) -> None:
             grant = get_grant(one.node.view(), grant_id)
             async with start("registry-2") as other:
                 lookup = ConsentLookup(
-                    node=other.node, store=other.consent_store, sync=other.consent_sync
+                    node=other.node, store=other.consent.store, sync=other.consent.sync
                 )
                 while await other.node.read_barrier(timeout_s=1) is None:
                     await asyncio.sleep(0.05)  # until it has connected and caught up
@@ -256,7 +286,7 @@ def test_every_node_enforces_consent_for_service_calls(tmp_path: Path) -> None:
         await withdraw(desk, consent_id, "SYN-0007")
         async with start("registry-2") as other:
             lookup = ConsentLookup(
-                node=other.node, store=other.consent_store, sync=other.consent_sync
+                node=other.node, store=other.consent.store, sync=other.consent.sync
             )
             while await other.node.read_barrier(timeout_s=1) is None:
                 pass

@@ -9,7 +9,6 @@ from support.grant_harness import Harness, run
 
 from node.console.grant_cache import GrantCache
 from node.console.i18n import Translator
-from node.console.inquiry_cache import InquiryCache
 from node.console.page_context import PageContext
 from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Sessions
@@ -102,7 +101,7 @@ def test_colleagues_names_are_shown_only_to_deciding_and_auditing_roles(tmp_path
         def seen(role: str) -> str:
             session = sessions.start_with_roles("ben", "Ben", (role,))
             request = Request({"type": "http"})
-            known = people, GrantCache(), InquiryCache()
+            known = people, GrantCache()
             return PageContext(request, department, Translator("en"), *known, session).display_name(
                 ann
             )

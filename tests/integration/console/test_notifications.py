@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 import pytest
 from click.testing import CliRunner, Result
-from demo.cluster import Cluster
 from support import event_loop
+from support.cluster import Cluster
 from support.grant_harness import Harness, run
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 from support.notifications import TO, configure_email, wait_for_catch_up
@@ -22,16 +22,14 @@ from support.smtp_server import MailServer, mail_server
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.governance import Propose
 from contracts.grants import GrantReply, GrantRequest
-from contracts.inquiries import InquiryOpen, InquiryReply
 from contracts.limits import Limits
 from contracts.membership import ChangeSetting
 from ledger.codec import Format, encode
 from ledger.types import Identifier
 from node.admin.commands import main
 from node.config import MailSection, load_config
-from node.console import grant_cache, inquiry_cache, notifications
+from node.console import grant_cache, notifications
 from node.console.grant_cache import GrantCache
-from node.console.inquiry_cache import InquiryCache
 from node.console.notifications import ANNOUNCED_FILE, TAKEOVER_POLLS, Notifier
 from node.credentials.record_signer import UnsignedRecord
 from node.errors import Unavailable
@@ -92,8 +90,6 @@ def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
         action = ChangeSetting(Identifier("proposal-validity-ms"), 86_400_000)
         await harness.write(harness.consumer, "consortium.propose", Propose(action, "shorter"))
         asked = await harness.write(harness.consumer, "grant.request", harness.sample_request)
-        question = InquiryOpen("registry", "rate", asked, 0, "Why so many?")
-        await harness.write(harness.consumer, "inquiry.open", question)
         with pytest.raises(Unavailable, match="Connection refused"):
             await looking.poll()
         with mail_server(port=server.port) as server:
@@ -106,8 +102,8 @@ def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
             _, to_deputy = server.mails
             assert to_deputy["Envelope-To"] == "deputy@registry.example"
             assert to_mayor["Envelope-To"] == "mayor@registry.example"
-            why = "An oversight inquiry is awaiting your reply: Residents\nhttps://data.example/"
-            assert f"{why}console/inquiries/" in to_deputy.get_content()
+            assert "A request is awaiting your decision: Residents" in to_deputy.get_content()
+            assert f"https://data.example/console/requests/{asked.hex()}" in to_deputy.get_content()
             vote = "awaiting your vote: how long a proposal accepts ballots: change to 24 hours"
             assert vote in to_mayor.get_content()
             reply = GrantReply(asked, "What for?", 1)
@@ -118,29 +114,6 @@ def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
             await theirs.poll()
             assert server.mails[-1]["Subject"] == "Concordat: 待办事项 (1)"
             assert "关于您申请的一个问题等待您答复: 居民" in server.mails[-1].get_content()
-
-    run(tmp_path, scenario)
-
-
-@pytest.mark.slow
-def test_inquiry_flood_from_one_department_does_not_hide_others(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(inquiry_cache, "READ_MAX", 3)
-
-    async def scenario(harness: Harness) -> None:
-        question = InquiryOpen("registry", "rate", None, 0, "Why?")
-        first = await harness.write(harness.provider, "inquiry.open", question)
-        many = [await harness.write(harness.consumer, "inquiry.open", question) for _ in range(4)]
-        with open_snapshot(harness.provider) as view:
-            known = [each.inquiry_id for each in InquiryCache().latest(view)]
-        assert known == [many[3], many[2], first]
-        cache = InquiryCache()
-        with open_snapshot(harness.provider) as view:
-            assert first in [each.inquiry_id for each in cache.unanswered(view, "registry")]
-        await harness.write(harness.provider, "inquiry.reply", InquiryReply(first, "A census."))
-        with open_snapshot(harness.provider) as view:
-            assert first not in [each.inquiry_id for each in cache.unanswered(view, "registry")]
 
     run(tmp_path, scenario)
 

@@ -1,6 +1,6 @@
 """Creates the tokens with which delegates vote."""
 
-from demo.cluster import Department, build_command, run
+from support.cluster import Department, build_command, run
 
 
 def add_delegate_token(department: Department) -> None:

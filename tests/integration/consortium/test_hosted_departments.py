@@ -13,8 +13,8 @@ from typing import Any
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, DemoFailed, Department, build_command, run
 from faults.load import has_converged, verify, wait_for
+from support.cluster import Cluster, DemoFailed, Department, build_command, run
 from support.in_process_cluster import ROLES, bootstrap_cluster, get_recovery_key
 from support.proposals import pass_proposal
 from support.runbook_commands import page_command

@@ -10,8 +10,8 @@ from typing import Any
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, DemoFailed, Department, build_command, run
 from faults.load import has_converged, offer, verify, wait_for
+from support.cluster import Cluster, DemoFailed, Department, build_command, run
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 
 pytestmark = pytest.mark.slow

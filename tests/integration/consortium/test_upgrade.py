@@ -9,8 +9,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from demo.cluster import Cluster, Department
 from faults.load import WriteLoad, assert_consistent, verify, wait_for
+from support.cluster import Cluster, Department
 from support.patched_versions import make_patched_version
 from support.proposals import pass_proposal
 

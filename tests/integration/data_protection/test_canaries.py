@@ -11,9 +11,9 @@ from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
 import pytest
-from demo.cluster import free_ports
 from support import event_loop
 from support.canaries import find_canaries, iter_stored_data
+from support.ports import free_ports
 
 from contracts.access_modes import ALL_MODES
 from contracts.grants import get_grant

@@ -6,106 +6,150 @@ import re
 import zipfile
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
+from support.api_caller import Caller
+from support.consents import BY_CONSENT
 from support.console_client import ConsoleClient, console_session, download_table
-from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
-from support.notifications import configure_email
-from support.smtp_server import mail_server
+from support.node_pair import PURPOSE, Pair, catch_up, create_grant, exchange_for_case, run
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.grants import GrantDecision
 from node.admin.dev import YEAR_MS, _submit
-from node.console.grant_cache import GrantCache
-from node.console.notifications import Notifier
 from node.exchange.consumer.client import DataRequest
+from node.exchange.errors import ExchangeRefused
 from node.handlers import access_logging
 from node.handlers.problems import Problem
-from node.privacy import notice_sender, usage_index
+from node.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 
 HOME = "/console/data-protection"
 ADA, BEN = "SYN-0001", "SYN-0104"
+FORM = {"identifiers": f"SYN-FORMER\r\n{ADA}", "reason": "Letter 17"}
 
 
-async def enter_letter(visit: ConsoleClient, kind: str, **fields: str) -> str:
-    """Enter Ada's letter, and return the path of the request's page."""
-    page = await visit(
-        f"{HOME}/requests/letter", kind=kind, identifiers=ADA, text="Dear office", **fields
-    )
-    assert page.status_code == 200 and ADA not in page.text
-    return page.url.path
+@pytest.fixture(autouse=True)
+def index_explicitly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)
 
 
-async def check_access_report(pair: Pair, visit: ConsoleClient) -> None:
-    """The report has her accesses and the export, but nothing under the deferred grant."""
+async def export(pair: Pair, grant_id: bytes) -> None:
+    request = DataRequest(grant_id, PURPOSE, "copy", {"all": True}, ("name",), "tester")
+    (await pair.consumer.consumer.exchange(request, timeout_s=10.0)).close()
+
+
+async def use_deferred_grant(pair: Pair) -> bytes:
     until_ms = pair.provider.node.ledger_clock.now_ms() + YEAR_MS // 2
-    deferred = await create_grant(
+    grant_id = await create_grant(
         pair, description="=investigation", disclosure="deferred", deferred_until_ms=until_ms
     )
-    await exchange_for_case(pair, ADA, case="indexed")
-    await publish_index(pair)
-    for person, grant_id in ((ADA, b""), (ADA, deferred), (BEN, b"")):
-        await exchange_for_case(pair, person, case="later", by=grant_id)
-    for grant_id in (pair.grant_id, deferred):
-        export = DataRequest(grant_id, PURPOSE, "copy", {"all": True}, ("name",), "tester")
-        (await pair.consumer.consumer.exchange(export, timeout_s=10.0)).close()
-    path = await enter_letter(visit, "access")
-    report = (await visit(f"{path}/accesses", show="")).text
-    assert len(re.findall(r'data-is="Access">\d{4}-', report)) == 2
-    assert report.count("Copies of the dataset that may include you: 1") == 1
-    assert "investigation" not in report and "at least 1096 days" in report
-    download = await visit(f"{path}/accesses", download="xlsx")
-    strings = zipfile.ZipFile(io.BytesIO(download.content)).read("xl/sharedStrings.xml")
-    assert b"Copies of the dataset" in strings and b"investigation" not in strings
-    download = await visit(f"{path}/accesses", download="csv")
-    assert download.headers["content-type"].startswith("text/csv")
-    assert "Residents" in download.text and "investigation" not in download.text
+    await catch_up(pair)
+    await exchange_for_case(pair, ADA, case="secret", by=grant_id)
+    await export(pair, grant_id)
+    return grant_id
 
 
-async def check_decision(visit: ConsoleClient, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Personal data appears only after the access is logged, and no outcome is preselected."""
-    invalid = await visit(f"{HOME}/requests/letter", kind="erasure", identifiers=" ", text="Hi")
-    assert 'id="dataset-error"' in invalid.text and 'id="identifiers-error"' in invalid.text
-    path = await enter_letter(visit, "rectification", dataset="residents", fields="name")
-
-    async def halt(*_: object, **__: object) -> None:
-        raise Problem("no-leader", "halted")
-
-    with monkeypatch.context() as patch:
-        patch.setattr(access_logging, "write", halt)
-        unlogged = (await visit(path, open="")).text
-    assert "access-not-logged" in unlogged and ADA not in unlogged
-    page = (await visit(path, open="")).text
-    assert ADA in page and "Dear office" in page and " checked" not in page
-    assert "These departments use the dataset now" in page
-    assert 'id="outcome-error"' in (await visit(path, decide="1", reply="Done.")).text
-    assert (await visit(f"{path}/accesses", show="")).url.path == path
-    assert "Fulfilled" in (await visit(path, decide="1", outcome="fulfilled", reply="Done.")).text
-    request_id = path.rpartition("/")[2]
-    assert request_id not in (await visit(HOME)).text
-    assert request_id in (await visit(f"{HOME}?decided=1")).text
-    assert (await visit(f"{HOME}/requests/nonsense")).status_code == 404
-    return path
+async def download_workbook(visit: ConsoleClient, copy: str) -> str:
+    download = await visit(HOME, copy=copy, download="xlsx", **FORM)
+    return zipfile.ZipFile(io.BytesIO(download.content)).read("xl/sharedStrings.xml").decode()
 
 
-async def check_notice(pair: Pair, visit: ConsoleClient, request_path: str) -> None:
-    """The recipient confirms from its inbox, and the holder's page shows it."""
-    await pair.provider.notice_sender.poll()
-    assert 'data-notice-state="pending"' in (await visit(request_path)).text
-    notices = list(pair.consumer.notices.iter_received())
-    [notice] = (each for each in notices if each.grant_id == pair.grant_id.hex())
-    path = f"{HOME}/notices/{notice.notice_id}"
-    async with console_session(pair.consumer, "steward") as recipient:
-        inbox = (await recipient("/console/inbox")).text
-        assert path in inbox and ADA not in inbox + (await recipient(path)).text
-        page = (await recipient(path, open="")).text
-        assert ADA in page and "indexed, later" in page and "Dear office" not in page
-        assert ">Confirmed</span></h1>" in (await recipient(path, confirm="1")).text
-        assert path not in (await recipient("/console/inbox")).text
-        assert (await recipient(request_path, open="")).status_code == 404
-    assert 'data-notice-state="confirmed"' in (await visit(request_path)).text
+async def read_persons_copies(visit: ConsoleClient) -> list[str]:
+    """Return the page's sections, the workbook and the CSV file, without the time of creation."""
+    page = (await visit(HOME, copy="person", **FORM)).text
+    sections = "".join(re.findall('(?s)<section class="part.*?</section>', page))
+    table = await visit(HOME, copy="person", download="csv", **FORM)
+    assert table.headers["content-type"].startswith("text/csv")
+    copies = (sections, await download_workbook(visit, "person"), table.text)
+    return [re.sub("as of [^<]+", "", each) for each in copies]
+
+
+def test_persons_copy_lists_her_accesses_and_is_unchanged_by_a_deferred_grant(
+    tmp_path: Path,
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await exchange_for_case(pair, ADA, case="indexed")
+        await publish_index(pair)
+        for person in (ADA, BEN):
+            await exchange_for_case(pair, person, case="later")
+        await export(pair, pair.grant_id)
+        async with console_session(pair.provider, "dpo") as visit:
+            copies = await read_persons_copies(visit)
+            assert len(re.findall(r'data-is="Access">\d{4}-', copies[0])) == 2
+            assert ADA in copies[1]
+            for copy in copies:
+                assert copy.count("Copies of the dataset that may include you: 1") == 1
+                assert "Residents" in copy and "at least 1096 days" in copy
+
+            deferred = await use_deferred_grant(pair)
+            assert await read_persons_copies(visit) == copies
+
+            found = await pair.provider.access_logs.history.find([ADA])
+            with_gaps = replace(found, unopened={deferred}, unsearched={deferred})
+            with patch.object(pair.provider.access_logs.history, "find", return_value=with_gaps):
+                assert await read_persons_copies(visit) == copies
+                assert "The search was incomplete" in await download_workbook(visit, "officer")
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_officers_copy_lists_exactly_the_recipients(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        exported, of_another_person = await create_grant(pair), await create_grant(pair)
+        without_consent = await create_grant(pair, **BY_CONSENT)
+        deferred = await use_deferred_grant(pair)
+        await exchange_for_case(pair, ADA, case="hers")
+        await exchange_for_case(pair, BEN, case="his", by=of_another_person)
+        await export(pair, exported)
+        with pytest.raises(ExchangeRefused, match="consent-required"):
+            await exchange_for_case(pair, ADA, case="refused", by=without_consent)
+        async with console_session(pair.provider, "dpo") as visit:
+            page = (await visit(HOME, copy="officer", **FORM)).text
+            assert "investigation" in await download_workbook(visit, "officer")
+        rows = re.findall(r'"Reason">(\w+).*"Disclosure">(\w+ \w+).*"Grant">(\w+)', page)
+        assert sorted(rows) == [
+            ("Accessed", "Deferred until", deferred.hex()[:16]),
+            ("Accessed", "Not deferred", pair.grant_id.hex()[:16]),
+            ("Copied", "Not deferred", exported.hex()[:16]),
+        ]
+
+    run(tmp_path, scenario)
+
+
+def test_report_is_shown_only_after_a_valid_reason_is_logged(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await exchange_for_case(pair, ADA, case="hers")
+        async with console_session(pair.provider, "dpo") as visit:
+            for name, value in (("identifiers", " "), ("reason", " "), ("reason", "by syn0001")):
+                assert f'id="{name}-error"' in (await visit(HOME, **FORM | {name: value})).text
+            with patch.object(access_logging, "write", side_effect=Problem("no-leader", "halted")):
+                unlogged = (await visit(HOME, **FORM)).text
+            assert "access-not-logged" in unlogged and "Residents" not in unlogged
+            assert "Residents" in (await visit(HOME, **FORM)).text
+        records = await Caller(pair.provider, "auditor").get("/v1/records?kind=node.admin-event")
+        [event] = (x["body"] for x in records["items"] if x["body"]["act"] == "subject-shown")
+        assert (event["reason"], event["about"]) == (FORM["reason"], [])
+
+    run(tmp_path, scenario)
+
+
+def test_officer_is_warned_of_mistyped_identifiers(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await exchange_for_case(pair, ADA, case="hers")
+        async with console_session(pair.provider, "dpo") as visit:
+
+            async def submit(identifiers: str, reason: str = "Letter 17") -> str:
+                page = await visit(HOME, copy="officer", identifiers=identifiers, reason=reason)
+                return page.text
+
+            assert "No access matches" not in await submit(ADA)
+            assert "No access matches" in await submit(f"{ADA}, {BEN}")
+            assert "invisible character" in await submit(f"{ADA}\u200b")
+            assert 'id="reason-error"' in await submit(f"{ADA}, {BEN}", f"Letter of {BEN}")
+
+    run(tmp_path, scenario)
 
 
 async def check_overviews(pair: Pair, visit: ConsoleClient) -> None:
@@ -127,34 +171,21 @@ async def check_overviews(pair: Pair, visit: ConsoleClient) -> None:
     )
 
 
-async def check_email(pair: Pair) -> None:
-    with mail_server() as server:
-        node = configure_email(pair.provider, server).node
-        mail = replace(node.config.mail, stewards="", dpos="dpo@registry.example")
-        node.config = replace(node.config, mail=mail)
-        await Notifier(pair.provider, GrantCache()).poll()
-        [email] = server.mails
-    text = email.get_content()
-    assert "Request for access to personal data" in text
-    assert ADA not in text and "Dear office" not in text
+def test_officer_keeps_the_record_of_processing(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await create_grant(pair)
+        async with console_session(pair.provider, "dpo") as visit:
+            await check_overviews(pair, visit)
+
+    run(tmp_path, scenario)
 
 
-def test_officer_handles_letters_and_keeps_the_record_of_processing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for module in (usage_index, notice_sender):
-        monkeypatch.setattr(module, "POLL_INTERVAL_S", 3_600.0)
-
+def test_only_the_officer_creates_reports(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         async with console_session(pair.provider, "dpo") as visit:
             assert (await visit("/console")).url.path == HOME
             assert (await visit("/console/inbox")).status_code == 403
-            await check_access_report(pair, visit)
-            await check_notice(pair, visit, await check_decision(visit, monkeypatch))
-            await check_overviews(pair, visit)
         async with console_session(pair.provider, "steward", "sam") as visit:
-            assert "Request for access to personal data" in (await visit("/console/inbox")).text
-            assert (await visit(f"{HOME}/requests/letter")).status_code == 403
-        await check_email(pair)
+            assert (await visit(HOME, **FORM)).status_code == 403
 
-    run(tmp_path, scenario, settings=EVERY_SECOND)
+    run(tmp_path, scenario)

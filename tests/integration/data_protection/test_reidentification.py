@@ -43,10 +43,10 @@ from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError
-from node.privacy.index_builder import IndexBuilder
 from node.server.source_monitor import find_source_errors, published_fields
 from node.storage.leveldb import LedgerStore
 from node.system.threads import in_thread
+from node.usage_index.builder import IndexBuilder
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 

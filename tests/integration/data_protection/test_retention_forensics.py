@@ -15,7 +15,6 @@ from support.grants import grant_seen_by
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, BEN, EVE
 from support.subject_portal import enable_portal, fetch_access_log
-from support.subject_requests import REQUESTS, Caller, list_replies, submit
 from support.usage_indexes import publish_index
 
 from contracts.catalogue import DatasetOffer
@@ -24,6 +23,7 @@ from contracts.periods import get_provider_periods, period_of
 from contracts.retention import list_unconfirmed_custodians
 from integration.data_protection.retention_settings import SETTINGS
 from ledger.genesis import Setting
+from node.access_logs import portal_grants
 from node.admin import backup, dev
 from node.admin.backup_key import BackupKey
 from node.admin.recovery_key import RecoveryKey
@@ -35,8 +35,8 @@ from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.handlers.context import DepartmentContext
 from node.handlers.exchange_history import get_exchange
 from node.handlers.problems import Problem
-from node.privacy import portal_grants, usage_index
 from node.server.wiring import run_node
+from node.usage_index import indexer
 
 CASE, HELD_CASE = "CASE-EXPIRES-17", "CASE-HELD-18"
 
@@ -64,7 +64,7 @@ async def exchange_secrets(pair: Pair, grant_id: bytes, person: str, case: str) 
     blindings = served.request_blinding, served.response_blinding, served.subjects_blinding
     texts = person.encode(), case.encode(), b"guessed " + case.encode()
     tag = key.compute_tag(person, proof=True)
-    [access] = (await pair.provider.access_history.find([person])).accesses
+    [access] = (await pair.provider.access_logs.history.find([person])).accesses
     node = pair.provider.node
     period = period_of(node.view(), access.time_ms)
     [row] = pair.provider.vault.get_access_table(node.ledger_id, period).find(key.scope, tag.tag)
@@ -88,7 +88,7 @@ def test_no_file_links_an_expired_receipt_to_a_person(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The service desk is consumer, portal and recounter at once."""
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)
     monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)
     for module in (dev, portal_grants):
         monkeypatch.setattr(module, "DatasetOffer", partial(DatasetOffer, retention_ms=3_000))
@@ -155,31 +155,24 @@ def test_no_file_links_an_expired_receipt_to_a_person(
 
 
 @pytest.mark.slow
-def test_requests_and_consents_are_destroyed_only_after_they_have_ended(tmp_path: Path) -> None:
-    decided, withdrawn = {b"a decided complaint", b"its reply"}, {b"SYN-WITHDRAWN"}
-    standing = {b"an open complaint", b"SYN-STANDING"}
+def test_consents_are_destroyed_only_after_they_have_ended(tmp_path: Path) -> None:
+    withdrawn = {b"SYN-WITHDRAWN"}
+    standing = {b"SYN-STANDING"}
 
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
         grant_id = await create_grant(pair, **BY_CONSENT)
-        portal, steward = Caller(pair.consumer, "portal"), Caller(pair.provider, "steward")
-        await submit(portal, kind="erasure", text="an open complaint")
         await give(pair.consumer, grant_id, "SYN-STANDING")
-        request = await submit(portal, text="a decided complaint")
         consent_id = await give(pair.consumer, grant_id, "SYN-WITHDRAWN")
         for department in parties(pair):
-            assert search(department, decided | withdrawn) == {b"a decided complaint", *withdrawn}
+            assert search(department, withdrawn) == withdrawn
 
-        path = f"{REQUESTS}/{request['request_id']}/decision"
-        assert (await steward(path, outcome="rejected", reply="its reply"))["status"] == "rejected"
         await withdraw(pair.consumer, consent_id, "SYN-WITHDRAWN")
-        ended = {bytes.fromhex(request["request_id"]), consent_id}
         while any(
-            scope.owner in ended for each in parties(pair) for scope in list_scopes(each.vault)
+            scope.owner == consent_id for each in parties(pair) for scope in list_scopes(each.vault)
         ):
             await advance(pair, pair.grant_id)
         for department in parties(pair):
-            assert search(department, decided | withdrawn | standing) == standing
-        assert await list_replies(portal, id_tokens.token(ADA)) == [None]
+            assert search(department, withdrawn | standing) == standing
 
-    run(tmp_path, scenario, settings=(*SETTINGS, Setting("request-retention-ms", 1_000)))
+    run(tmp_path, scenario, settings=(*SETTINGS, Setting("consent-retention-ms", 1_000)))

@@ -21,7 +21,7 @@ from integration.data_protection.retention_settings import SETTINGS
 from node.admin import dev
 from node.admin.dev import _submit
 from node.exchange.vault import Scope
-from node.privacy import usage_index
+from node.usage_index import indexer
 
 
 def has_file_with(directory: Path, content: bytes) -> bool:
@@ -41,7 +41,7 @@ async def advance(pair: Pair) -> Grant:
 def test_expired_tags_leave_both_indexes_once_the_hold_is_released(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)
     monkeypatch.setattr(dev, "DatasetOffer", partial(DatasetOffer, retention_ms=3_000))
 
     async def scenario(pair: Pair) -> None:

@@ -14,9 +14,10 @@ from typing import Any
 import httpx2
 import pytest
 import yaml
-from demo.cluster import build_command, free_ports
+from support.cluster import build_command
 from support.in_process_cluster import bootstrap_single_node
 from support.kubernetes import TIMEOUT_S, LocalPod, Shell, control_plane, running, wait_for
+from support.ports import free_ports
 from support.requirements import needs_root, needs_tool
 from support.runbook_commands import code_blocks, page_section
 
@@ -267,6 +268,7 @@ def change_configuration(operator: Operator) -> None:
     config["limits"] = {"result_rows_max": 5}
     password = config["sources"].pop("residents")["password_file"]
     config["console"]["my_data_secret_file"] = password
+    config["console"]["my_data_issuer"] = "https://id.example"
     config["sources"]["more"] = {"kind": "csv", "dataset": "more", "path": "rows.csv"}
     config["sources"]["more"]["columns"] = {"number": "id"}
     operator.follow(upgrade)

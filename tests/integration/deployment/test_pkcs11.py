@@ -2,6 +2,7 @@
 
 import asyncio
 import fcntl
+import multiprocessing
 import os
 import shlex
 import shutil
@@ -10,15 +11,15 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, Department, build_command
 from faults.load import has_converged, offer, verify, wait_for
+from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.requirements import needs_file, needs_package, needs_tool
 from support.runbook_commands import page_section
@@ -93,7 +94,7 @@ def tokens(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, SoftT
     (folder / "conf").write_text(f"directories.tokendir = {folder / 'tokens'}\n")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SOFTHSM2_CONF", str(folder / "conf"))
-        labels = ("health", "housing", "commands", "rotation", "wrong pin")
+        labels = ("health", "housing", "commands", "rotation", "wrong pin", "brief removal")
         yield {label: SoftToken(folder, label) for label in labels}
 
 
@@ -350,6 +351,27 @@ def test_old_keys_are_deleted_from_the_token(tokens: dict[str, SoftToken], tmp_p
     destroy_keys(tmp_path)
     labels = token.evaluate("{key.label for key in session.get_objects()}")
     assert labels == str({record.uri.label})
+
+
+def probe_after_brief_removal(token: SoftToken, folder: Path) -> list[str]:
+    """Use one of two keys while their token is removed. Return the failures after its return."""
+    signers = create_identity(folder, token=token.uri).token_signers
+    for signer in signers:
+        signer.sign(b"message")
+    with token.removed(), pytest.raises(SigningUnavailable):
+        signers[1].sign(b"message")
+    for signer in signers:
+        signer.probe()
+    return [str(signer.failure) for signer in signers if signer.failure is not None]
+
+
+def test_signing_resumes_if_only_one_key_noticed_the_removal(
+    tokens: dict[str, SoftToken], tmp_path: Path
+) -> None:
+    # Like a node, the new process has no sessions with the tokens of the other tests.
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        failures = pool.submit(probe_after_brief_removal, tokens["brief removal"], tmp_path)
+        assert failures.result() == []
 
 
 def test_other_key_with_the_same_label_is_detected(tokens: dict[str, SoftToken]) -> None:

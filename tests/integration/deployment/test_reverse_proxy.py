@@ -8,9 +8,10 @@ from unittest.mock import Mock
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, free_ports
 from faults.load import offer, wait_for
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
+from support.ports import free_ports
 from support.requirements import needs_tool
 from support.reverse_proxy import (
     SAME_ORIGIN,

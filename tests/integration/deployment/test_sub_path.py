@@ -16,10 +16,11 @@ import pytest
 from browser.helpers import chromium
 from browser.openid_server import CLIENT_ID, SECRET, openid_provider
 from concordat_client import Client
-from demo.cluster import Cluster, build_command, free_ports, run
 from faults.load import offer, wait_for
+from support.cluster import Cluster, build_command, run
 from support.crawler import Crawler, User
 from support.in_process_cluster import bootstrap_cluster
+from support.ports import free_ports
 from support.requirements import needs_tool
 from support.reverse_proxy import SAME_ORIGIN, TLS, Proxy, run_proxy, status_of, write_config
 from support.runbook_commands import read_guide

@@ -20,6 +20,7 @@ from ledger.codec import encode
 from ledger.records import assemble_record
 from ledger.statements import exchange_request_statement
 from node.admin.dev import _submit
+from node.consent.lookup import ConsentLookup
 from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
 from node.errors import Unavailable
@@ -34,7 +35,6 @@ from node.handlers.problems import Problem
 from node.handlers.submit import block_releases, stopped_grant_id, submit_signed
 from node.peers.frames import Request
 from node.peers.rpc import ResponsePart, RpcError, RpcServer
-from node.privacy.consent_lookup import ConsentLookup
 from node.replica.ports import Rejected
 from node.runtime.node import OutcomeUnknown
 
@@ -275,9 +275,9 @@ def test_pending_revocation_survives_restart_during_outage(
             tag_keys=TagKeys(
                 node=department.node, author=department.signer, vault=department.vault
             ),
-            access_log=department.access_log,
+            access_log=department.access_logs.service,
             consents=ConsentLookup(
-                node=department.node, store=department.consent_store, sync=department.consent_sync
+                node=department.node, store=department.consent.store, sync=department.consent.sync
             ),
         )
         assert again.revocations.pending.is_pending(grant_id)

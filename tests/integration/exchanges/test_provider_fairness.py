@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from demo.cluster import free_ports
 from support import event_loop
 from support.node_pair import PURPOSE, Pair, run
+from support.ports import free_ports
 from support.residents import insert_residents
 
 from contracts.access_modes import ALL_MODES

@@ -16,10 +16,10 @@ import httpx2
 import pytest
 import sqlalchemy
 from concordat_client import Client, Problem
-from demo.cluster import free_ports
 from faults.load import wait_for
 from support.databases import mariadb, mysql
 from support.dev_consortium import PURPOSE
+from support.ports import free_ports
 from support.source_values import ODD_TEXTS, Row, make_fields, parse_export
 
 pytestmark = pytest.mark.interop
@@ -29,7 +29,7 @@ PERSONAL = ("--classification", "personal", "--subject-field", "person")
 PUBLIC = ("--classification", "public")
 
 
-class Consortium:
+class PublishingConsortium:
     """`concordat-node dev`, in which the registry publishes and the service desk reads."""
 
     def __init__(self, folder: Path) -> None:
@@ -121,7 +121,7 @@ class Consortium:
 class Grant:
     """An approved grant of all fields of a dataset, in all modes."""
 
-    def __init__(self, consortium: Consortium, name: str, **terms: Any) -> None:
+    def __init__(self, consortium: PublishingConsortium, name: str, **terms: Any) -> None:
         self._consortium = consortium
         desk = partial(consortium.call, "service-desk")
         registry = partial(consortium.call, "registry")
@@ -169,8 +169,8 @@ class Grant:
 
 
 @pytest.fixture(scope="module")
-def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
-    running = Consortium(tmp_path_factory.mktemp("values"))
+def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PublishingConsortium]:
+    running = PublishingConsortium(tmp_path_factory.mktemp("values"))
     try:
         running.start()
         yield running
@@ -179,7 +179,9 @@ def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]
         running.process.wait()
 
 
-def test_an_edition_with_fewer_notes_does_not_lose_its_last_row(consortium: Consortium) -> None:
+def test_an_edition_with_fewer_notes_does_not_lose_its_last_row(
+    consortium: PublishingConsortium,
+) -> None:
     table = "person,debt\nSYN-1,10\nSYN-2,20\nSYN-3,30\n"
     file = consortium.write("debts.csv", f"{table}Note: provisional\nSource: the registry\n")
     grant = consortium.add(file, *PERSONAL)
@@ -192,7 +194,9 @@ def test_an_edition_with_fewer_notes_does_not_lose_its_last_row(consortium: Cons
         grant.export()
 
 
-def test_a_last_row_with_only_a_name_is_not_taken_for_a_note(consortium: Consortium) -> None:
+def test_a_last_row_with_only_a_name_is_not_taken_for_a_note(
+    consortium: PublishingConsortium,
+) -> None:
     table = "stall,area,fee\nMill,4,20\nRed Barn,6,30\nSea View,2,10\nThe Forge,,\n"
     grant = consortium.add_when_asked(
         consortium.write("stalls.csv", table),
@@ -203,7 +207,7 @@ def test_a_last_row_with_only_a_name_is_not_taken_for_a_note(consortium: Consort
     assert grant.export()[2:] == [("Sea View", 2, 10), ("The Forge", None, None)]
 
 
-def test_shorter_first_rows_are_not_taken_for_titles(consortium: Consortium) -> None:
+def test_shorter_first_rows_are_not_taken_for_titles(consortium: PublishingConsortium) -> None:
     wider = "".join(f"W{number},6,dry\n" for number in range(3, 21))
     file = consortium.write("wells.csv", f"well,depth\nW1,4\nW2,5\n{wider}")
     refused = consortium.try_add(file, *PUBLIC)
@@ -217,7 +221,7 @@ def test_shorter_first_rows_are_not_taken_for_titles(consortium: Consortium) -> 
     assert "line 4" in refused.stderr
 
 
-def test_a_late_code_keeps_its_leading_zero(consortium: Consortium) -> None:
+def test_a_late_code_keeps_its_leading_zero(consortium: PublishingConsortium) -> None:
     rows = [(f"T{number}", str(11 + number % 80)) for number in range(1_100)] + [("Isle", "01")]
     table = "town,region\n" + "".join(f"{town},{region}\n" for town, region in rows)
     grant = consortium.add(consortium.write("towns.csv", table), *PUBLIC)
@@ -225,7 +229,7 @@ def test_a_late_code_keeps_its_leading_zero(consortium: Consortium) -> None:
     assert grant.export() == sorted(rows)
 
 
-def test_a_late_identifier_with_a_trailing_space_is_found(consortium: Consortium) -> None:
+def test_a_late_identifier_with_a_trailing_space_is_found(consortium: PublishingConsortium) -> None:
     lines = "".join(f"SYN-{number},1\n" for number in range(1_100))
     file = consortium.write("fines.csv", f"person,fine\n{lines}SYN-9999 ,500\n")
     refused = consortium.try_add(file, *PERSONAL)
@@ -237,7 +241,7 @@ def test_a_late_identifier_with_a_trailing_space_is_found(consortium: Consortium
     assert grant.query(person="SYN-9999") == grant.export()[-1:] == [("SYN-9999", 500)]
 
 
-def test_a_placeholder_applies_only_to_its_own_field(consortium: Consortium) -> None:
+def test_a_placeholder_applies_only_to_its_own_field(consortium: PublishingConsortium) -> None:
     table = "person,rhesus,weight\nSYN-1,+,70\nSYN-2,+,-\nSYN-3,+,81\nSYN-4,-,64\n"
     grant = consortium.add_when_asked(
         consortium.write("donors.csv", table),
@@ -249,7 +253,9 @@ def test_a_placeholder_applies_only_to_its_own_field(consortium: Consortium) -> 
     assert grant.export()[1:] == [("SYN-2", "+", None), ("SYN-3", "+", 81), ("SYN-4", "-", 64)]
 
 
-def test_a_late_country_code_is_not_taken_for_a_placeholder(consortium: Consortium) -> None:
+def test_a_late_country_code_is_not_taken_for_a_placeholder(
+    consortium: PublishingConsortium,
+) -> None:
     grant = consortium.add_when_asked(
         consortium.write("trade.csv", "country,tonnes\nDE,NA\n" + "DE,5\n" * 1_100 + "NA,7\n"),
         *PUBLIC,
@@ -259,7 +265,7 @@ def test_a_late_country_code_is_not_taken_for_a_placeholder(consortium: Consorti
     assert grant.query(country="NA") == [("NA", 7)]
 
 
-def test_a_total_is_not_served_as_a_row(consortium: Consortium) -> None:
+def test_a_total_is_not_served_as_a_row(consortium: PublishingConsortium) -> None:
     rows = [(date(2020, 1, 1) + timedelta(days), 2) for days in range(1_100)]
     lines = "".join(f"{day},{visits}\n" for day, visits in rows)
     grant = consortium.add_when_asked(
@@ -272,7 +278,7 @@ def test_a_total_is_not_served_as_a_row(consortium: Consortium) -> None:
     assert grant.query(day={">=": "2030-01-01"}) == []
 
 
-def test_any_text_arrives_and_is_printed_safely(consortium: Consortium) -> None:
+def test_any_text_arrives_and_is_printed_safely(consortium: PublishingConsortium) -> None:
     rows = [(f"SYN-{number:02}", text) for number, text in enumerate(ODD_TEXTS)]
     records = [{"person": person, "text": text} for person, text in rows]
     grant = consortium.add(consortium.write("homes.json", json.dumps(records)), *PERSONAL)
@@ -285,7 +291,9 @@ def test_any_text_arrives_and_is_printed_safely(consortium: Consortium) -> None:
     assert set(as_json + as_table).isdisjoint("\0\x1b\x7f\x85\u202e")
 
 
-def test_odd_identifiers_and_long_values_arrive_across_pages(consortium: Consortium) -> None:
+def test_odd_identifiers_and_long_values_arrive_across_pages(
+    consortium: PublishingConsortium,
+) -> None:
     long_text = "".join(ODD_TEXTS) * 300
     rows = sorted((f"SYN-{text}", long_text) for text in ODD_TEXTS)
     records = [{"person": person, "text": text} for person, text in rows]
@@ -295,7 +303,9 @@ def test_odd_identifiers_and_long_values_arrive_across_pages(consortium: Consort
     assert grant.query(person={"in": [person for person, _ in rows]}) == rows
 
 
-def test_the_command_does_not_take_a_field_for_a_timestamp(consortium: Consortium) -> None:
+def test_the_command_does_not_take_a_field_for_a_timestamp(
+    consortium: PublishingConsortium,
+) -> None:
     table = "person,wait_ms\nSYN-1,0\nSYN-2,1700000000000\n"
     consortium.write("waits.csv", table)
     settings = {"kind": "csv", "path": "waits.csv"}
@@ -305,7 +315,7 @@ def test_the_command_does_not_take_a_field_for_a_timestamp(consortium: Consortiu
 
 @pytest.mark.parametrize("server", [mariadb, mysql])
 def test_common_chinese_names_are_found_in_three_byte_utf8(
-    consortium: Consortium, server: Any
+    consortium: PublishingConsortium, server: Any
 ) -> None:
     rows = [("SYN-1", "张三"), ("SYN-2", "王五"), ("SYN-3", "周八"), ("SYN-4", "李丽")]
     name = f"{server.__name__}-names"
@@ -334,7 +344,7 @@ def find_files_with(folder: Path, content: bytes) -> list[Path]:
     return found
 
 
-def test_no_plaintext_copy_survives_a_crash(consortium: Consortium) -> None:
+def test_no_plaintext_copy_survives_a_crash(consortium: PublishingConsortium) -> None:
     lines = "".join(f"SYN-{number},张三,未公开\n" for number in range(200_000))
     consortium.write("people.csv", "person,name,remark\n" + lines, "gbk")
     settings = {"kind": "csv", "path": "people.csv", "encoding": "gbk"}

@@ -10,10 +10,11 @@ from typing import Any
 
 import httpx2
 import pytest
-from demo.cluster import build_command, free_ports
 from faults.load import wait_for
 from support import bulk_pair
+from support.cluster import build_command
 from support.dev_consortium import run_dev_consortium
+from support.ports import free_ports
 
 from ledger import store_keys
 

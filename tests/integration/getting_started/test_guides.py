@@ -17,8 +17,8 @@ from typing import Any
 import duckdb
 import pytest
 from concordat_client import Client, Problem
-from demo.cluster import Cluster, Department
 from faults.load import has_converged, wait_for
+from support.cluster import Cluster, Department
 from support.dev_consortium import DevConsortium, run_dev_consortium
 from support.id_tokens import issuer_json
 from support.requirements import needs_tool
@@ -174,7 +174,7 @@ def test_rules_upgrade_needs_a_voter_that_supports_it(cluster: Cluster) -> None:
 
 
 def test_delegate_proposes_identity_provider(cluster: Cluster) -> None:
-    issuer = issuer_json(portals=[{"department": "housing", "client_id": "portal"}])
+    issuer = issuer_json(portal="housing")
     (cluster["housing"].folder / "issuer.json").write_text(json.dumps(issuer))
     [command] = page_section("Add an identity provider for citizens", guide="governance.md")
     assert get_proposal(cluster, propose(cluster, command))["status"] == "open"

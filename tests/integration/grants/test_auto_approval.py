@@ -1,29 +1,24 @@
 """Policy-based automatic approval of grant requests between real nodes."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, closing
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from demo.cluster import free_ports
-from support import event_loop
+from support import node_pair
 from support.ledger_checks import replay_decisions
 
-from contracts.access_modes import ALL_MODES
 from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
-from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _submit
-from node.config import load_config
+from node.admin.dev import YEAR_MS, _submit
 from node.exchange.consumer.client import DataRequest
 from node.handlers.context import DepartmentContext
 from node.policies import auto_approval
 from node.replica.ports import Accepted, Rejected
 from node.runtime.node import Node, OutcomeUnknown
-from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow
 
@@ -48,20 +43,7 @@ async def wait_for_decision(department: DepartmentContext, grant_id: bytes) -> G
 def run(
     folder: Path, scenario: Callable[[DepartmentContext, DepartmentContext, bytes], Awaitable[None]]
 ) -> None:
-    port = free_ports(3)[0]
-    names = ("registry", "service-desk")
-
-    async def play() -> None:
-        async with asyncio.timeout(60), AsyncExitStack() as stack:
-            services = [
-                await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
-                for name in names
-            ]
-            plain = bytes.fromhex(await _set_up_sample_grant(services, modes=ALL_MODES))
-            await scenario(services[0], services[1], plain)
-
-    _create_consortium(folder, names, f"127.0.0.1:{port}")
-    event_loop.run(play())
+    node_pair.run(folder, lambda pair: scenario(pair.provider, pair.consumer, pair.grant_id))
 
 
 async def request_more(consumer: DepartmentContext, first: bytes) -> list[bytes]:

@@ -10,7 +10,6 @@ from support.console_client import console_session
 from support.grant_harness import Harness, emergency, make_query, run
 
 from contracts.catalogue import DatasetOffer, DatasetWithdraw
-from contracts.inquiries import InquiryOpen
 from node.admin.dev import _PEOPLE
 from node.console import grant_cache
 from node.console.grant_cache import GrantCache
@@ -89,19 +88,6 @@ def test_ended_grants_do_not_hide_pending_request(
             times = {"now_ms": over_ms, "until_ms": over_ms + 1}
             [found] = GrantCache().for_department(view, "registry", **times)
             assert found.grant_id == asked
-
-    run(tmp_path, scenario)
-
-
-def test_second_answer_to_question_is_returned_to_its_author(tmp_path: Path) -> None:
-    async def scenario(harness: Harness) -> None:
-        why = InquiryOpen("registry", "rate", None, 0, "Why so many?")
-        asked = await harness.write(harness.consumer, "inquiry.open", why)
-        async with console_session(harness.provider, "steward") as visit:
-            path = f"/console/inquiries/{asked.hex()}"
-            assert "<textarea" not in (await visit(path, reason="A census.")).text
-            page = (await visit(path, reason="An error.")).text
-            assert "A census." in page and "An error.</textarea>" in page
 
     run(tmp_path, scenario)
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, Department, build_command
 from faults.load import offer, wait_for
+from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster
 
 from ledger.genesis import Setting

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import httpx2
-from demo.cluster import Cluster, Department, build_command
 from support import id_tokens
+from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster
 from support.json_api import Call, JsonApi, json_api
 from support.private_ca import issue_certificates
@@ -74,7 +74,7 @@ def get_error_code(response: httpx2.Response) -> str | None:
     return str(problem.get("code") or problem["type"].rpartition(":")[2])
 
 
-class Consortium:
+class RecoveryConsortium:
     """Five departments. With `second_nodes`, each of the `PARTIES` also has a node "NAME-2".
 
     Attributes:
@@ -301,7 +301,7 @@ class Consortium:
 
 
 @contextmanager
-def found_consortium(root: Path, *, second_nodes: bool) -> Iterator[Consortium]:
+def found_consortium(root: Path, *, second_nodes: bool) -> Iterator[RecoveryConsortium]:
     """Found a consortium in an empty directory, without starting its nodes."""
     issue_certificates(root, days=(-1, CREDENTIAL_DAYS))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -309,6 +309,6 @@ def found_consortium(root: Path, *, second_nodes: bool) -> Iterator[Consortium]:
     with (
         json_api(context) as issuer,
         json_api() as service,
-        closing(Consortium(root, issuer, service, second_nodes)) as consortium,
+        closing(RecoveryConsortium(root, issuer, service, second_nodes)) as consortium,
     ):
         yield consortium

@@ -13,7 +13,7 @@ from email.utils import parsedate_to_datetime
 from functools import partial
 
 import httpx2
-from demo.cluster import Department, build_command
+from support.cluster import Department, build_command
 from support.in_process_cluster import get_recovery_key
 from support.runbook_commands import page_command
 
@@ -25,7 +25,7 @@ from integration.recovery.consortium import (
     PORTAL,
     PROVIDER,
     VOTERS,
-    Consortium,
+    RecoveryConsortium,
     in_parallel,
     ok,
     wait_for,
@@ -165,12 +165,12 @@ EVENTS: dict[str, Callable[[Scenario], str | None]] = {
 }
 
 
-def _get_member(consortium: Consortium, name: str) -> dict[str, list[str]]:
+def _get_member(consortium: RecoveryConsortium, name: str) -> dict[str, list[str]]:
     members = ok(consortium.get(BYSTANDERS[0], "operator", "/v1/consortium"))["departments"]
     return next(each for each in members if each["department"] == name)
 
 
-def _change_voters(consortium: Consortium, *, join: list[str], leave: list[str]) -> None:
+def _change_voters(consortium: RecoveryConsortium, *, join: list[str], leave: list[str]) -> None:
     previous = ok(consortium.get(PROVIDER, "operator", "/v1/consortium"))["voters"]
     options = [f"--join={each}" for each in join] + [f"--leave={each}" for each in leave]
     propose = build_command("concordat", "consortium", "propose", "change-voters")
@@ -184,7 +184,7 @@ def _change_voters(consortium: Consortium, *, join: list[str], leave: list[str])
     consortium.catch_up()
 
 
-def _wait_for_clocks(consortium: Consortium, *, days_ahead: int) -> None:
+def _wait_for_clocks(consortium: RecoveryConsortium, *, days_ahead: int) -> None:
     """Wait until every node responds with a date that is this far ahead of the true time."""
 
     def has_date(name: str) -> bool:

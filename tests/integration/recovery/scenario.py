@@ -4,14 +4,15 @@ Each `Round` records what was really done. The tests compare the consortium with
 """
 
 import json
+import re
 import uuid
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import httpx2
-from demo.cluster import build_command
 from support import id_tokens
+from support.cluster import build_command
 from support.runbook_commands import page_command
 
 from integration.recovery.consortium import (
@@ -20,7 +21,8 @@ from integration.recovery.consortium import (
     PARTIES,
     PORTAL,
     PROVIDER,
-    Consortium,
+    WAIT_S,
+    RecoveryConsortium,
     get_error_code,
     in_parallel,
     ok,
@@ -29,7 +31,6 @@ from integration.recovery.consortium import (
 
 PURPOSE = "dpv:ServiceProvision"
 RESIDENTS = [f"SYN-{number:04}" for number in range(2_000)]
-REQUEST_TEXT, REPLY = "My name is misspelt.", "Corrected."
 LIMITS = ("exchanges", "rows", "subjects")
 
 
@@ -50,12 +51,6 @@ class Consent:
 
 
 @dataclass(frozen=True)
-class Request:
-    person: str
-    request_id: str
-
-
-@dataclass(frozen=True)
 class Round:
     """One use of every feature. Each has its own person, so that tests cannot affect each other.
 
@@ -64,7 +59,6 @@ class Round:
         bundle: The evidence bundle of the first lookup.
         deferred: Hidden from the person for half a day.
         exhausted_grants: For each of `LIMITS`, a grant whose limit of one has been used.
-        answered: Fulfilled requests of people who were looked up. The consumer has their notices.
         revoked_token: The name of a token that the provider has revoked.
     """
 
@@ -77,8 +71,6 @@ class Round:
     export_grant: str
     consents: list[Consent]
     withdrawn: list[Consent]
-    unanswered: Request
-    answered: list[Request]
     write_key: str
     bundle: Path
     revoked_token: str
@@ -87,7 +79,7 @@ class Round:
 class Scenario:
     """What stewards, applications and data subjects do. Creating it plays both rounds."""
 
-    def __init__(self, consortium: Consortium) -> None:
+    def __init__(self, consortium: RecoveryConsortium) -> None:
         self.consortium = consortium
         self.started_ms = consortium.now_ms()
         self._people = iter(RESIDENTS)
@@ -102,15 +94,12 @@ class Scenario:
         }
 
         self.before = self._play_round("before")
-        consent, request = self.give_consent(CONSUMER), self._request_after_lookup()
+        consent = self.give_consent(CONSUMER)
         in_parallel(self._back_up, PARTIES)
         self.after = self._play_round("after")
-        # The backup has these two in a state that is no longer true.
+        # The backup has this consent in a state that is no longer true.
         self.after.withdrawn.append(self.withdraw(consent))
-        self.after.answered.append(self.fulfil(request))
         self.rounds = (self.before, self.after)
-        for each in (*self.before.answered, *self.after.answered):
-            self.wait_for_notice(each.person)
 
         # This backup has every tag key, even that of the portal's grant. It lacks only receipts.
         self.wait_for_index(self.started_ms)
@@ -131,6 +120,7 @@ class Scenario:
             (node.folder / "client.secret").touch(mode=0o600)
             (node.folder / "client.secret").write_text("made-up")
             settings = f'public_url = "{node.url}"\nmy_data_secret_file = "client.secret"'
+            settings += f'\nmy_data_issuer = "{consortium.issuer.url}"'
             consortium.configure(node, f"[console]\n{settings}")
             consortium.add_token(node, "portal", role="portal")
         for node in consortium.list_nodes(PROVIDER):
@@ -149,7 +139,7 @@ class Scenario:
         }
         for dataset in ({"name": "residents"}, {"name": "gateway", "delivery": "external"}):
             ok(consortium.post(PROVIDER, "steward", "/v1/datasets", table | dataset))
-        issuer = id_tokens.issuer_json(url=consortium.issuer.url)
+        issuer = id_tokens.issuer_json(url=consortium.issuer.url, portal=PORTAL)
         (consortium.folder / "issuer.json").write_text(json.dumps(issuer))
         consortium.pass_proposal(
             page_command("concordat consortium propose add-issuer", guide="governance.md")
@@ -213,15 +203,11 @@ class Scenario:
             export_grant=export_grant,
             consents=[self.give_consent(each) for each in self.consent_grants],
             withdrawn=[self.withdraw(self.give_consent(each)) for each in self.consent_grants],
-            unanswered=self.send_request(self.pick_person()),
-            answered=[self.fulfil(self._request_after_lookup())],
             write_key=write_key,
             bundle=bundle,
             revoked_token=name,
         )
         consortium.sync_mirror()
-        notice = self.wait_for_notice(played.answered[0].person)
-        ok(consortium.post(CONSUMER, "app", f"/v1/notices/{notice['notice_id']}/confirm"))
         return played
 
     def _back_up(self, name: str, label: str = "nightly") -> None:
@@ -229,7 +215,7 @@ class Scenario:
         command = page_command("concordat-node backup /mnt", instead)
         self.consortium.run(command, cwd=self.consortium.nodes[name].folder)
 
-    # Stewards.
+    # Staff.
 
     def create_grant(self, consumer: str = CONSUMER, **terms: Any) -> str:
         """Request and approve a grant, by default for lookups of residents, and return its id."""
@@ -256,11 +242,20 @@ class Scenario:
         path = f"/v1/grants/{grant_id}/{action}"
         ok(self.consortium.post(PROVIDER, "steward", path, {"reason": "a lawsuit"}))
 
-    def fulfil(self, request: Request) -> Request:
-        self.consortium.catch_up()
-        path = f"/v1/subject-requests/{request.request_id}/decision"
-        ok(self.consortium.post(PROVIDER, "dpo", path, {"outcome": "fulfilled", "reply": REPLY}))
-        return request
+    def list_recipients(self, person: str) -> dict[str, str]:
+        """Return the reasons in the officer's list of recipients, by abbreviated grant id."""
+        node = self.consortium.nodes[PROVIDER]
+        headers = {"Sec-Fetch-Site": "same-origin"}
+        with httpx2.Client(
+            headers=headers, trust_env=False, timeout=WAIT_S, follow_redirects=True
+        ) as browser:
+            secret = {"secret": node.tokens["dpo"]}
+            home = browser.post(f"{node.url}/console", data=secret)
+            [csrf_token] = set(re.findall('name="csrf_token" value="([^"]+)"', home.text))
+            form = {"identifiers": person, "reason": "a letter", "copy": "officer"}
+            page = browser.post(home.url, data=form | {"csrf_token": csrf_token})
+        rows = re.findall(r'"Reason">([^<]+).*"Grant">(\w+)', page.raise_for_status().text)
+        return {grant: reason for reason, grant in rows}
 
     # Applications.
 
@@ -311,18 +306,6 @@ class Scenario:
     def fetch_bundle(self, access: Access) -> httpx2.Response:
         return self.consortium.get(CONSUMER, "app", f"/v1/exchanges/{access.exchange_id}/bundle")
 
-    def list_notices(self, grant_id: str) -> list[Any]:
-        page = ok(self.consortium.get(CONSUMER, "app", "/v1/notices?limit=500"))
-        return [notice for notice in page["items"] if notice["grant_id"] == grant_id]
-
-    def find_notice(self, person: str) -> Any:
-        """Return the consumer's notice of one of the `Round.answered` requests, or None."""
-        notices = self.list_notices(self.general_grant)
-        return next((each for each in notices if person in each["identifiers"]), None)
-
-    def wait_for_notice(self, person: str) -> Any:
-        return wait_for(lambda: self.find_notice(person), "the notice")
-
     # Data subjects.
 
     def pick_person(self) -> str:
@@ -351,31 +334,6 @@ class Scenario:
         """Return the status of each consent that the portal shows to a person."""
         listed = ok(self.consortium.post_as_person(person, "consents/list"))
         return [each["status"] for each in listed["consents"]]
-
-    def send_request(self, person: str) -> Request:
-        sent = self.consortium.post_as_person(
-            person,
-            "requests",
-            addressee=PROVIDER,
-            kind="rectification",
-            dataset="residents",
-            text=REQUEST_TEXT,
-        )
-        return Request(person, ok(sent)["request_id"])
-
-    def _request_after_lookup(self) -> Request:
-        return self.send_request(self._access(self.general_grant).person)
-
-    def list_requests(self, person: str) -> list[tuple[str, str | None, str | None]]:
-        """Return the status, text and reply of each request that the portal shows to a person."""
-        items = ok(self.consortium.post_as_person(person, "requests/list"))["items"]
-        return [(x["status"], x["content"] and x["content"]["text"], x["reply"]) for x in items]
-
-    def get_recipient(self, request: Request, grant_id: str) -> Any:
-        """Return what a person sees of the notice to one grant's consumer, or None."""
-        path = f"requests/{request.request_id}/notices"
-        recipients = ok(self.consortium.post_as_person(request.person, path))["recipients"]
-        return next((each for each in recipients or () if each["grant_id"] == grant_id), None)
 
     def read_access_log(self, person: str) -> list[Any]:
         """Return the page of each period of a person's access log."""

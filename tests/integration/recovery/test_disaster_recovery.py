@@ -12,12 +12,13 @@ from typing import Any
 
 import pytest
 from concordat_client import Client, ExchangeResult
-from demo.cluster import Cluster, Department, build_command, free_ports
 from faults.load import has_converged, offer, wait_for
 from support.browser_verifier import compare
 from support.bulk_pair import BulkPair, counts, run, to_ndjson
+from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.node_pair import Pair
+from support.ports import free_ports
 from support.runbook_commands import page_command
 from support.usage_indexes import exchange_about, publish_index, wait_for_recount
 
@@ -26,7 +27,7 @@ from ledger.genesis import Setting
 from node.admin import disaster_recovery
 from node.admin.dev import _create_consortium, _set_up_sample_grant
 from node.config import load_config
-from node.privacy import usage_index
+from node.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 
@@ -232,7 +233,7 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
 def test_returning_provider_resubmits_dropped_exchanges_and_index_is_correct(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)  # polls are triggered explicitly
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)  # polls are triggered explicitly
     names = ("registry", "service-desk")
     every_second = (Setting("index-interval-ms", 1_000),)
     _create_consortium(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=every_second)

@@ -1,15 +1,14 @@
 """Sharing continues after all clocks were a day ahead, and what cannot work says why."""
 
-import asyncio
 import time
 from pathlib import Path
 
 import pytest
 from support import id_tokens
+from support.api_caller import Caller
 from support.node_pair import PURPOSE, Pair, catch_up, create_grant, exchange_for_case, run
 from support.residents import ADA
 from support.subject_portal import enable_portal, fetch_access_log
-from support.subject_requests import REQUESTS, Caller, submit
 
 from audit.proofs.verify import check_proof
 from contracts.calendars import DAY_MS
@@ -39,20 +38,12 @@ async def check_rate_limit_names_the_cause(pair: Pair) -> None:
     await catch_up(pair)
     await exchange_for_case(pair, ADA, case="the first", by=grant_id)
     body = {"grant_id": grant_id.hex(), "purpose": PURPOSE, "query": {"where": {"id_number": ADA}}}
-    problem = await Caller(pair.consumer, "app")("/v1/exchanges", case="the second", **body)
+    application = Caller(pair.consumer, "app", application="app")
+    response = await application.send("POST", "/v1/exchanges", json=body | {"case": "the second"})
+    problem = response.json()
     assert problem["code"] == "rate-exceeded"
     until = format_time(pair.provider.node.tip().time_ms)
     assert f"ahead of this node's clock and stands still until {until}" in problem["detail"]
-
-
-async def check_correction_is_notified(pair: Pair, *, recipients: int) -> None:
-    request = await submit(Caller(pair.consumer, "portal"))
-    path = f"{REQUESTS}/{request['request_id']}/decision"
-    decision = await Caller(pair.provider, "dpo")(path, outcome="fulfilled", reply="Corrected.")
-    assert "type" not in decision, decision
-    officer = Caller(pair.consumer, "dpo")
-    while len((await officer("/v1/notices"))["items"]) < recipients:
-        await asyncio.sleep(0.1)
 
 
 async def check_access_log_is_incomplete(pair: Pair) -> None:
@@ -79,7 +70,8 @@ def test_sharing_continues_while_ledger_time_is_ahead(tmp_path: Path) -> None:
         for grant_id in scheduled:
             with pytest.raises(ExchangeRefused, match="grant-not-started"):
                 await exchange_for_case(pair, ADA, case="too early", by=grant_id)
-        await check_correction_is_notified(pair, recipients=len(usable))
+        found = await pair.provider.access_logs.history.find([ADA])
+        assert {each.grant_id for each in found.accesses} == set(usable)
         await check_rate_limit_names_the_cause(pair)
         await check_access_log_is_incomplete(pair)
 

@@ -14,7 +14,7 @@ from functools import cache, partial
 
 import httpx2
 import pytest
-from demo.cluster import build_command
+from support.cluster import build_command
 from support.runbook_commands import page_command
 
 from integration.recovery.consortium import (
@@ -31,10 +31,7 @@ from integration.recovery.consortium import (
 from integration.recovery.events import EVENTS
 from integration.recovery.scenario import (
     LIMITS,
-    REPLY,
-    REQUEST_TEXT,
     RESIDENTS,
-    Request,
     Round,
     Scenario,
 )
@@ -49,7 +46,7 @@ VALID, COULD_NOT_RUN, UNCONFIRMED = 0, 3, 4
 LOSSES = {
     "provider-restored": {"accesses", "rows limit", "subjects limit", "token revocations"},
     "provider-restored-from-recent-backup": {"accesses"},
-    "consumer-restored": {"exchange records", "confirmations"},
+    "consumer-restored": {"exchange records"},
     "provider-node-lost": {"accesses", "rows limit", "subjects limit"},
     "consumer-node-lost": {"exchange records"},
     "successor-ledger": {"mirror"},
@@ -58,8 +55,7 @@ LOSSES = {
 }
 """What each event may lose; compare the table in docs/guides/recovery.md.
 
-A restore may lose only what happened after the backup. The exception is confirmations of notices,
-which depend on the record key that the department revokes.
+A restore may lose only what happened after the backup.
 """
 
 
@@ -191,34 +187,6 @@ def test_new_consent_can_be_given_and_withdrawn(scenario: Scenario) -> None:
     assert scenario.list_consents(consent.person) == ["withdrawn"]
 
 
-# Requests.
-
-
-def wait_for_request(scenario: Scenario, request: Request, status: str, reply: str | None) -> None:
-    expected = [(status, REQUEST_TEXT, reply)]
-    wait_for(lambda: scenario.list_requests(request.person) == expected, f"her {status} request")
-
-
-def test_replies_stay_readable(scenario: Scenario) -> None:
-    for request in (*scenario.before.answered, *scenario.after.answered):
-        wait_for_request(scenario, request, "fulfilled", REPLY)
-        path = f"/v1/subject-requests/{request.request_id}"
-        assert ok(scenario.consortium.get(PROVIDER, "dpo", path))["reply"] == REPLY
-
-
-def test_open_requests_can_be_fulfilled(scenario: Scenario) -> None:
-    status = "overdue" if scenario.consortium.days_passed else "open"
-    for played in scenario.rounds:
-        wait_for_request(scenario, played.unanswered, status, None)
-        scenario.fulfil(played.unanswered)
-        wait_for_request(scenario, played.unanswered, "fulfilled", REPLY)
-
-
-def test_new_request_can_be_fulfilled(scenario: Scenario) -> None:
-    request = scenario.fulfil(scenario.send_request(scenario.pick_person()))
-    wait_for_request(scenario, request, "fulfilled", REPLY)
-
-
 # Applications.
 
 
@@ -333,7 +301,7 @@ def test_saved_evidence_bundles_are_confirmed(scenario: Scenario, mirror: str) -
         assert played.lookups[0].person in scenario.consortium.run(command)
 
 
-# Access logs and notices. They come last, so that the usage index is built in the meantime.
+# Access logs and reports. They come last, so that the usage index is built in the meantime.
 
 
 @pytest.fixture(scope="module")
@@ -428,34 +396,10 @@ def test_deferred_accesses_are_disclosed_only_when_due(scenario: Scenario) -> No
         assert scenario.list_accesses(played.deferred.person) == expected
 
 
-def test_unconfirmed_notice_still_reaches_its_recipient(scenario: Scenario) -> None:
-    request = scenario.after.answered[1]
-    notice = scenario.wait_for_notice(request.person)
-    assert notice["confirmed_ms"] is None
-    ok(scenario.consortium.post(CONSUMER, "app", f"/v1/notices/{notice['notice_id']}/confirm"))
-
-
-def test_person_still_sees_who_confirmed_her_correction(
-    scenario: Scenario, recovery: Recovery
-) -> None:
-    is_key_revoked = recovery.may_lose("confirmations", scenario.after)
+@pytest.mark.usefixtures("new_index")
+def test_officer_finds_earlier_recipients(scenario: Scenario, recovery: Recovery) -> None:
     for played in scenario.rounds:
-        recipient = scenario.get_recipient(played.answered[0], scenario.general_grant)
-        assert recipient is not None
-        assert recipient["state"] == ("key-revoked" if is_key_revoked else "confirmed")
-
-
-def test_new_correction_reaches_earlier_recipients(scenario: Scenario, recovery: Recovery) -> None:
-    def correct(played: Round) -> None:
-        person, grant_id = played.lookups[-1].person, played.held_grant
-        known = scenario.list_notices(grant_id)
-        request = scenario.fulfil(scenario.send_request(person))
-        scenario.consortium.catch_up()
-        wait_for(
-            lambda: (scenario.get_recipient(request, grant_id) or {}).get("is_delivered"),
-            "the delivery of the notice",
-        )
-        named = [x["identifiers"] for x in scenario.list_notices(grant_id) if x not in known]
-        assert [person] in named or ([] in named and recovery.may_lose("accesses", played))
-
-    in_parallel(correct, scenario.rounds)
+        for access in (played.lookups[-1], played.deferred):
+            reason = scenario.list_recipients(access.person)[access.grant_id[:16]]
+            if not reason.startswith("Accessed"):
+                assert recovery.may_lose("accesses", played) and "Some accesses" in reason

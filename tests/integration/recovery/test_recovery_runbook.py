@@ -18,9 +18,9 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, build_command
 from faults.load import has_converged, offer, verify, wait_for
 from support import event_loop
+from support.cluster import Cluster, build_command
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.runbook_commands import page_section
 
@@ -42,7 +42,7 @@ def timed_recovery(commands: list[str]) -> Iterator[list[str]]:
     print(f"recovered after {time.monotonic() - started_s:.1f} s")
 
 
-class City:
+class RunbookCluster:
     """Three real nodes. Housing has read a health dataset and made a backup before each loss."""
 
     def __init__(self, folder: Path) -> None:
@@ -109,10 +109,10 @@ class City:
         return (self.housing.folder / "node.log").read_text(encoding="utf-8")
 
 
-def run_exchange(city: City) -> None:
+def run_exchange(harness: RunbookCluster) -> None:
     """Run one exchange in which housing reads a health dataset."""
-    steward, now_ms = city.housing.client("steward"), time.time_ns() // 1_000_000
-    city.health.client("steward").post("/v1/datasets", offer("patients"))
+    steward, now_ms = harness.housing.client("steward"), time.time_ns() // 1_000_000
+    harness.health.client("steward").post("/v1/datasets", offer("patients"))
     grant_request = {
         "provider": "health",
         "dataset": "patients",
@@ -126,7 +126,7 @@ def run_exchange(city: City) -> None:
         "valid_until_ms": now_ms + 86_400_000,
     }
     grant_id = steward.post("/v1/grants", grant_request)["record_id"]
-    city.health.client("steward").post(f"/v1/grants/{grant_id}/approve?version=1")
+    harness.health.client("steward").post(f"/v1/grants/{grant_id}/approve?version=1")
     wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     exchange_request = {
         "grant_id": grant_id,
@@ -134,141 +134,141 @@ def run_exchange(city: City) -> None:
         "case": "A-17",
         "query": {"all": True},
     }
-    assert len(city.housing.client("app").post("/v1/exchanges", exchange_request)["rows"]) == 1
+    assert len(harness.housing.client("app").post("/v1/exchanges", exchange_request)["rows"]) == 1
 
 
 @pytest.fixture(scope="module")
-def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
-    city = City(tmp_path_factory.mktemp("losses"))
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunbookCluster]:
+    harness = RunbookCluster(tmp_path_factory.mktemp("losses"))
     try:
-        with closing(sqlite3.connect(city.health.folder / "p.db")) as database, database:
+        with closing(sqlite3.connect(harness.health.folder / "p.db")) as database, database:
             database.execute("CREATE TABLE p (id_number)")
             database.execute("INSERT INTO p VALUES ('SYN-0001')")
         source = {"kind": "sql", "dataset": "patients", "url": "sqlite:///p.db", "table": "p"}
-        city.cluster.add_source("health", source)
-        city.cluster.start()
-        run_exchange(city)
-        city.run(["concordat-node backup housing.backup"])  # while the node is running
-        city.run(["concordat-node backup --verify housing.backup"])
-        yield city
-        wait_for(lambda: has_converged(city.cluster), "all nodes to agree")
-        for department in city.cluster.departments.values():
+        harness.cluster.add_source("health", source)
+        harness.cluster.start()
+        run_exchange(harness)
+        harness.run(["concordat-node backup housing.backup"])  # while the node is running
+        harness.run(["concordat-node backup --verify housing.backup"])
+        yield harness
+        wait_for(lambda: has_converged(harness.cluster), "all nodes to agree")
+        for department in harness.cluster.departments.values():
             department.stop()
-        for department in city.cluster.departments.values():
-            verify(city.cluster.genesis, department.folder / "data")
+        for department in harness.cluster.departments.values():
+            verify(harness.cluster.genesis, department.folder / "data")
     finally:
-        city.cluster.close()
+        harness.cluster.close()
 
 
-def test_lost_data_directory(city: City) -> None:
-    city.housing.stop()
-    shutil.rmtree(city.housing.folder / "data")
-    assert "replace-identity --force" in city.start_and_fail()
+def test_lost_data_directory(harness: RunbookCluster) -> None:
+    harness.housing.stop()
+    shutil.rmtree(harness.housing.folder / "data")
+    assert "replace-identity --force" in harness.start_and_fail()
     with timed_recovery(page_section("Lost data directory")) as commands:
-        city.run(commands)
-        city.admit_new_node()
+        harness.run(commands)
+        harness.admit_new_node()
 
 
-def test_lost_keys(city: City) -> None:
-    city.housing.stop()
-    shutil.rmtree(city.housing.folder / "keys")
-    assert "replace-identity --force" in city.start_and_fail()
+def test_lost_keys(harness: RunbookCluster) -> None:
+    harness.housing.stop()
+    shutil.rmtree(harness.housing.folder / "keys")
+    assert "replace-identity --force" in harness.start_and_fail()
     with timed_recovery(page_section("Lost keys")) as commands:
-        city.run(commands)
-        city.admit_new_node()
+        harness.run(commands)
+        harness.admit_new_node()
 
 
-def test_lost_vault(city: City) -> None:
-    city.housing.stop()
-    shutil.rmtree(city.housing.folder / "spool" / "vault")
-    assert "restore-vault" in city.start_and_fail()
+def test_lost_vault(harness: RunbookCluster) -> None:
+    harness.housing.stop()
+    shutil.rmtree(harness.housing.folder / "spool" / "vault")
+    assert "restore-vault" in harness.start_and_fail()
     with timed_recovery(page_section("Lost vault")) as commands:
-        city.run(commands)
-        city.housing.start()
-        city.assert_recovered()
+        harness.run(commands)
+        harness.housing.start()
+        harness.assert_recovered()
 
 
-def test_lost_tokens(city: City) -> None:
-    path = city.housing.folder / "tokens.json"
+def test_lost_tokens(harness: RunbookCluster) -> None:
+    path = harness.housing.folder / "tokens.json"
     before = path.read_bytes()
     path.unlink()
     with pytest.raises(CommandError, match="token"):
-        city.housing.client("app").get("/v1/datasets")
+        harness.housing.client("app").get("/v1/datasets")
     with timed_recovery(page_section("Lost tokens")) as commands:
-        token = city.run(commands).strip()
+        token = harness.run(commands).strip()
         headers = {"Authorization": f"Bearer {token}"}
-        url = f"{city.housing.url}/v1/datasets"
+        url = f"{harness.housing.url}/v1/datasets"
         assert httpx2.get(url, headers=headers, trust_env=False).status_code == 200
     path.write_bytes(before)
     path.chmod(0o600)
 
 
-def test_lost_machine_or_disk(city: City) -> None:
+def test_lost_machine_or_disk(harness: RunbookCluster) -> None:
     """The new machine has only the backup and the recovery key on paper."""
-    city.housing.stop()
-    old, new = city.housing.folder, city.housing.folder.with_name("new-machine")
+    harness.housing.stop()
+    old, new = harness.housing.folder, harness.housing.folder.with_name("new-machine")
     shutil.rmtree(old)
     old.mkdir()
     with timed_recovery(page_section("Lost machine or disk")) as commands:
-        city.run([command.replace("/var/lib/concordat", str(new)) for command in commands])
-        city.housing.folder = new
-        city.admit_new_node()
+        harness.run([command.replace("/var/lib/concordat", str(new)) for command in commands])
+        harness.housing.folder = new
+        harness.admit_new_node()
 
 
-def test_stolen_record_keys(city: City) -> None:
+def test_stolen_record_keys(harness: RunbookCluster) -> None:
     """The key was stolen, and the other departments have revoked it."""
-    housing = city.housing
-    members = city.health.client("operator").get("/v1/consortium")["departments"]
+    housing = harness.housing
+    members = harness.health.client("operator").get("/v1/consortium")["departments"]
     [keys] = [each["record_keys"] for each in members if each["department"] == "housing"]
     for key in keys:
         body = {"action": {"action": "revoke-key", "key": key}, "reason": "stolen"}
-        proposal = city.health.client("delegate").post("/v1/proposals", body)["record_id"]
-        tourism = city.cluster["tourism"].client("delegate")
-        wait_for(lambda: has_converged(city.cluster), "the proposal to be everywhere")
+        proposal = harness.health.client("delegate").post("/v1/proposals", body)["record_id"]
+        tourism = harness.cluster["tourism"].client("delegate")
+        wait_for(lambda: has_converged(harness.cluster), "the proposal to be everywhere")
         tourism.post(f"/v1/proposals/{proposal}/ballot", {"approves": True})
-    wait_for(lambda: has_converged(city.cluster), "the keys to be revoked")
+    wait_for(lambda: has_converged(harness.cluster), "the keys to be revoked")
     with pytest.raises(CommandError, match="unknown-key"):
         housing.client("steward").post("/v1/datasets", offer("refused"))
     checks = housing.client("operator").get("/v1/status")["checks"]
     assert "record-key new --recover" in next(c["remedy"] for c in checks if c["name"] == "ledger")
     with timed_recovery(page_section("Stolen record keys")) as commands:
         generate, submit, switch = commands
-        city.run([generate, submit])
-        wait_for(lambda: has_converged(city.cluster), "housing to have its new key")
+        harness.run([generate, submit])
+        wait_for(lambda: has_converged(harness.cluster), "housing to have its new key")
         housing.stop()
-        city.run([switch])
+        harness.run([switch])
         housing.start()
-        city.assert_recovered()
+        harness.assert_recovered()
 
 
-def test_lost_or_stolen_recovery_key(city: City) -> None:
-    city.housing.stop()
+def test_lost_or_stolen_recovery_key(harness: RunbookCluster) -> None:
+    harness.housing.stop()
     with timed_recovery(page_section("Lost or stolen recovery key")) as commands:
-        shown = city.run(commands)
+        shown = harness.run(commands)
         assert "AGE-SECRET-KEY-1" in shown and "Future backups use it" in shown
-        city.admit_new_node()
+        harness.admit_new_node()
 
 
-def test_lost_quorum(city: City) -> None:
+def test_lost_quorum(harness: RunbookCluster) -> None:
     """The voters' disks are intact, so restarting them is enough."""
-    tourism = city.cluster["tourism"]
-    for each in (city.health, tourism):
+    tourism = harness.cluster["tourism"]
+    for each in (harness.health, tourism):
         assert each.process is not None
         each.process.send_signal(signal.SIGSTOP)  # its connections stay open
-    status = partial(city.housing.client("operator").get, "/v1/status")
+    status = partial(harness.housing.client("operator").get, "/v1/status")
     wait_for(lambda: status()["leader"] is None, "the loss of the leader")
-    checks = event_loop.run(check_running_node(load_config(city.housing.folder / "node.toml")))
+    checks = event_loop.run(check_running_node(load_config(harness.housing.folder / "node.toml")))
     [ledger] = (check for check in checks if check.name == "ledger")
-    for each in (city.health, tourism):
+    for each in (harness.health, tourism):
         each.kill()
     assert "health at" in ledger.text and "tourism at" in ledger.text
     with pytest.raises(CommandError, match=r"no-leader|unknown-outcome|busy"):
-        city.housing.client("steward").post("/v1/datasets", offer("alone"))
+        harness.housing.client("steward").post("/v1/datasets", offer("alone"))
     with pytest.raises(CommandError, match="access-not-logged: No data is shown"):
-        city.housing.client("auditor").get("/v1/exchanges", case="A-17", reason="a complaint")
+        harness.housing.client("auditor").get("/v1/exchanges", case="A-17", reason="a complaint")
     with timed_recovery(page_section("Lost quorum")):
-        for each in (city.health, tourism):
+        for each in (harness.health, tourism):
             each.start()
-        for each in (city.health, tourism):
-            city.cluster.wait_ready(each)
-        city.assert_recovered()
+        for each in (harness.health, tourism):
+            harness.cluster.wait_ready(each)
+        harness.assert_recovered()

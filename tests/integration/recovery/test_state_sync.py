@@ -96,8 +96,8 @@ def test_node_serves_from_snapshot_and_reports_missing_blocks(
     async def write_nothing(*_: object) -> None:
         """Suppress the node's own records, which could follow the test's last record."""
 
-    monkeypatch.setattr("node.server.wiring.announce", write_nothing)
-    monkeypatch.setattr("node.server.wiring.AuditLog.run", write_nothing)
+    monkeypatch.setattr("node.sync.wiring.announce", write_nothing)
+    monkeypatch.setattr("node.server.audit_log.AuditLog.run", write_nothing)
     event_loop.run(_join(tmp_path))
 
 

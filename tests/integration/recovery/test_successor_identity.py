@@ -13,39 +13,44 @@ from unittest.mock import Mock
 import httpx2
 import pytest
 from concordat_client import TrustRoot
-from demo.cluster import free_ports
 from support import consents, event_loop, id_tokens, services, write_cluster
 from support.api_caller import Caller
 from support.browser_verifier import verify_in_browser
-from support.corrections import correct_name, fetch_proof, record_root
-from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case
+from support.node_pair import (
+    PURPOSE,
+    Pair,
+    catch_up,
+    create_grant,
+    exchange_for_case,
+    pass_proposal,
+)
+from support.ports import free_ports
 from support.residents import ADA, BEN
 from support.subject_portal import enable_portal, fetch_access_log
-from support.usage_indexes import EVERY_SECOND
+from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
 from audit.proofs.verify import check_proof
 from contracts.access_modes import ALL_MODES
+from contracts.membership import AddIssuer, RemoveIssuer
+from node.access_logs import portal_grants
 from node.admin import disaster_recovery
 from node.admin.dev import _create_consortium, _set_up_sample_grant
 from node.config import load_config
-from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest
 from node.exchange.consumer.release_fetcher import ReleaseFetcher
 from node.exchange.errors import ExchangeRefused
-from node.http.routes import notices
-from node.privacy import notice_sender, portal_grants, usage_index
 from node.server.wiring import run_node
+from node.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 
 BROWSER = Path(__file__).resolve().parents[3] / "client" / "concordat_client" / "browser"
-STEWARD = Token("steward", "steward", "", 2**62)
 
 Step = Callable[[Pair], Awaitable[None]]
 
 
 @dataclass
-class Consortium:
+class RestartablePair:
     """A provider with a service, and a consumer that is also the portal."""
 
     config_files: list[Path]
@@ -89,16 +94,15 @@ class Consortium:
 
 
 @pytest.fixture
-def consortium(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Consortium]:
-    for module in (usage_index, portal_grants, notice_sender):
+def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RestartablePair]:
+    for module in (indexer, portal_grants):
         monkeypatch.setattr(module, "POLL_INTERVAL_S", 3_600.0)  # the tests trigger the polls
-    monkeypatch.setattr(notice_sender, "RETRY_MS_MAX", 0)
     names = ("registry", "service-desk")
     _create_consortium(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=EVERY_SECOND)
     with services.registry_service() as service:
         service.respond = lambda _: services.Reply({"id": "SYN-0007"}, 201)
         service.configure(tmp_path / "registry")
-        yield Consortium([tmp_path / name / "node.toml" for name in names], service)
+        yield RestartablePair([tmp_path / name / "node.toml" for name in names], service)
 
 
 async def verify(pair: Pair, proof: bytes, module: str) -> dict[str, Any]:
@@ -144,7 +148,7 @@ async def get_bundle(pair: Pair, response: httpx2.Response) -> httpx2.Response:
     return await get(pair, f"/v1/exchanges/{response.headers['Concordat-Exchange']}/bundle")
 
 
-def test_writes_run_once_and_keep_their_proofs(consortium: Consortium) -> None:
+def test_writes_run_once_and_keep_their_proofs(harness: RestartablePair) -> None:
     responses: dict[str, httpx2.Response] = {}
 
     async def step(pair: Pair) -> None:
@@ -160,13 +164,32 @@ def test_writes_run_once_and_keep_their_proofs(consortium: Consortium) -> None:
             assert (await verify(pair, filing.content, "bundle.js"))["write"]["status"] == 201
             bundle = await get_bundle(pair, response)
             assert (await verify(pair, bundle.content, "bundle.js"))["case"] == "A-1"
-        assert len(consortium.service.received) == len(responses)
+        assert len(harness.service.received) == len(responses)
 
-    consortium.run_on_three_ledgers(step)
+    harness.run_on_three_ledgers(step)
 
 
 @pytest.mark.extended
-def test_consent_can_be_used_and_withdrawn_on_successors(consortium: Consortium) -> None:
+def test_successor_does_not_revive_the_consents_of_a_removed_issuer(
+    harness: RestartablePair,
+) -> None:
+    grant_ids: list[bytes] = []
+
+    async def step(pair: Pair) -> None:
+        await pass_proposal(pair, AddIssuer(id_tokens.PORTAL, id_tokens.issuer()))
+        if not grant_ids:
+            grant_ids.append(await create_grant(pair, **consents.BY_CONSENT))
+        await pair.consumer.node.read_barrier(timeout_s=10)
+        with pytest.raises(ExchangeRefused, match="consent-required"):
+            await exchange_for_case(pair, BEN, case="B-1", by=grant_ids[0])
+        await consents.give(pair.consumer, grant_ids[0], BEN)
+        await exchange_for_case(pair, BEN, case="B-1", by=grant_ids[0])
+        await pass_proposal(pair, RemoveIssuer(id_tokens.URL))
+
+    harness.run_on_three_ledgers(step)
+
+
+def test_consent_can_be_used_and_withdrawn_on_successors(harness: RestartablePair) -> None:
     given: list[tuple[bytes, bytes]] = []
 
     async def step(pair: Pair) -> None:
@@ -182,33 +205,28 @@ def test_consent_can_be_used_and_withdrawn_on_successors(consortium: Consortium)
         grant_id = await create_grant(pair, **consents.BY_CONSENT)
         given.append((grant_id, await consents.give(pair.consumer, grant_id, BEN)))
 
-    consortium.run_on_three_ledgers(step)
+    harness.run_on_three_ledgers(step)
 
 
-def test_notices_and_access_logs_continue_on_successors(consortium: Consortium) -> None:
-    request_ids: list[str] = []
+def test_access_logs_continue_on_successors(harness: RestartablePair) -> None:
+    lookups = 0
 
     async def step(pair: Pair) -> None:
-        if not request_ids:
+        nonlocal lookups
+        if not lookups:
             await enable_portal(pair)
         await exchange_for_case(pair, ADA, case="A-17")
-        await record_root(pair)
+        lookups += 1
+        await publish_index(pair)
+        await wait_for_recount(pair)
+        await catch_up(pair)
         log = await fetch_access_log(pair, id_tokens.token(ADA))
-        assert sum(entry.kind == "exchange" for entry in log.entries) == len(request_ids) + 1
-        for request_id in request_ids:
-            facts = await verify(pair, await fetch_proof(pair, request_id), "notices.js")
-            assert [each["state"] for each in facts["recipients"]] == ["confirmed"]
+        assert sum(entry.kind == "exchange" for entry in log.entries) == lookups
+        assert log.proof is not None
+        facts = await verify(pair, log.proof.encode(), "access-log.js")
+        assert sum(each["dataset"] == "residents" for each in facts["accesses"]) == lookups
 
-        # The provider collects this confirmation only on the next ledger.
-        request_ids.append(await correct_name(pair))
-        await pair.provider.notice_sender.poll()
-        [notice] = pair.consumer.notices.iter_received(unconfirmed=True)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(pair.provider.notice_sender, "_list_unconfirmed", lambda _: [])
-            await notices.confirm_notice(pair.consumer, STEWARD, notice.notice_id)
-        assert len((await notices.list_notices(pair.consumer, STEWARD)).items) == len(request_ids)
-
-    consortium.run_on_three_ledgers(step)
+    harness.run_on_three_ledgers(step)
 
 
 async def look_up_with_key(pair: Pair) -> None:
@@ -227,13 +245,13 @@ async def interrupt_lookup(pair: Pair) -> None:
             await look_up_with_key(pair)
 
 
-def test_interrupted_exchange_can_be_retried_on_successor(consortium: Consortium) -> None:
-    consortium.run(interrupt_lookup)
-    consortium.start_successor()
-    consortium.run(look_up_with_key)
+def test_interrupted_exchange_can_be_retried_on_successor(harness: RestartablePair) -> None:
+    harness.run(interrupt_lookup)
+    harness.start_successor()
+    harness.run(look_up_with_key)
 
 
-def test_interrupted_exchange_can_be_retried_at_replacement_node(consortium: Consortium) -> None:
+def test_interrupted_exchange_can_be_retried_at_replacement_node(harness: RestartablePair) -> None:
     async def step(pair: Pair) -> None:
         await interrupt_lookup(pair)
         store = pair.consumer.idempotent_exchanges.store
@@ -244,11 +262,11 @@ def test_interrupted_exchange_can_be_retried_at_replacement_node(consortium: Con
         await store.begin(name, entry)
         await look_up_with_key(pair)
 
-    consortium.run(step)
+    harness.run(step)
 
 
 @pytest.mark.extended
-def test_bundle_says_that_receipt_was_left_behind(consortium: Consortium) -> None:
+def test_bundle_says_that_receipt_was_left_behind(harness: RestartablePair) -> None:
     responses = []
 
     async def send(pair: Pair) -> None:
@@ -257,12 +275,12 @@ def test_bundle_says_that_receipt_was_left_behind(consortium: Consortium) -> Non
     async def check(pair: Pair) -> None:
         assert "predecessor" in (await get_bundle(pair, responses[0])).json()["detail"]
 
-    consortium.run(offer_service)
-    consortium.start_successor(left_behind=send)
-    consortium.run(check)
+    harness.run(offer_service)
+    harness.start_successor(left_behind=send)
+    harness.run(check)
 
 
-def test_lost_openings_are_reported_and_retry_recovers_filing(consortium: Consortium) -> None:
+def test_lost_openings_are_reported_and_retry_recovers_filing(harness: RestartablePair) -> None:
     responses = []
 
     async def send(pair: Pair) -> None:
@@ -276,17 +294,17 @@ def test_lost_openings_are_reported_and_retry_recovers_filing(consortium: Consor
         filing = await get(pair, "/v1/filings/key")
         assert (await verify(pair, filing.content, "bundle.js"))["write"]["status"] == 201
 
-    consortium.run(send)
-    for config in map(load_config, consortium.config_files):
+    harness.run(send)
+    for config in map(load_config, harness.config_files):
         spool = config.path(config.node.spool)
         shutil.rmtree(spool)
         (spool / "vault").mkdir(parents=True)
-    consortium.run(check)
-    assert len(consortium.service.received) == 1
+    harness.run(check)
+    assert len(harness.service.received) == 1
 
 
 def test_write_is_found_while_its_blocks_are_not_backfilled(
-    consortium: Consortium, monkeypatch: pytest.MonkeyPatch
+    harness: RestartablePair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def step(pair: Pair) -> None:
         await offer_service(pair)
@@ -297,4 +315,4 @@ def test_write_is_found_while_its_blocks_are_not_backfilled(
             patch.setattr(type(pair.consumer.node.replica), "blocks_missing", 1)
             assert (await get(pair, "/v1/filings/key")).status_code == 503
 
-    consortium.run(step)
+    harness.run(step)

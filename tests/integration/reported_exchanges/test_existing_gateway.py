@@ -18,13 +18,13 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from demo.cluster import free_ports
 from faults.load import wait_for
 from support import id_tokens
 from support.bulk_pair import BulkPair
 from support.ledger_checks import recount_all
 from support.node_pair import Pair, create_grant, run
 from support.pair_servers import serve_node
+from support.ports import free_ports
 from support.requirements import needs_tool
 from support.residents import ADA, BEN
 from support.reverse_proxy import write_main_config

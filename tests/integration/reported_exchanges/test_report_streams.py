@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 import yaml
-from demo.cluster import Cluster
 from support import event_loop
 from support.bulk_pair import BulkPair, counts, run, to_ndjson
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
 from cli.xroad import MonitoringRecord, convert_records, iter_records, parse_record
@@ -230,7 +230,10 @@ def test_node_does_not_index_receipts_of_other_departments_grants(tmp_path: Path
         answer = await sides.send("acknowledgements", halves)
         assert counts(answer) == (3, 0, 0, 3)
         assert {each["code"] for each in answer["refusals"]} == {"not-the-consumer"}
-        assert sides.provider.bulk_journal.indexed_line_count(bytes.fromhex(sides.grant_id)) == 0
+        assert (
+            sides.provider.bulk_imports.journal.indexed_line_count(bytes.fromhex(sides.grant_id))
+            == 0
+        )
 
     run(tmp_path, scenario)
 

@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 from support import id_tokens, services
 from support.consents import BY_CONSENT, give, withdraw
-from support.node_pair import Pair, pass_proposal, run
+from support.node_pair import Pair, pass_proposal
 from support.pair_servers import add_token, serve
 from support.service_application import Application
-from support.services import Reply
+from support.service_pair import run_with_service
+from support.services import RegistryService, Reply
 
 from contracts.membership import AddIssuer
 
@@ -52,9 +53,8 @@ async def persons_with_the_same_tag_decide_separately(app: Application) -> None:
 
 
 def test_consent_needs_the_exact_identifier(tmp_path: Path) -> None:
-    async def scenario(pair: Pair) -> None:
-        await services.publish_service(pair.provider, DESCRIPTION)
-        await pass_proposal(pair, AddIssuer(id_tokens.issuer()))
+    async def scenario(pair: Pair, service: RegistryService) -> None:
+        await pass_proposal(pair, AddIssuer(id_tokens.PORTAL, id_tokens.issuer()))
         fields = ("file_notice", "post_query")
         grant_id = await services.grant_service(pair.provider, pair.consumer, fields, **BY_CONSENT)
         async with serve(pair, add_token(pair)) as http:
@@ -63,5 +63,4 @@ def test_consent_needs_the_exact_identifier(tmp_path: Path) -> None:
             await other_spellings_are_refused_and_tagged(app)
             await persons_with_the_same_tag_decide_separately(app)
 
-    with services.registry_service() as service:
-        run(tmp_path, scenario, prepare=lambda folder: service.configure(folder / "registry"))
+    run_with_service(tmp_path, scenario, description=DESCRIPTION)

@@ -16,9 +16,9 @@ import msgspec
 import pytest
 import tomlkit
 import yaml
-from demo.cluster import Cluster
 from faults.load import has_converged, wait_for
 from support import id_tokens
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.node_pair import PURPOSE, Pair, run
 from support.prism import Sampler, SampleRequest, run_prism

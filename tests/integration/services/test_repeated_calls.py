@@ -1,17 +1,13 @@
 """How often a service executes a call whose response is lost on the way to the application."""
 
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import httpx2
 import pytest
 from concordat_client import AsyncClient, NodeUnreachable, Problem
-from support import services
-from support.node_pair import Pair, run
-from support.pair_servers import add_token, serve
-from support.services import RegistryService
+from support.service_pair import ServicePair, run_service_pair
 
 from node.exchange.provider.authorizer import RequestAuthorizer
 from node.peers.rpc import PeerUnavailable, RpcError
@@ -39,42 +35,36 @@ class FailingTransport(httpx2.AsyncHTTPTransport):
         raise error
 
 
-@dataclass
-class World:
-    """Two nodes, the service behind the provider, and an application's URL and token."""
-
-    pair: Pair
-    service: RegistryService
-    url: str
-    token: str
-
-    async def call(self, call: dict[str, Any], error: Exception | None = None) -> tuple[Any, int]:
-        """Return the status or the error code, and how often the service got the request."""
-        self.service.received.clear()
-        http = httpx2.AsyncClient(transport=FailingTransport(error), timeout=30)
-        outcome: int | str
-        async with AsyncClient(self.url, self.token, http_factory=lambda: http) as client:
-            try:
-                outcome = (await client.call("registry/persons", **call)).status_code
-            except (NodeUnreachable, Problem) as failure:
-                outcome = failure.code
-        return outcome, len(self.service.received)
+async def send_call(
+    harness: ServicePair, call: dict[str, Any], error: Exception | None = None
+) -> tuple[Any, int]:
+    """Return the status or the error code, and how often the service got the request."""
+    harness.service.received.clear()
+    url = str(harness.http.base_url)
+    http = httpx2.AsyncClient(transport=FailingTransport(error), timeout=30)
+    outcome: int | str
+    async with AsyncClient(url, harness.token, http_factory=lambda: http) as client:
+        try:
+            outcome = (await client.call("registry/persons", **call)).status_code
+        except (NodeUnreachable, Problem) as failure:
+            outcome = failure.code
+    return outcome, len(harness.service.received)
 
 
-async def client_loses_the_response(world: World) -> None:
+async def client_loses_the_response(harness: ServicePair) -> None:
     lost = httpx2.ReadError("lost")
-    assert await world.call(GET, lost) == (200, 2)
-    assert await world.call(WRITE, lost) == (201, 1)
-    assert await world.call(POST_READ, lost) == ("unreachable", 1)
+    assert await send_call(harness, GET, lost) == (200, 2)
+    assert await send_call(harness, WRITE, lost) == (201, 1)
+    assert await send_call(harness, POST_READ, lost) == ("unreachable", 1)
 
 
-async def client_cannot_connect_at_first(world: World) -> None:
-    assert await world.call(POST_READ, httpx2.ConnectError("refused")) == (200, 1)
+async def client_cannot_connect_at_first(harness: ServicePair) -> None:
+    assert await send_call(harness, POST_READ, httpx2.ConnectError("refused")) == (200, 1)
 
 
-async def provider_forgets_the_exchange(world: World) -> None:
+async def provider_forgets_the_exchange(harness: ServicePair) -> None:
     """Its node restarts after it has called the service, before it stores anything."""
-    network = world.pair.consumer.node.network
+    network = harness.pair.consumer.node.network
     assert network is not None
     call = network.call
     methods = []
@@ -92,23 +82,16 @@ async def provider_forgets_the_exchange(world: World) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(network, "call", crash)
         patch.setattr(RequestAuthorizer, "claim_id", lambda *_: True)
-        assert await world.call(POST_READ) == ("unknown-exchange", 1)
+        assert await send_call(harness, POST_READ) == ("unknown-exchange", 1)
 
 
 def test_post_is_executed_once_even_if_it_is_a_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("concordat_client.asynchronous._backoff_s", lambda _: 0.01)
-
-    async def scenario(pair: Pair) -> None:
-        await services.publish_service(pair.provider)
-        await services.grant_service(pair.provider, pair.consumer)
-        token = add_token(pair)
-        async with serve(pair, token) as http:
-            world = World(pair, service, str(http.base_url), token)
-            await provider_forgets_the_exchange(world)
-            await client_loses_the_response(world)
-            await client_cannot_connect_at_first(world)
-
-    with services.registry_service() as service:
-        run(tmp_path, scenario, prepare=lambda folder: service.configure(folder / "registry"))
+    run_service_pair(
+        tmp_path,
+        provider_forgets_the_exchange,
+        client_loses_the_response,
+        client_cannot_connect_at_first,
+    )

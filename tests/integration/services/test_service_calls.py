@@ -4,9 +4,9 @@ import gzip
 import json
 import threading
 import tracemalloc
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -15,8 +15,8 @@ import msgspec
 import pytest
 from support import services
 from support.forensics import list_exchanges
-from support.node_pair import Pair, run
-from support.services import PDF, PERSON, RegistryService, Reply, read_body
+from support.service_pair import ServicePair, run_service_pair
+from support.services import PDF, PERSON, Reply, read_body
 from support.transfers import SkippingClock, after_each_chunk, wait_for_voids, wait_until_clean
 
 from contracts.exchanges import response_commitment
@@ -28,7 +28,7 @@ from ledger.codec import encode
 from ledger.tree import leaf_hashes
 from ledger.vrf import VrfKey
 from node.admin.dev import _submit
-from node.exchange.consumer.client import CallRequest, DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.provider.call_adapter import CallAdapter
@@ -40,75 +40,28 @@ pytestmark = pytest.mark.slow
 
 PARENT, CHILD, UNKNOWN = "SYN-0007", "SYN-0008", "SYN-0404"
 CERTIFICATE = f"/persons/{PARENT}/certificate"
+API_KEY_SETTING = 'headers = { X-Api-Key = "made-up" }'
 TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 
-@dataclass
-class World:
-    """Two nodes, a service behind the provider, and the current grant."""
-
-    pair: Pair
-    service: RegistryService
-    grant_id: bytes = b""
-
-    async def grant(self, *fields: Any, **terms: Any) -> None:
-        pair = self.pair
-        self.grant_id = await services.grant_service(pair.provider, pair.consumer, *fields, **terms)
-
-    def build(self, target: str, body: bytes = b"", **options: Any) -> CallRequest:
-        return services.build_call(self.pair.consumer, self.grant_id, target, body, **options)
-
-    async def call(self, request: str | CallRequest) -> DataResponse:
-        request = self.build(request) if isinstance(request, str) else request
-        return await self.pair.consumer.consumer.call(request)
-
-    async def refusal_of(self, request: str | CallRequest) -> ExchangeRefused:
-        with pytest.raises(ExchangeRefused) as refused:
-            await self.call(request)
-        return refused.value
-
-    def get_last_tagged(self) -> dict[str, tuple[str, ...]]:
-        """Return the fields about each person in the latest receipt."""
-        provider, exchange_id = self.pair.provider, self.pair.receipts()[-1].exchange_id
-        entry = dict(list_exchanges(provider.vault))[exchange_id]
-        assert isinstance(entry, ProviderEntry)
-        public_key = get_subject_tag_key(provider.node.view(), self.grant_id, entry.subjects_epoch)
-        key = VrfKey(provider.vault.get_tag_key(public_key or b"") or b"")
-        names = {subject_tag(key, self.grant_id, name): name for name in (PARENT, CHILD, UNKNOWN)}
-        return {names[tag]: group.fields for group in entry.subjects for tag in group.tags}
-
-
-def run_with_service(
-    folder: Path, *steps: Callable[[World], Awaitable[None]], **options: Any
-) -> None:
-    """Run the steps on one pair of nodes, each with a grant for all operations."""
-
-    async def scenario(pair: Pair) -> None:
-        await services.publish_service(pair.provider)
-        world = World(pair, service)
-        await world.grant()
-        for step in steps:
-            service.respond = services.respond_normally
-            service.received.clear()
-            await step(replace(world))
-
-    with services.registry_service() as service:
-        settings = 'headers = { X-Api-Key = "made-up" }'
-        run(
-            folder,
-            scenario,
-            prepare=lambda _: service.configure(folder / "registry", settings=settings),
-            **options,
-        )
+def get_last_tagged(harness: ServicePair) -> dict[str, tuple[str, ...]]:
+    """Return the fields about each person in the latest receipt."""
+    provider, exchange_id = harness.pair.provider, harness.pair.receipts()[-1].exchange_id
+    entry = dict(list_exchanges(provider.vault))[exchange_id]
+    assert isinstance(entry, ProviderEntry)
+    public_key = get_subject_tag_key(provider.node.view(), harness.grant_id, entry.subjects_epoch)
+    key = VrfKey(provider.vault.get_tag_key(public_key or b"") or b"")
+    names = {subject_tag(key, harness.grant_id, name): name for name in (PARENT, CHILD, UNKNOWN)}
+    return {names[tag]: group.fields for group in entry.subjects for tag in group.tags}
 
 
 def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path) -> None:
-    async def commitments(world: World) -> None:
-        request = world.build(CERTIFICATE, traceparent=TRACE)
-        response = await world.call(request)
+    async def commitments(harness: ServicePair) -> None:
+        request = harness.build(CERTIFICATE, traceparent=TRACE)
+        response = await harness.call(request)
         assert response.head and dict(response.head.headers)["content-type"] == "application/pdf"
         assert read_body(response) == PDF
-        [received], [receipt] = world.service.received, world.pair.receipts()
+        [received], [receipt] = harness.service.received, harness.pair.receipts()
         assert received.target == "/api" + CERTIFICATE
         assert {name: value for name, value in received.headers.items() if name != "host"} == {
             "accept-encoding": "identity",
@@ -120,64 +73,74 @@ def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path)
             "traceparent": TRACE,
         }
         assert receipt.response == response_commitment(
-            world.pair.consumer.node.ledger_id,
+            harness.pair.consumer.node.ledger_id,
             blinding=response.blinding,
             media_type=CALL_MEDIA_TYPE,
             hashes=leaf_hashes([encode(response.head), PDF]),
         )
-        entry = dict(list_exchanges(world.pair.consumer.vault))[response.exchange_id]
+        entry = dict(list_exchanges(harness.pair.consumer.vault))[response.exchange_id]
         assert isinstance(entry, ConsumerEntry) and parse_call(entry.query) == request.parsed.call
-        assert world.get_last_tagged() == {PARENT: ("get_certificate",)}
+        assert get_last_tagged(harness) == {PARENT: ("get_certificate",)}
 
-    async def usual_shapes(world: World) -> None:
+    async def usual_shapes(harness: ServicePair) -> None:
         """An identifier in the path, the query or the body; an object, a list, nested persons."""
-        posted = world.build("/queries", json.dumps({"id": PARENT}).encode(), traceparent="\n")
+        posted = harness.build("/queries", json.dumps({"id": PARENT}).encode(), traceparent="\n")
         for request, expected, tagged in [
             (f"/persons/{PARENT}", PERSON, {PARENT, CHILD}),
             (f"/persons?id={PARENT}", [PERSON], {PARENT}),
             ("/persons?name=S%61mple", [PERSON], {PARENT}),
             (posted, PERSON, {PARENT}),
         ]:
-            assert read_body(await world.call(request)) == json.dumps(expected).encode()
-            assert set(world.get_last_tagged()) == tagged
-        assert world.service.received[2].target == "/api/persons?name=S%61mple"
-        assert world.service.received[3].body == posted.parsed.body
+            assert read_body(await harness.call(request)) == json.dumps(expected).encode()
+            assert set(get_last_tagged(harness)) == tagged
+        assert harness.service.received[2].target == "/api/persons?name=S%61mple"
+        assert harness.service.received[3].body == posted.parsed.body
 
-    async def own_errors(world: World) -> None:
-        response = await world.call(f"/persons/{UNKNOWN}")
+    async def own_errors(harness: ServicePair) -> None:
+        response = await harness.call(f"/persons/{UNKNOWN}")
         assert response.head and response.head.status == 404
-        assert b"no such person" in read_body(response) and set(world.get_last_tagged()) == {
+        assert b"no such person" in read_body(response) and set(get_last_tagged(harness)) == {
             UNKNOWN
         }
         for status in (204, 302, 503):
             reply = Reply(b"", status, {"Location": "/api/persons", "Retry-After": "0"})
-            world.service.respond = lambda _, reply=reply: reply  # type: ignore[misc]
-            with closing(await world.call(CERTIFICATE)) as response:
+            harness.service.respond = lambda _, reply=reply: reply  # type: ignore[misc]
+            with closing(await harness.call(CERTIFICATE)) as response:
                 assert response.head and (response.head.status, response.chunks) == (status, 1)
-        assert len(world.service.received) == 4
+        assert len(harness.service.received) == 4
 
-    async def narrow_grant(world: World) -> None:
-        await world.grant(
+    async def narrow_grant(harness: ServicePair) -> None:
+        await harness.grant(
             ["find_persons", "get_person.other"], modes=("lookup",), limits=Limits(subjects_max=1)
         )
-        assert set(json.loads(read_body(await world.call(f"/persons/{PARENT}")))) == {"id", "name"}
-        assert world.get_last_tagged() == {PARENT: ("get_person", "get_person.other")}
+        assert set(json.loads(read_body(await harness.call(f"/persons/{PARENT}")))) == {
+            "id",
+            "name",
+        }
+        assert get_last_tagged(harness) == {PARENT: ("get_person", "get_person.other")}
         for target, code in [
             (CERTIFICATE, "field-not-granted"),
             ("/persons?name=Sample", "mode-not-granted"),
             (f"/persons/{UNKNOWN}", "subjects-exhausted"),
         ]:
-            assert (await world.refusal_of(target)).code == code
-        assert len(world.service.received) == 1
+            assert (await harness.refusal_of(target)).code == code
+        assert len(harness.service.received) == 1
 
-    run_with_service(tmp_path, commitments, usual_shapes, own_errors, narrow_grant)
+    run_service_pair(
+        tmp_path,
+        commitments,
+        usual_shapes,
+        own_errors,
+        narrow_grant,
+        source_settings=API_KEY_SETTING,
+    )
 
 
 def test_failing_service_releases_nothing_but_named_persons_are_tagged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def failures(world: World) -> None:
-        source, finished = world.pair.provider.sources.for_dataset("persons"), threading.Event()
+    async def failures(harness: ServicePair) -> None:
+        source, finished = harness.pair.provider.sources.for_dataset("persons"), threading.Event()
         assert isinstance(source, ServiceSource)
         compressed = {"Content-Type": services.JSON, "Content-Encoding": "gzip"}
         key = "secret-of-the-provider"
@@ -191,28 +154,30 @@ def test_failing_service_releases_nothing_but_named_persons_are_tagged(
             (lambda _: Reply(gzip.compress(b"{}")[:-4], 200, compressed), "source-invalid-data"),
             (lambda _: Reply(b"", 504) if finished.wait(50) else None, "source-timeout"),
         ]
-        for count, (world.service.respond, code) in enumerate(failing, 1):
+        for count, (harness.service.respond, code) in enumerate(failing, 1):
             source.timeout_s = 0.3 if count == len(failing) else 30
-            refusal = await world.refusal_of(f"/persons/{PARENT}")
+            refusal = await harness.refusal_of(f"/persons/{PARENT}")
             assert refusal.code == code and "secret" not in refusal.detail
-            assert len(world.pair.receipts()) == count and set(world.get_last_tagged()) == {PARENT}
+            assert len(harness.pair.receipts()) == count and set(get_last_tagged(harness)) == {
+                PARENT
+            }
         finished.set()
-        await wait_for_voids(world.pair, len(failing))
-        assert {void.delivered_bytes for void in world.pair.voids()} == {0}
+        await wait_for_voids(harness.pair, len(failing))
+        assert {void.delivered_bytes for void in harness.pair.voids()} == {0}
         source.timeout_s = 30
         monkeypatch.setattr(source._client, "origin", source._client.origin.copy_with(port=1))
-        assert (await world.refusal_of(CERTIFICATE)).code == "source-unavailable"
-        assert len(world.pair.receipts()) == len(failing), "the service was not reached"
-        await wait_until_clean(world.pair)
+        assert (await harness.refusal_of(CERTIFICATE)).code == "source-unavailable"
+        assert len(harness.pair.receipts()) == len(failing), "the service was not reached"
+        await wait_until_clean(harness.pair)
 
-    run_with_service(tmp_path, failures)
+    run_service_pair(tmp_path, failures, source_settings=API_KEY_SETTING)
 
 
 def test_neither_node_trusts_the_others_account_of_a_call(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def dishonest_consumer(world: World) -> None:
-        honest = world.build("/queries", json.dumps({"id": PARENT}).encode())
+    async def dishonest_consumer(harness: ServicePair) -> None:
+        honest = harness.build("/queries", json.dumps({"id": PARENT}).encode())
         parsed = honest.parsed
         forged = [replace(parsed, body=json.dumps({"id": CHILD}).encode())]
         changes: list[dict[str, Any]] = [
@@ -224,17 +189,17 @@ def test_neither_node_trusts_the_others_account_of_a_call(
             {"body_bytes": 2**30},
         ]
         forged += [replace(parsed, call=msgspec.structs.replace(parsed.call, **c)) for c in changes]
-        codes = [(await world.refusal_of(replace(honest, parsed=each))).code for each in forged]
+        codes = [(await harness.refusal_of(replace(honest, parsed=each))).code for each in forged]
         assert codes == [*["invalid-call"] * 6, "body-too-large"]
-        on_table = await world.refusal_of(replace(honest, grant_id=world.pair.grant_id))
+        on_table = await harness.refusal_of(replace(honest, grant_id=harness.pair.grant_id))
         assert on_table.code == "field-not-granted"
-        query = DataRequest(world.grant_id, services.PURPOSE, "", {"all": True}, None, "tester")
+        query = DataRequest(harness.grant_id, services.PURPOSE, "", {"all": True}, None, "tester")
         with monkeypatch.context() as patch, pytest.raises(ExchangeRefused, match="is a service"):
             patch.setattr("node.exchange.consumer.client.parse_request_query", lambda *_: None)
-            await world.pair.consumer.consumer.exchange(query, timeout_s=10)
-        assert not world.service.received and not world.pair.receipts()
+            await harness.pair.consumer.consumer.exchange(query, timeout_s=10)
+        assert not harness.service.received and not harness.pair.receipts()
 
-    async def dishonest_provider(world: World) -> None:
+    async def dishonest_provider(harness: ServicePair) -> None:
         fetch = CallAdapter.fetch
         lies: list[tuple[str, str, Any, str]] = [
             ("/persons?name=Sample", "mode", "lookup", "access mode"),
@@ -250,7 +215,7 @@ def test_neither_node_trusts_the_others_account_of_a_call(
 
             with monkeypatch.context() as patch:
                 patch.setattr(CallAdapter, "fetch", lie)
-                assert complaint in (await world.refusal_of(url)).detail
+                assert complaint in (await harness.refusal_of(url)).detail
         cookie = encode(ResponseHead(200, (("set-cookie", "session=1"),)))
         for target, value, complaint in [
             ("provider.call_adapter.encode", lambda _: cookie, "reserved header"),
@@ -258,12 +223,14 @@ def test_neither_node_trusts_the_others_account_of_a_call(
         ]:
             with monkeypatch.context() as patch:
                 patch.setattr(f"node.exchange.{target}", value)
-                assert complaint in (await world.refusal_of(CERTIFICATE)).detail
+                assert complaint in (await harness.refusal_of(CERTIFICATE)).detail
 
-    run_with_service(tmp_path, dishonest_consumer, dishonest_provider)
+    run_service_pair(
+        tmp_path, dishonest_consumer, dishonest_provider, source_settings=API_KEY_SETTING
+    )
 
 
-def serve_document(world: World, chunks: int) -> bytes:
+def serve_document(harness: ServicePair, chunks: int) -> bytes:
     """Serve a document of this many chunks and one byte, and return its digest."""
 
     def generate() -> Iterator[bytes]:
@@ -272,7 +239,7 @@ def serve_document(world: World, chunks: int) -> bytes:
         yield b"\n"
 
     headers = {"Content-Length": str(chunks * FILE_CHUNK_BYTES + 1)}
-    world.service.respond = lambda _: Reply(generate(), headers=headers)
+    harness.service.respond = lambda _: Reply(generate(), headers=headers)
     return hash_all(generate())
 
 
@@ -285,20 +252,22 @@ def hash_all(pieces: Iterator[bytes]) -> bytes:
 
 @pytest.mark.parametrize("chunks", [64, pytest.param(1_024, marks=pytest.mark.extended)])
 def test_document_passes_in_constant_memory(tmp_path: Path, chunks: int) -> None:
-    async def download(world: World) -> None:
-        digest = serve_document(world, chunks)
+    async def download(harness: ServicePair) -> None:
+        digest = serve_document(harness, chunks)
         tracemalloc.start()
         try:
-            response = await world.call(CERTIFICATE)
+            response = await harness.call(CERTIFICATE)
             _, peak_bytes = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
         with closing(response):
             assert hash_all(map(response.result.chunk, range(1, response.chunks))) == digest
         assert peak_bytes < 40 * FILE_CHUNK_BYTES, "for both nodes and the service together"
-        await wait_until_clean(world.pair)
+        await wait_until_clean(harness.pair)
 
-    run_with_service(tmp_path, download, timeout_s=max(60, chunks / 4))
+    run_service_pair(
+        tmp_path, download, timeout_s=max(60, chunks / 4), source_settings=API_KEY_SETTING
+    )
 
 
 def test_only_large_bodies_need_further_requests(
@@ -306,8 +275,8 @@ def test_only_large_bodies_need_further_requests(
 ) -> None:
     monkeypatch.setattr("node.exchange.provider.server.KEEP_ALIVE_S", 0.01)
 
-    async def transfers(world: World) -> None:
-        pair, methods, keep_alive = world.pair, [], threading.Event()
+    async def transfers(harness: ServicePair) -> None:
+        pair, methods, keep_alive = harness.pair, [], threading.Event()
         for network in (pair.consumer.node.network, pair.provider.node.network):
             assert network is not None
 
@@ -319,21 +288,21 @@ def test_only_large_bodies_need_further_requests(
                     yield chunk
 
             monkeypatch.setattr(network, "call", recording)
-        (await world.call(CERTIFICATE)).close()  # creates the tag key
+        (await harness.call(CERTIFICATE)).close()  # creates the tag key
         keep_alive.clear()
         methods.clear()
-        world.service.respond = lambda _: Reply(PDF) if keep_alive.wait(50) else None
-        assert read_body(await world.call(CERTIFICATE)) == PDF and methods == ["call"]
+        harness.service.respond = lambda _: Reply(PDF) if keep_alive.wait(50) else None
+        assert read_body(await harness.call(CERTIFICATE)) == PDF and methods == ["call"]
 
-        upload = world.build(
+        upload = harness.build(
             "/queries", json.dumps({"id": PARENT, "scan": "x" * 3_000_000}).encode()
         )
-        (await world.call(upload)).close()
-        assert world.service.received[-1].body == upload.parsed.body
+        (await harness.call(upload)).close()
+        assert harness.service.received[-1].body == upload.parsed.body
         assert methods[1:] == ["call", "call-body"]
         with monkeypatch.context() as patch:
             patch.setattr("node.exchange.provider.call_receiver.BODIES_MAX", 0)
-            assert (await world.refusal_of(upload)).code == "busy"
+            assert (await harness.refusal_of(upload)).code == "busy"
         assert not pair.provider.provider._calls._body_quota.used
 
         async def steal(_: Any = None) -> None:
@@ -350,17 +319,19 @@ def test_only_large_bodies_need_further_requests(
                 peer = pair.provider.node.identity.node_id
                 (await network.get_rpc_client(peer, timeout_s=10))._writer.transport.abort()
 
-        clock, digest = SkippingClock(pair, monkeypatch), serve_document(world, 3)
+        clock, digest = SkippingClock(pair, monkeypatch), serve_document(harness, 3)
         methods.clear()
         with after_each_chunk(pair, disturb):
-            assert sha256(read_body(await world.call(CERTIFICATE))).digest() == digest
-        assert methods == ["call", "resume", "close"] and len(world.service.received) == 4
+            assert sha256(read_body(await harness.call(CERTIFICATE))).digest() == digest
+        assert methods == ["call", "resume", "close"] and len(harness.service.received) == 4
 
         async def revoke(_sent: int) -> None:
-            await _submit(pair.provider, "grant.revoke", GrantDecision(world.grant_id, "end"), None)
+            await _submit(
+                pair.provider, "grant.revoke", GrantDecision(harness.grant_id, "end"), None
+            )
 
         with after_each_chunk(pair, revoke):
-            assert (await world.refusal_of(CERTIFICATE)).code == "grant-revoked"
+            assert (await harness.refusal_of(CERTIFICATE)).code == "grant-revoked"
         await wait_until_clean(pair)
 
-    run_with_service(tmp_path, transfers)
+    run_service_pair(tmp_path, transfers, source_settings=API_KEY_SETTING)

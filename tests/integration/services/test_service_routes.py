@@ -1,6 +1,5 @@
 """The routes of service calls, through a real HTTP server and two nodes."""
 
-from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -9,14 +8,11 @@ import pytest
 from concordat_client import AsyncClient, Problem
 from msgspec.structs import replace
 from support import services
-from support.node_pair import Pair, run
-from support.pair_servers import add_token, bearer, serve
-from support.services import PDF, PERSON, RegistryService, Reply
+from support.pair_servers import add_token, bearer
+from support.service_pair import ServicePair, run_service_pair
+from support.services import PDF, PERSON, Reply
 
 from audit.proofs.verify import check_proof
-from contracts.grants import GrantDecision
-from node.admin.dev import _submit
-from node.exchange.vault import ConsumerEntry
 
 pytestmark = pytest.mark.slow
 
@@ -25,56 +21,38 @@ PERSON_PATH = "/persons/SYN-0007"
 DESCRIPTION = services.describe_service(replace(services.SERVICE, xroad_id=XROAD_ID))
 
 
-@dataclass
-class World:
-    """Two nodes, the service behind the provider, and an application's client and token."""
-
-    pair: Pair
-    service: RegistryService
-    http: httpx2.AsyncClient
-    token: str
-    grant_id: bytes
-
-    def get_entry(self, response: httpx2.Response) -> ConsumerEntry:
-        entry = self.pair.consumer.vault.get(bytes.fromhex(response.headers["concordat-exchange"]))
-        assert isinstance(entry, ConsumerEntry)
-        return entry
-
-    async def revoke(self, grant_id: bytes) -> None:
-        await _submit(self.pair.provider, "grant.revoke", GrantDecision(grant_id, "ended"), None)
-        await self.pair.consumer.node.read_barrier(timeout_s=10)
-
-
 def error_of(response: httpx2.Response) -> tuple[int, str | None]:
     return response.status_code, response.headers.get("concordat-error")
 
 
-async def responses_are_unchanged(world: World) -> None:
+async def responses_are_unchanged(harness: ServicePair) -> None:
     headers = httpx2.Headers({"Concordat-Case": "办件-7"}, encoding="utf-8")
-    response = await world.http.get(f"{BASE}{PERSON_PATH}/certificate", headers=headers)
+    response = await harness.http.get(f"{BASE}{PERSON_PATH}/certificate", headers=headers)
     assert (response.content, response.headers["content-type"]) == (PDF, "application/pdf")
-    entry = world.get_entry(response)
+    entry = harness.get_entry(response)
     assert entry.case == "办件-7"
     assert entry.receipt_record == bytes.fromhex(response.headers["concordat-receipt"])
-    assert error_of(await world.http.get(f"{BASE}/persons/SYN-0404")) == (404, None)
-    await world.http.get(f"{BASE}/persons?name=de+Vries%2F%c3%a9")
-    assert world.service.received[-1].target == "/api/persons?name=de+Vries%2F%c3%a9"
+    assert error_of(await harness.http.get(f"{BASE}/persons/SYN-0404")) == (404, None)
+    await harness.http.get(f"{BASE}/persons?name=de+Vries%2F%c3%a9")
+    assert harness.service.received[-1].target == "/api/persons?name=de+Vries%2F%c3%a9"
     # More values and bytes than the other routes accept.
     large = b'{"id": "SYN-0007", "x": [%s0], "y": "%s"}' % (b"0," * 100_000, b"y" * 2**22)
-    await world.http.post(f"{BASE}/queries", content=large, headers={"Content-Type": services.JSON})
-    assert world.service.received[-1].body == large
+    await harness.http.post(
+        f"{BASE}/queries", content=large, headers={"Content-Type": services.JSON}
+    )
+    assert harness.service.received[-1].body == large
     for status, content in ((200, b"<script>" * 400_000), (200, b""), (204, b""), (500, b"{}")):
         reply = Reply(content, status, {"Content-Type": "text/html", "Concordat-Error": "busy"})
-        world.service.respond = lambda _, reply=reply: reply  # type: ignore[misc]
-        response = await world.http.get(f"{BASE}{PERSON_PATH}/certificate")
+        harness.service.respond = lambda _, reply=reply: reply  # type: ignore[misc]
+        response = await harness.http.get(f"{BASE}{PERSON_PATH}/certificate")
         assert (error_of(response), response.content) == ((status, None), content)
         assert response.headers["content-type"] == "text/html"
         assert response.headers["content-security-policy"].startswith("sandbox;")
 
 
-async def errors_are_marked_and_never_reach_the_service(world: World) -> None:
-    other_application = bearer(add_token(world.pair, "other"))
-    other_scope = bearer(add_token(world.pair, services.APPLICATION, "registry/other"))
+async def errors_are_marked_and_never_reach_the_service(harness: ServicePair) -> None:
+    other_application = bearer(add_token(harness.pair, "other"))
+    other_scope = bearer(add_token(harness.pair, services.APPLICATION, "registry/other"))
     for method, url, headers, expected in (
         ("GET", BASE + PERSON_PATH, {"Authorization": ""}, (401, "no-token")),
         ("GET", BASE + PERSON_PATH, other_application, (403, "field-not-granted")),
@@ -87,98 +65,85 @@ async def errors_are_marked_and_never_reach_the_service(world: World) -> None:
         ("GET", "/v1/services/registry/%C3%A9", {}, (404, "not-found")),
         ("OPTIONS", BASE + PERSON_PATH, {}, (405, "method-not-allowed")),
     ):
-        assert error_of(await world.http.request(method, url, headers=headers)) == expected, url
-    response = await world.http.post(f"{BASE}/queries", content=bytes(2**24 + 1))
+        assert error_of(await harness.http.request(method, url, headers=headers)) == expected, url
+    response = await harness.http.post(f"{BASE}/queries", content=bytes(2**24 + 1))
     assert error_of(response) == (413, "body-too-large")
-    assert world.service.received == []
+    assert harness.service.received == []
 
 
-async def password_is_accepted_only_for_calls_and_not_from_web_pages(world: World) -> None:
-    get, auth = world.http.get, ("anybody", world.token)
+async def password_is_accepted_only_for_calls_and_not_from_web_pages(harness: ServicePair) -> None:
+    get, auth = harness.http.get, ("anybody", harness.token)
     assert (await get(BASE + PERSON_PATH, auth=auth)).json() == PERSON
     assert (await get("/v1/grants", auth=auth)).status_code == 401
     for headers in ({"Origin": "https://example.org"}, {"Sec-Fetch-Site": "cross-site"}):
         assert (await get(BASE + PERSON_PATH, auth=auth, headers=headers)).status_code == 401
 
 
-async def grant_is_named_only_if_several_are_valid(world: World) -> None:
-    pair, url = world.pair, BASE + PERSON_PATH
+async def grant_is_named_only_if_several_are_valid(harness: ServicePair) -> None:
+    pair, url = harness.pair, BASE + PERSON_PATH
     second = await services.grant_service(pair.provider, pair.consumer, ["get_person.children"])
-    assert second.hex()[:16] in (await world.http.get(url)).json()["detail"]
+    assert second.hex()[:16] in (await harness.http.get(url)).json()["detail"]
     named = {"Concordat-Grant": second.hex()[:16]}
-    assert (await world.http.get(url, headers=named)).json() == {"children": PERSON["children"]}
-    await world.revoke(second)
-    assert (await world.http.get(url)).json() == PERSON
-    assert error_of(await world.http.get(url, headers=named)) == (403, "grant-revoked")
+    assert (await harness.http.get(url, headers=named)).json() == {"children": PERSON["children"]}
+    await harness.revoke(second)
+    assert (await harness.http.get(url)).json() == PERSON
+    assert error_of(await harness.http.get(url, headers=named)) == (403, "grant-revoked")
 
 
-async def clients_return_the_errors_of_the_service(world: World) -> None:
-    url = str(world.http.base_url)
-    async with AsyncClient(url, world.token) as client:
+async def clients_return_the_errors_of_the_service(harness: ServicePair) -> None:
+    url = str(harness.http.base_url)
+    async with AsyncClient(url, harness.token) as client:
         response = await client.call("registry/persons", "/persons/SYN-0404", case="办件-8")
-        assert (response.status_code, world.get_entry(response).case) == (404, "办件-8")
+        assert (response.status_code, harness.get_entry(response).case) == (404, "办件-8")
         with TemporaryDirectory() as directory:
             await client.save_bundle(response, path := Path(directory, "bundle.json"))
-            facts = check_proof(path.read_bytes(), world.pair.consumer.node.genesis).facts
+            facts = check_proof(path.read_bytes(), harness.pair.consumer.node.genesis).facts
         assert (facts["case"], facts["content"]) == ("办件-8", "matches")
         with pytest.raises(Problem, match="no published operation"):
             await client.call("registry/persons", "/admin")
 
 
-async def xroad_id_cannot_be_captured(world: World) -> None:
-    pair, url = world.pair, f"/r1/{XROAD_ID}{PERSON_PATH}"
+async def xroad_id_cannot_be_captured(harness: ServicePair) -> None:
+    pair, url = harness.pair, f"/r1/{XROAD_ID}{PERSON_PATH}"
     [claimant] = pair.others
     await services.publish_service(claimant, DESCRIPTION)
     await pair.consumer.node.read_barrier(timeout_s=10)
     sent = {"X-Road-Client": "EE/GOV/2/desk", "X-Road-Id": "m-1", "X-Road-UserId": "EE123"}
-    response = await world.http.get(url, headers=sent)
+    response = await harness.http.get(url, headers=sent)
     assert response.json() == PERSON and response.headers["x-road-service"] == XROAD_ID
     assert all(response.headers[name] == value for name, value in sent.items())
-    assert (world.get_entry(response).case, world.get_entry(response).actor) == ("m-1", "EE123")
-    response = await world.http.get(url, headers={"Authorization": ""})
+    assert (harness.get_entry(response).case, harness.get_entry(response).actor) == ("m-1", "EE123")
+    response = await harness.http.get(url, headers={"Authorization": ""})
     assert response.json()["type"] == response.headers["x-road-error"] == "Client.BadRequest"
     await services.grant_service(claimant, pair.consumer)
-    await world.revoke(world.grant_id)
-    assert "same X-Road ID" in (await world.http.get(url)).json()["message"]
+    await harness.revoke(harness.grant_id)
+    assert "same X-Road ID" in (await harness.http.get(url)).json()["message"]
     scoped = bearer(add_token(pair, services.APPLICATION, "registry/persons"))
-    response = await world.http.get(url, headers=scoped)
+    response = await harness.http.get(url, headers=scoped)
     assert error_of(response) == (403, "grant-revoked")
     assert response.headers["x-road-error"] == "Server.ServerProxy.AccessDenied"
 
 
-async def download_stops_when_its_grant_is_revoked(world: World) -> None:
-    grant_id = await services.grant_service(world.pair.provider, world.pair.consumer)
-    world.service.respond = lambda _: Reply(bytes(32 * 2**20))
-    async with world.http.stream("GET", f"{BASE}{PERSON_PATH}/certificate") as response:
-        await world.revoke(grant_id)
+async def download_stops_when_its_grant_is_revoked(harness: ServicePair) -> None:
+    grant_id = await services.grant_service(harness.pair.provider, harness.pair.consumer)
+    harness.service.respond = lambda _: Reply(bytes(32 * 2**20))
+    async with harness.http.stream("GET", f"{BASE}{PERSON_PATH}/certificate") as response:
+        await harness.revoke(grant_id)
         with pytest.raises(httpx2.TransportError):
             await response.aread()
 
 
 def test_unmodified_clients_call_a_service(tmp_path: Path) -> None:
-    async def scenario(pair: Pair) -> None:
-        await services.publish_service(pair.provider, DESCRIPTION)
-        reads = [each.name for each in services.OPERATIONS if each.effect == "read"]
-        grant_id = await services.grant_service(pair.provider, pair.consumer, reads)
-        token = add_token(pair)
-        async with serve(pair, token) as http:
-            for step in (
-                responses_are_unchanged,
-                errors_are_marked_and_never_reach_the_service,
-                password_is_accepted_only_for_calls_and_not_from_web_pages,
-                grant_is_named_only_if_several_are_valid,
-                clients_return_the_errors_of_the_service,
-                xroad_id_cannot_be_captured,
-                download_stops_when_its_grant_is_revoked,
-            ):
-                service.respond = services.respond_normally
-                service.received.clear()
-                await step(World(pair, service, http, token, grant_id))
-
-    with services.registry_service() as service:
-        run(
-            tmp_path,
-            scenario,
-            prepare=lambda folder: service.configure(folder / "registry"),
-            others=("tourism",),
-        )
+    run_service_pair(
+        tmp_path,
+        responses_are_unchanged,
+        errors_are_marked_and_never_reach_the_service,
+        password_is_accepted_only_for_calls_and_not_from_web_pages,
+        grant_is_named_only_if_several_are_valid,
+        clients_return_the_errors_of_the_service,
+        xroad_id_cannot_be_captured,
+        download_stops_when_its_grant_is_revoked,
+        description=DESCRIPTION,
+        fields=[each.name for each in services.OPERATIONS if each.effect == "read"],
+        others=("tourism",),
+    )

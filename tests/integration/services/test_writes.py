@@ -56,7 +56,7 @@ STEPS = {
 Action = Callable[[], Awaitable[None]]
 
 
-class World:
+class CrashableCluster:
     """The running nodes, and a service that counts its calls by key.
 
     Attributes:
@@ -166,58 +166,62 @@ class World:
         )
 
 
-def run_world(folder: Path, *scenarios: Callable[[World], Awaitable[None]]) -> None:
+def run_scenarios(folder: Path, *scenarios: Callable[[CrashableCluster], Awaitable[None]]) -> None:
     """Run the scenarios on one cluster, and check that no call preceded its certificate."""
 
-    def count_as_step(patch: pytest.MonkeyPatch, world: World, owner: type, name: str) -> None:
+    def count_as_step(
+        patch: pytest.MonkeyPatch, harness: CrashableCluster, owner: type, name: str
+    ) -> None:
         original = getattr(owner, name)
 
         async def run_step(*arguments: Any) -> Any:
             result = await original(*arguments)
-            await world.complete_step()
+            await harness.complete_step()
             return result
 
         patch.setattr(owner, name, run_step)
 
     async def main(service: services.RegistryService, patch: pytest.MonkeyPatch) -> None:
-        world = World(folder, service)
+        harness = CrashableCluster(folder, service)
         patch.setattr(write_executor, "RETRY_S", 0.02)
         patch.setattr(release_fetcher, "RESUMPTIONS_MAX", 1)
-        count_as_step(patch, world, ResponseBuilder, "prepare")
-        count_as_step(patch, world, ReceiptCertifier, "certify")
-        count_as_step(patch, world, WriteExecutor, "_write_marker")
-        count_as_step(patch, world, WriteExecutor, "_certify")
+        count_as_step(patch, harness, ResponseBuilder, "prepare")
+        count_as_step(patch, harness, ReceiptCertifier, "certify")
+        count_as_step(patch, harness, WriteExecutor, "_write_marker")
+        count_as_step(patch, harness, WriteExecutor, "_certify")
         try:
-            for name in reversed(world.cluster.departments):
-                await world.start(name)
-            await services.publish_service(world.nodes["registry"], write_cluster.DESCRIPTION)
+            for name in reversed(harness.cluster.departments):
+                await harness.start(name)
+            await services.publish_service(harness.nodes["registry"], write_cluster.DESCRIPTION)
             for scenario in scenarios:
-                await world.grant()
-                await scenario(world)
-                assert not world.uncertified
+                await harness.grant()
+                await scenario(harness)
+                assert not harness.uncertified
         finally:
-            for name in list(world.nodes):
-                await world.crash(name)
+            for name in list(harness.nodes):
+                await harness.crash(name)
             patch.setattr(WriteExecutor, "_write_marker", Mock(side_effect=asyncio.CancelledError))
-            for task in world.suspended:
+            for task in harness.suspended:
                 task.cancel()
-            await asyncio.gather(*world.suspended, return_exceptions=True)
+            await asyncio.gather(*harness.suspended, return_exceptions=True)
 
     with services.registry_service() as service, pytest.MonkeyPatch.context() as patch:
         event_loop.run(asyncio.wait_for(main(service, patch), 150))
 
 
-async def _crash_and_retry(world: World, victim: str, step: str, *, is_executor: bool) -> None:
+async def _crash_and_retry(
+    harness: CrashableCluster, victim: str, step: str, *, is_executor: bool
+) -> None:
     key, crashed = f"{victim} {step}", asyncio.Event()
 
     async def crash() -> None:
-        await world.crash(victim)
+        await harness.crash(victim)
         crashed.set()
         if is_executor and step != "service called":
-            await world.suspend()
+            await harness.suspend()
 
-    world.at_step(step, crash)
-    first = asyncio.create_task(world.send(key))
+    harness.at_step(step, crash)
+    first = asyncio.create_task(harness.send(key))
     await crashed.wait()
     if victim == "desk":
         first.cancel()
@@ -225,135 +229,140 @@ async def _crash_and_retry(world: World, victim: str, step: str, *, is_executor:
     else:
         await first
     for name in set(CONSUMERS) - {victim}:
-        await world.send(key, name)
-    await world.start(victim)
-    await world.catch_up()
-    await world.wait_until(lambda: getattr(world.get_write(key), "result", None) is not None)
-    results = {await world.send(key, name) for name in CONSUMERS}
+        await harness.send(key, name)
+    await harness.start(victim)
+    await harness.catch_up()
+    await harness.wait_until(lambda: getattr(harness.get_write(key), "result", None) is not None)
+    results = {await harness.send(key, name) for name in CONSUMERS}
     expected = STEPS[step] if is_executor else "completed"
     assert results <= (
         {201, "write-completed"} if expected == "completed" else {"write-unknown"}
     ), key
-    assert world.count_calls(key) == (0 if is_executor and step == "marked as sent" else 1), key
+    assert harness.count_calls(key) == (0 if is_executor and step == "marked as sent" else 1), key
 
 
 @pytest.mark.timeout(180)
 def test_service_is_called_at_most_once_if_any_node_crashes_at_any_step(tmp_path: Path) -> None:
-    async def crash_each(world: World) -> None:
-        assert await world.send("first") == 201
-        write = world.get_write("first")
+    async def crash_each(harness: CrashableCluster) -> None:
+        assert await harness.send("first") == 201
+        write = harness.get_write("first")
         assert write is not None
         for victim in (*PROVIDERS, *CONSUMERS):
-            is_executor = world.nodes[victim].node.identity.node_id == write.request.node_id
+            is_executor = harness.nodes[victim].node.identity.node_id == write.request.node_id
             for step in STEPS:
-                await _crash_and_retry(world, victim, step, is_executor=is_executor)
+                await _crash_and_retry(harness, victim, step, is_executor=is_executor)
 
-    run_world(tmp_path, crash_each)
+    run_scenarios(tmp_path, crash_each)
 
 
-async def _retry_gets_response_or_outcome(world: World) -> None:
-    assert [await world.send("a"), await world.send("a")] == [201, 201]
-    assert await world.send("a", "desk-2") == "write-completed"
+async def _retry_gets_response_or_outcome(harness: CrashableCluster) -> None:
+    assert [await harness.send("a"), await harness.send("a")] == [201, 201]
+    assert await harness.send("a", "desk-2") == "write-completed"
     for name in CONSUMERS:
-        assert await world.send("a", name, "/persons/SYN-0008/notices") == "write-key-reused"
-    assert (world.count_calls("a"), world.count_tags()) == (1, [1])
-    await world.wait_until(lambda: world.get_grant().acknowledged == 1)
-    assert (world.get_grant().exchanges, world.get_grant().voided) == (1, 0)
+        assert await harness.send("a", name, "/persons/SYN-0008/notices") == "write-key-reused"
+    assert (harness.count_calls("a"), harness.count_tags()) == (1, [1])
+    await harness.wait_until(lambda: harness.get_grant().acknowledged == 1)
+    assert (harness.get_grant().exchanges, harness.get_grant().voided) == (1, 0)
 
 
-async def _concurrent_retries_call_once(world: World) -> None:
-    await asyncio.gather(*(world.send("b", name) for name in CONSUMERS))
-    assert world.count_calls("b") == 1
+async def _concurrent_retries_call_once(harness: CrashableCluster) -> None:
+    await asyncio.gather(*(harness.send("b", name) for name in CONSUMERS))
+    assert harness.count_calls("b") == 1
     results = []
 
     async def retry() -> None:
-        results.extend([await world.send("c", name) for name in CONSUMERS])
+        results.extend([await harness.send("c", name) for name in CONSUMERS])
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(write_sender, "OVERDUE_MS", -60_000)
-            results.append(await world.send("c", "desk-2"))
+            results.append(await harness.send("c", "desk-2"))
 
-    world.at_step("service called", retry)
-    assert await world.send("c") == 201
+    harness.at_step("service called", retry)
+    assert await harness.send("c") == 201
     assert results == ["write-in-progress", "write-in-progress", "write-unknown"]
 
 
-async def _unknown_is_repeated_only_if_idempotent(world: World) -> None:
-    reply, world.reply = world.reply, None
+async def _unknown_is_repeated_only_if_idempotent(harness: CrashableCluster) -> None:
+    reply, harness.reply = harness.reply, None
     name_path = "/persons/SYN-0007/name"
-    assert {await world.send("d"), await world.send("e", path=name_path)} == {"write-unknown"}
-    world.reply = reply
-    assert [await world.send("d"), await world.send("e", path=name_path)] == ["write-unknown", 201]
-    assert (world.count_calls("d"), world.count_calls("e")) == (1, 2)
+    assert {await harness.send("d"), await harness.send("e", path=name_path)} == {"write-unknown"}
+    harness.reply = reply
+    assert [await harness.send("d"), await harness.send("e", path=name_path)] == [
+        "write-unknown",
+        201,
+    ]
+    assert (harness.count_calls("d"), harness.count_calls("e")) == (1, 2)
 
 
-async def _unsent_write_is_repeated(world: World) -> None:
+async def _unsent_write_is_repeated(harness: CrashableCluster) -> None:
     def refuse_connection(*_: Any, **__: Any) -> None:
         raise SourceUnavailable("connection refused")
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ServiceSource, "call", refuse_connection)
-        assert await world.send("f") == "source-unavailable"
-    assert (await world.send("f", "desk-2"), world.count_calls("f")) == (201, 1)
+        assert await harness.send("f") == "source-unavailable"
+    assert (await harness.send("f", "desk-2"), harness.count_calls("f")) == (201, 1)
 
 
-async def _outcome_waits_for_the_record_key(world: World) -> None:
+async def _outcome_waits_for_the_record_key(harness: CrashableCluster) -> None:
     with pytest.MonkeyPatch.context() as patch:
 
         async def remove_token() -> None:
             patch.setattr(Identity, "sign_record", Mock(side_effect=SigningUnavailable("removed")))
 
-        world.at_step("service called", remove_token)
-        assert await world.send("no key") == "write-in-progress"
-    await world.wait_until(lambda: getattr(world.get_write("no key"), "result", None) is not None)
-    assert (await world.send("no key"), world.count_calls("no key")) == ("write-completed", 1)
+        harness.at_step("service called", remove_token)
+        assert await harness.send("no key") == "write-in-progress"
+    await harness.wait_until(
+        lambda: getattr(harness.get_write("no key"), "result", None) is not None
+    )
+    assert (await harness.send("no key"), harness.count_calls("no key")) == ("write-completed", 1)
 
 
-async def _rejection_passes_through(world: World) -> None:
-    reply, world.reply = world.reply, Reply({"title": "fully booked"}, 409)
-    assert [await world.send("g"), await world.send("g", "desk-2")] == [409, "write-rejected"]
-    world.reply = reply
+async def _rejection_passes_through(harness: CrashableCluster) -> None:
+    reply, harness.reply = harness.reply, Reply({"title": "fully booked"}, 409)
+    assert [await harness.send("g"), await harness.send("g", "desk-2")] == [409, "write-rejected"]
+    harness.reply = reply
 
 
-async def _limits_apply_before_the_call(world: World) -> None:
+async def _limits_apply_before_the_call(harness: CrashableCluster) -> None:
     for code, limits in {
         "exchanges-exhausted": Limits(exchanges_max=1),
         "rows-exhausted": Limits(rows_max=1),
         "subjects-exhausted": Limits(subjects_max=1),
     }.items():
-        await world.grant(limits=limits)
-        reply, world.reply = world.reply, None
-        assert await world.send(f"first {code}") == "write-unknown"
-        world.reply = reply
-        assert await world.send(code, path="/persons/SYN-0008/notices") == code
-        assert world.count_calls(code) == 0
+        await harness.grant(limits=limits)
+        reply, harness.reply = harness.reply, None
+        assert await harness.send(f"first {code}") == "write-unknown"
+        harness.reply = reply
+        assert await harness.send(code, path="/persons/SYN-0008/notices") == code
+        assert harness.count_calls(code) == 0
 
 
-async def _revocation_stops_call_or_response(world: World) -> None:
+async def _revocation_stops_call_or_response(harness: CrashableCluster) -> None:
     async def revoke() -> None:
-        decision = GrantDecision(world.grant_id, "misuse")
-        await _submit(world.nodes["registry"], "grant.revoke", decision, None)
-        await world.catch_up()
+        decision = GrantDecision(harness.grant_id, "misuse")
+        await _submit(harness.nodes["registry"], "grant.revoke", decision, None)
+        await harness.catch_up()
 
     for step, code, calls in (
         ("request certified", "grant-revoked", 0),
         ("service called", "write-completed", 1),
     ):
-        await world.grant()
-        world.at_step(step, revoke)
-        assert (await world.send(step), world.count_calls(step)) == (code, calls)
-        assert (world.get_grant().exchanges, world.count_tags()) == (1, [1])
+        await harness.grant()
+        harness.at_step(step, revoke)
+        assert (await harness.send(step), harness.count_calls(step)) == (code, calls)
+        assert (harness.get_grant().exchanges, harness.count_tags()) == (1, [1])
 
 
-async def _further_person_gets_second_receipt(world: World) -> None:
+async def _further_person_gets_second_receipt(harness: CrashableCluster) -> None:
     births = "/persons/SYN-0007/births"
-    assert (await world.send("h", path=births), world.count_tags()) == (201, [1])
-    world.reply = Reply({"id": "SYN-0008"}, 201)
-    assert (await world.send("i", path=births), world.count_tags()) == (201, [1, 1, 2])
-    await world.wait_until(lambda: world.get_grant().acknowledged == 3)
+    assert (await harness.send("h", path=births), harness.count_tags()) == (201, [1])
+    harness.reply = Reply({"id": "SYN-0008"}, 201)
+    assert (await harness.send("i", path=births), harness.count_tags()) == (201, [1, 1, 2])
+    await harness.wait_until(lambda: harness.get_grant().acknowledged == 3)
 
 
 def test_retries_limits_and_revocations_of_writes(tmp_path: Path) -> None:
-    run_world(
+    run_scenarios(
         tmp_path,
         _retry_gets_response_or_outcome,
         _concurrent_retries_call_once,

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from click.testing import CliRunner
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import (
     GRANT_TERMS,
@@ -124,16 +124,6 @@ class Ledger:
                 return self.prover.receipt((733).to_bytes(32, "big"))
             case "grant":
                 return self.prover.grant(self.refused)
-            case "absence":
-                return self.prover.absence("housing", "health", "table-2")
-            case "absence, never asked":
-                return self.prover.absence("housing", "health", "table-3")
-            case "grants":
-                return self.prover.grants("health", "table-2")
-            case "grants, none":
-                return self.prover.grants("health", "table-3")
-            case "datasets":
-                return self.prover.datasets("housing")
             case "receipts":
                 return self.prover.receipts(self.granted)
             case "receipts, few":
@@ -157,14 +147,9 @@ KINDS = (
     "record",
     "receipt",
     "grant",
-    "absence",
-    "absence, never asked",
     "receipts",
     "receipts, few",
     "receipts, none",
-    "grants",
-    "grants, none",
-    "datasets",
 )
 
 
@@ -199,16 +184,9 @@ def test_statements_match_ledger(ledger: Ledger, proofs: dict[str, bytes]) -> No
     assert (facts["receipt"]["rows"], facts["receipt"]["size_bytes"]) == (1, 10)
     assert facts["grant"]["status"] == "refused"
     assert facts["grant"]["request"]["dataset"] == "table-1"
-    assert facts["absence"]["grants"] == {ledger.revoked.hex(): "grant-revoked"}
-    assert facts["absence, never asked"]["grants"] == {}
     assert facts["receipts"]["exchanges"] == 2_000 and len(facts["receipts"]["records"]) == 100
     assert facts["receipts, few"]["exchanges"] == 7
     assert facts["receipts, none"]["records"] == []
-    assert [entry["status"] for entry in facts["grants"]["grants"]] == ["revoked"]
-    assert facts["grants, none"]["grants"] == []
-    listed = facts["datasets"]["datasets"]
-    assert [entry["dataset"] for entry in listed] == [f"housing/table-{n}" for n in range(40, 60)]
-    assert listed[0]["fields"] == ["id_number", "name"]
 
 
 @pytest.mark.parametrize(
@@ -258,10 +236,12 @@ def test_non_canonical_encodings_are_rejected(
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_proof_is_rejected_under_other_genesis(kind: str, proofs: dict[str, bytes]) -> None:
-    other = Consortium(("health", "housing", "tourism"), voter_count=1).genesis_file
+    other = InMemoryConsortium(("health", "housing", "tourism"), voter_count=1).genesis_file
     with pytest.raises(InvalidProof, match="does not belong to this genesis"):
         check_proof(proofs[kind], other)
-    same_voter = Consortium(("health", "housing"), voter_count=1, settings=(("record-skew-ms", 9),))
+    same_voter = InMemoryConsortium(
+        ("health", "housing"), voter_count=1, settings=(("record-skew-ms", 9),)
+    )
     proof = parse_proof(proofs[kind])
     renamed = replaced(proof, ledger_id=same_voter.genesis_file.ledger_id.hex())
     with pytest.raises(InvalidProof):
@@ -294,10 +274,8 @@ def test_proof_cannot_be_reused_for_other_statement(
     other_grant = parse_proof(ledger.prover.grant(ledger.granted)).statement
     other_record = parse_proof(ledger.prover.record(ledger.refused)).statement
     few = parse_proof(proofs["receipts, few"]).statement
-    asked = parse_proof(proofs["absence"]).statement
-    never = parse_proof(proofs["absence, never asked"]).statement
     granted = ledger.granted.hex()
-    absence, receipt = proofs["absence"], proofs["receipt"]
+    receipt = proofs["receipt"]
     forged = {
         "a grant's id": replace_statement(proofs["grant"], grant_id=granted),
         "a grant's state": replace_statement(proofs["grant"], state=other_grant.state),
@@ -313,57 +291,10 @@ def test_proof_cannot_be_reused_for_other_statement(
             proofs["receipts, few"], records=(other_record.record,)
         ),
         "a list emptied": replace_statement(proofs["receipts, few"], records=()),
-        "a dataset": replace_statement(absence, dataset="table-0"),
-        "a consumer": replace_statement(absence, consumer="health", publisher="housing"),
-        "not a department": replace_statement(absence, consumer="tourism"),
-        "the consumer's own": replace_statement(absence, consumer="health"),
-        "grants left out": replace_statement(absence, grants=()),
-        "a list never begun": replace_statement(absence, head=never.head, grants=()),
-        "a dataset's grants left out": replace_statement(proofs["grants"], grants=()),
-        "another dataset's grants": replace_statement(proofs["grants"], dataset="table-3"),
-        "a dataset that is none": replace_statement(proofs["grants"], dataset="table-999"),
-        "a list of grants never begun": replace_statement(
-            proofs["grants"], head=never.head, grants=()
-        ),
-        "datasets left out": replace_statement(
-            proofs["datasets"], datasets=parse_proof(proofs["datasets"]).statement.datasets[1:]
-        ),
-        "datasets in another order": replace_statement(
-            proofs["datasets"], datasets=parse_proof(proofs["datasets"]).statement.datasets[::-1]
-        ),
-        "another department's datasets": replace_statement(proofs["datasets"], department="health"),
-        "a department that is none": replace_statement(proofs["datasets"], department="tourism"),
-        "another member": replace_statement(
-            absence, consumer_state=parse_proof(proofs["grants"]).statement.dataset_state
-        ),
-        "a grant's state in a list": replace_statement(
-            absence,
-            grants=(msgspec.structs.replace(asked.grants[0], state=other_grant.state),),
-        ),
     }
     for name, data in forged.items():
         with pytest.raises(InvalidProof):
             pytest.fail(f"{name}: {ledger.check(data).sentences}")
-
-
-def test_absence_proof_is_rejected_while_grant_is_active(
-    ledger: Ledger, proofs: dict[str, bytes]
-) -> None:
-    """Bypasses the prover's own check in order to test the verifier's."""
-    prover = ledger.prover
-    part, state = prover._state_part, parse_proof(proofs["absence"]).statement.grants[0]
-    grant = msgspec.structs.replace(
-        state, grant_id=ledger.granted.hex(), state=part(b"grant/" + ledger.granted)
-    )
-    data = replace_statement(
-        proofs["absence"],
-        dataset="table-0",
-        dataset_state=part(b"dataset/health/table-0"),
-        head=part(b"list/held/housing/health/table-0"),
-        grants=(grant,),
-    )
-    with pytest.raises(InvalidProof, match="does let the consumer read"):
-        ledger.check(data)
 
 
 def test_nonexistent_object_cannot_be_proved(ledger: Ledger) -> None:
@@ -373,12 +304,6 @@ def test_nonexistent_object_cannot_be_proved(ledger: Ledger) -> None:
         "no receipt for exchange": lambda: prover.receipt(b"\xee" * 32),
         "there is no grant": lambda: prover.grant(nothing),
         f"there is no grant {nothing.hex()}": lambda: prover.receipts(nothing),
-        "lets housing read": lambda: prover.absence("housing", "health", "table-0"),
-        "no dataset": lambda: prover.absence("housing", "health", "table-999"),
-        "not a department": lambda: prover.absence("tourism", "health", "table-0"),
-        "tourism is not a department": lambda: prover.datasets("tourism"),
-        "no dataset health/none": lambda: prover.grants("health", "none"),
-        "needs no grant": lambda: prover.absence("health", "health", "table-0"),
     }
     for words, attempt in attempts.items():
         with pytest.raises(Unprovable, match=words) as caught:
@@ -400,7 +325,6 @@ def test_store_ahead_of_certificate_proves_certified_state(ledger: Ledger) -> No
     proved = ledger.check(prover.grant(ledger.refused))
     assert proved.facts["status"] == "requested" and proved.checkpoint.height == height
     assert ledger.check(prover.receipts(ledger.granted)).facts["exchanges"] == 2_000
-    assert ledger.check(prover.absence("housing", "health", "table-2")).facts["grants"] == {}
     with pytest.raises(Unprovable, match="there is no record"):
         prover.record(ledger.revoked)
     with pytest.raises(Unprovable, match="there is no grant"):
@@ -434,10 +358,7 @@ def test_corrupt_store_yields_error_instead_of_wrong_proof(prefix: bytes, ledger
             lambda prover: prover.record(ledger.granted),
             lambda prover: prover.receipt((733).to_bytes(32, "big")),
             lambda prover: prover.grant(ledger.refused),
-            lambda prover: prover.absence("housing", "health", "table-2"),
             lambda prover: prover.receipts(ledger.granted),
-            lambda prover: prover.grants("health", "table-2"),
-            lambda prover: prover.datasets("housing"),
         ):
             try:
                 ledger.check(attempt(Prover(ledger.genesis, store)))
@@ -450,7 +371,7 @@ def test_store_without_certificate_or_with_other_genesis_is_unprovable(ledger: L
     values = {key: value for key, value in ledger.values.items() if key[:1] != b"c"}
     with pytest.raises(Unprovable, match="no certificate"):
         Prover(ledger.genesis, MemoryStore(values))
-    other = Consortium(("health",), voter_count=1).genesis_file
+    other = InMemoryConsortium(("health",), voter_count=1).genesis_file
     with pytest.raises(Unprovable, match="does not belong to this genesis"):
         Prover(other, MemoryStore(ledger.values))
 
@@ -460,7 +381,7 @@ def test_receipt_proof_is_small_in_large_ledger() -> None:
 
     The path of the last leaf has one hash per set bit in its index.
     """
-    consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=3)
+    consortium = InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=3)
     branch = Branch(consortium)
     branch.block(dataset(consortium, "health", "vaccinations-by-district"))
     asked = grant_request(consortium, "housing", "health", "vaccinations-by-district")
@@ -490,7 +411,7 @@ def test_receipt_proof_is_small_in_large_ledger() -> None:
         assert len(large) <= 4_096
 
 
-@pytest.mark.parametrize(("kind", "has_amounts"), [("receipts", True), ("absence", False)])
+@pytest.mark.parametrize(("kind", "has_amounts"), [("receipts", True), ("record", False)])
 def test_text_and_json_output_state_that_amounts_are_upper_bounds(
     kind: str, has_amounts: bool, ledger: Ledger, proofs: dict[str, bytes], tmp_path: Path
 ) -> None:
@@ -508,24 +429,24 @@ def test_prove_and_check_commands_round_trip(ledger: Ledger, tmp_path: Path) -> 
     genesis.write_bytes(ledger.genesis.to_json())
     run = CliRunner().invoke
     trusted = ["--genesis", str(genesis)]
-    made = ["audit", "prove", "absence", "housing", "health/table-2", str(ledger.folder), *trusted]
+    made = ["audit", "prove", "grant", ledger.revoked.hex(), str(ledger.folder), *trusted]
     done = run(main, [*made, "-o", str(proof)])
     assert done.exit_code == 0, done.output
     done = run(main, ["audit", "check", str(proof), *trusted])
     assert done.exit_code == 0, done.output
     assert ledger.genesis.ledger_id.hex() in done.output
-    assert "No grant lets housing read health/table-2" in done.output
+    assert f"Grant {ledger.revoked.hex()} is revoked" in " ".join(done.output.split())
     assert "signed by   health (1 of 1 voters)" in done.output
     done = run(main, ["audit", "check", str(proof), *trusted, "--format", "json"])
-    assert json.loads(done.output)["facts"]["grants"] == {ledger.revoked.hex(): "grant-revoked"}
+    assert json.loads(done.output)["facts"]["status"] == "revoked"
     assert run(main, [*made, "-o", str(proof)]).exit_code == 3, "nothing is overwritten"
     proof.write_bytes(proof.read_bytes()[:-2])
     done = run(main, ["audit", "check", str(proof), *trusted, "--format", "json"])
     assert done.exit_code == 1 and json.loads(done.output)["proved"] is False
     assert run(main, ["audit", "check", str(proof), *trusted]).exit_code == 1
     wrong = {
-        3: (("grant", "zz"), ("grant", "00" * 32), ("absence", "housing", "health")),
-        2: (("grant", "00" * 32, "11" * 32), ("absence", "housing"), ("all", "00" * 32)),
+        3: (("grant", "zz"), ("grant", "00" * 32)),
+        2: (("grant", "00" * 32, "11" * 32), ("consistency", "1"), ("all", "00" * 32)),
     }
     for code, attempts in wrong.items():
         for attempt in attempts:

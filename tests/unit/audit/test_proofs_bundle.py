@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 from msgspec.structs import replace
 from support.browser_verifier import verify_in_browser
 from support.bundles import FIELDS, ROWS, BundleLedger
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
 from support.mirrors import create_mirror
 
@@ -23,7 +23,7 @@ BUNDLE_JS = (
 
 
 def create_ledger(*, is_reported: bool = False) -> BundleLedger:
-    consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=3)
+    consortium = InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=3)
     return BundleLedger(Branch(consortium), is_reported=is_reported)
 
 

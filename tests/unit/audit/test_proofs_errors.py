@@ -18,8 +18,6 @@ from audit.proofs.build import Prover
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
     InvalidProof,
-    ListedDataset,
-    ListedGrant,
     Proof,
     RecordPart,
     StatePart,
@@ -29,7 +27,7 @@ from audit.proofs.format import (
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof
 from contracts.grants import GrantApprove
-from contracts.state import consumer_grants_list, dataset_key, department_key, grant_key
+from contracts.state import grant_key
 from ledger.notes import Note, NoteSignature
 from ledger.timestamps import format_time
 from ledger.tlog_proofs import TlogProof, parse_tlog_proof
@@ -63,14 +61,8 @@ class Forger:
     def state(self, key: bytes) -> StatePart:
         return self.prover._state_part(key)
 
-    def held(self, grant_id: bytes) -> ListedGrant:
-        return ListedGrant(grant_id.hex(), self.state(grant_key(grant_id)))
-
     def record(self, record_id: bytes) -> RecordPart:
         return parse_proof(self.prover.record(record_id)).statement.record
-
-    def absence(self, **changes: object) -> bytes:
-        return changed(self.prover.absence("housing", "health", "addresses"), **changes)
 
     def grant(self, **changes: object) -> bytes:
         return changed(self.prover.grant(self.granted), **changes)
@@ -81,15 +73,6 @@ class Forger:
     def receipts(self, **changes: object) -> bytes:
         return changed(self.prover.receipts(self.granted), **changes)
 
-    def grants(self, **changes: object) -> bytes:
-        return changed(self.prover.grants("health", "vaccinations"), **changes)
-
-    def datasets(self, **changes: object) -> bytes:
-        return changed(self.prover.datasets("health"), **changes)
-
-    def emergencies(self, **changes: object) -> bytes:
-        return changed(self.prover.emergencies(), **changes)
-
     def unlisted(self) -> bytes:
         """Forge a receipts proof for one grant from the records of another."""
         records = parse_proof(self.prover.receipts(self.granted)).statement.records
@@ -99,21 +82,6 @@ class Forger:
         """Forge a receipts proof with reordered records."""
         records = parse_proof(self.prover.receipts(self.granted)).statement.records
         return self.receipts(records=records[::-1])
-
-    def renamed(self) -> bytes:
-        """Forge a datasets proof that lists a nonexistent dataset, with matching state."""
-        listed = parse_proof(self.prover.datasets("health")).statement.datasets
-        none = ListedDataset("none", self.state(dataset_key("health", "none")))
-        return self.datasets(datasets=(none, *listed[1:]))
-
-    def letting_through(self) -> bytes:
-        """Forge an absence proof for an active grant."""
-        return self.absence(
-            dataset="vaccinations",
-            dataset_state=self.state(dataset_key("health", "vaccinations")),
-            head=self.state(consumer_grants_list("housing", "health", "vaccinations")),
-            grants=(self.held(self.granted),),
-        )
 
 
 @pytest.fixture(scope="module")
@@ -129,8 +97,6 @@ def changed(data: bytes, **changes: object) -> bytes:
 
 
 NOBODY = bytes(32)
-WHOLE_GRANTS = "its list of the dataset's grants is incomplete"
-WHOLE_DATASETS = "its list of the department's datasets is incomplete"
 ANOTHER = "its records do not match the list that the state commits to"
 
 
@@ -148,57 +114,11 @@ ANOTHER = "its records do not match the list that the state commits to"
             "grant: the proof shows that no grant has this id",
         ),
         (
-            lambda it: it.absence(
-                consumer="tourism", consumer_state=it.state(department_key("tourism"))
-            ),
-            "absence: tourism is not a department of this ledger",
-        ),
-        (
-            lambda it: it.absence(
-                publisher="housing", publisher_state=it.state(department_key("housing"))
-            ),
-            "absence: housing needs no grant to read its own dataset",
-        ),
-        (
-            lambda it: it.absence(
-                dataset="none", dataset_state=it.state(dataset_key("health", "none"))
-            ),
-            "absence: there is no dataset health/none",
-        ),
-        (
-            lambda it: it.absence(grants=()),
-            "absence: its list of the consumer's grants is incomplete",
-        ),
-        (
-            lambda it: it.letting_through(),
-            "absence: grant {granted} does let the consumer read",
-        ),
-        (
             lambda it: it.receipts(records=()),
             "receipts: the list has 2 items, the proof 0 records",
         ),
         (lambda it: it.disordered(), f"receipts: {ANOTHER}"),
         (lambda it: it.unlisted(), "receipts: a record has no line for grant {other}"),
-        (
-            lambda it: it.grants(
-                dataset="none", dataset_state=it.state(dataset_key("health", "none"))
-            ),
-            "grants: there is no dataset health/none",
-        ),
-        (lambda it: it.grants(grants=()), f"grants: {WHOLE_GRANTS}"),
-        (lambda it: it.grants(grants=(it.held(it.revoked),)), f"grants: {WHOLE_GRANTS}"),
-        (
-            lambda it: it.datasets(
-                department="tourism", department_state=it.state(department_key("tourism"))
-            ),
-            "datasets: tourism is not a department of this ledger",
-        ),
-        (lambda it: it.datasets(datasets=()), f"datasets: {WHOLE_DATASETS}"),
-        (lambda it: it.renamed(), f"datasets: {WHOLE_DATASETS}"),
-        (
-            lambda it: it.emergencies(grants=(it.held(it.granted),)),
-            "emergencies: its list of emergency grants is incomplete",
-        ),
     ],
 )
 def test_invalid_proof_is_rejected_by_expected_check(
@@ -206,7 +126,7 @@ def test_invalid_proof_is_rejected_by_expected_check(
 ) -> None:
     with pytest.raises(InvalidProof) as caught:
         check_proof(make(forger), forger.genesis)
-    named = why.format(granted=forger.granted.hex(), other=forger.other.hex())
+    named = why.format(other=forger.other.hex())
     assert (str(caught.value), caught.value.remedy) == (named, PROOF_REMEDY)
 
 

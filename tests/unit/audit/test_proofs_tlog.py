@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import dataset
 
@@ -22,7 +22,7 @@ from ledger.tlog_proofs import TlogProof, parse_tlog_proof
 
 @pytest.fixture(scope="module")
 def branch() -> Branch:
-    consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=3)
+    consortium = InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=3)
     made = Branch(consortium)
     for number in range(7):
         made.block(dataset(consortium, "health", f"table-{number}"))

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from support.factories import START_MS, Consortium, joining_enrolment, signer
+from support.factories import START_MS, InMemoryConsortium, joining_enrolment, signer
 from support.forged_ledgers import Branch, cosign
 from support.leveldb_ledger import dataset
 
@@ -33,12 +33,12 @@ BOTH = ("civil-affairs", "health", "housing", "tourism")
 
 
 @pytest.fixture(scope="module")
-def consortium() -> Consortium:
-    return Consortium(voter_count=3)
+def consortium() -> InMemoryConsortium:
+    return InMemoryConsortium(voter_count=3)
 
 
 @pytest.fixture(scope="module")
-def trunk(consortium: Consortium) -> Branch:
+def trunk(consortium: InMemoryConsortium) -> Branch:
     """Return a ledger on which adding tourism as a voter is decided but not yet executed."""
     branch = Branch(consortium)
     ids = dict(zip(consortium.departments, consortium.node_ids, strict=True))
@@ -166,7 +166,7 @@ def test_change_not_signed_by_old_voters_is_rejected(trunk: Branch) -> None:
 
 def test_quorums_of_conflicting_changes_always_intersect() -> None:
     """Counterexample b: of four voters, each branch removes one of the other's."""
-    four = Consortium(voter_count=4)
+    four = InMemoryConsortium(voter_count=4)
     ids = dict(zip(four.departments, four.node_ids, strict=True))
     trunk = Branch(four)
     trunk.block()

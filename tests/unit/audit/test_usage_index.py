@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset, grant_request
 
 from audit import usage_index
@@ -59,7 +59,7 @@ PERIOD_MS = 20_000
 PERIOD, END_MS = START_MS // PERIOD_MS, START_MS + PERIOD_MS
 
 SETTINGS = (("index-interval-ms", 1_000), ("retention-period-ms", PERIOD_MS))
-CITY = Consortium(("health", "housing"), voter_count=1, settings=SETTINGS)
+CITY = InMemoryConsortium(("health", "housing"), voter_count=1, settings=SETTINGS)
 
 UNTIL_MS = START_MS + 12_000
 """The index's cutoff. All receipts from `Registry.answer` are earlier."""

@@ -7,7 +7,6 @@ from support.factories import START_MS
 from contracts.calendars import Calendar
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.grants import GrantAmend, GrantDefer
-from contracts.inquiries import InquiryOpen
 from contracts.membership import AdoptDocument
 from contracts.periods import period_of
 from contracts.policies import (
@@ -167,14 +166,6 @@ def add_confirmed_emergency(scenario: Scenario) -> bytes:
     key = scenario.tag_key(started.record_id)
     scenario.accept(started, scenario.sign(PROVIDER, "emergency.confirm", confirmation), key)
     return started.record_id
-
-
-def open_inquiry(
-    scenario: Scenario, *, department: str = CONSUMER, grant_id: bytes | None = None
-) -> Record:
-    """Build THIRD_PARTY's inquiry about the request rate under a grant."""
-    body = InquiryOpen(department, "rate", grant_id or scenario.grant_id, scenario.time_ms, "Why?")
-    return scenario.sign(THIRD_PARTY, "inquiry.open", body)
 
 
 def review(

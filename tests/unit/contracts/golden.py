@@ -7,7 +7,6 @@ from contracts.admin_events import AdminEvent
 from contracts.catalogue import DatasetWithdraw
 from contracts.consortium import NodeSupports
 from contracts.grants import GrantApprove, GrantDefer
-from contracts.inquiries import InquiryReply
 from contracts.keys import NodeMove
 from contracts.membership import SuspendDepartment, UpgradeRules
 from contracts.periods import period_end_ms
@@ -18,7 +17,6 @@ from unit.contracts.builders import (
     amendment,
     calendar_adoption,
     index_record,
-    open_inquiry,
     policy_decision,
     policy_record,
     publish_co_approved,
@@ -41,11 +39,6 @@ from unit.contracts.refused_by_consents import add_consent_grant, give_record, w
 from unit.contracts.refused_by_retention import (
     destruction_record,
     hold_record,
-)
-from unit.contracts.refused_by_subject_requests import (
-    decision_record,
-    notices_record,
-    request_record,
 )
 from unit.contracts.refused_by_writes import prepare_write, write_outcome, write_request
 
@@ -86,11 +79,9 @@ def golden_ledger(scenario: GovernanceScenario | None = None) -> GovernanceScena
     scenario.accept(write_request(scenario, write), write_outcome(scenario, write))
     withdrawal = DatasetWithdraw(grant_request().dataset, "superseded")
     scenario.accept(scenario.sign(PROVIDER, "dataset.withdraw", withdrawal))
-    scenario.accept(request_record(scenario), decision_record(scenario))
     scenario.execute(time_ms=scenario.time_ms + DAY_MS)
     scenario.accept(index_record(scenario))
     scenario.accept(recount_record(scenario))
-    scenario.accept(notices_record(scenario))
     _append_retention(scenario, refused_id)
     _append_governance(scenario)
     scenario.verify()
@@ -124,9 +115,6 @@ def _append_governance(scenario: GovernanceScenario) -> None:
     scenario.accept(scenario.sign("civil-affairs", "node.move", moved))
     event = AdminEvent("queries-shown", (scenario.grant_id.hex(),), "a complaint")
     scenario.accept(scenario.sign("civil-affairs", "node.admin-event", event))
-    inquiry_record = open_inquiry(scenario)
-    reply = InquiryReply(inquiry_record.record_id, "a new clerk learned the register")
-    scenario.accept(inquiry_record, scenario.sign(CONSUMER, "inquiry.reply", reply))
     proposal_id = scenario.open_proposal(SuspendDepartment(THIRD_PARTY))
     scenario.accept(scenario.withdrawal("civil-affairs", proposal_id))
     scenario.accept(scenario.key_recover(THIRD_PARTY))

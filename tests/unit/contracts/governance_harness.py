@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from support.factories import Consortium, joining_enrolment, signer
+from support.factories import InMemoryConsortium, joining_enrolment, signer
 
 from contracts.consortium import next_config_change
 from contracts.governance import Ballot, Proposal, Propose, Withdraw, get_proposal
@@ -23,7 +23,7 @@ class GovernanceScenario(Scenario):
     With five departments, a two-thirds threshold needs 4 approvals and a one-half threshold 3.
     """
 
-    def __init__(self, city: Consortium = CITY, *, with_grant: bool = True) -> None:
+    def __init__(self, city: InMemoryConsortium = CITY, *, with_grant: bool = True) -> None:
         """Create the ledger. `with_grant` adds a dataset and a grant between CITY's departments."""
         if with_grant:
             super().__init__(city)

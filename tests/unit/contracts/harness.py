@@ -15,7 +15,7 @@ from hashlib import sha256
 from typing import Any, Self
 
 import msgspec
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.lines import summarize
 
 from contracts.catalogue import DatasetOffer, Description, Field
@@ -62,7 +62,7 @@ from ledger.statements import entry_hash
 from ledger.tree import EMPTY_LIST, leaf_hash, matches_head, parse_list_head, root_of
 from ledger.vrf import VrfKey
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 PROVIDER, CONSUMER, THIRD_PARTY = "health", "housing", "tourism"
 DATASET = "residents"
 TAG_KEY = VrfKey(bytes(32)).public_key
@@ -74,7 +74,9 @@ Submission = Record | bytes
 
 
 @cache
-def _initial_state(city: Consortium) -> tuple[dict[bytes, bytes], dict[bytes, bytes], bytes]:
+def _initial_state(
+    city: InMemoryConsortium,
+) -> tuple[dict[bytes, bytes], dict[bytes, bytes], bytes]:
     state = genesis_state(city.genesis_file.genesis)
     update = StateTree(lambda _: None).update(state)
     return state, update.pages, update.root
@@ -100,7 +102,7 @@ class Ledger:
     rules_supported = RULES_SUPPORTED
     """The highest rules version that the simulated software supports."""
 
-    def __init__(self, city: Consortium = CITY) -> None:
+    def __init__(self, city: InMemoryConsortium = CITY) -> None:
         self.city = city
         state, pages, root = _initial_state(city)
         self.state, self.pages = dict(state), dict(pages)
@@ -353,7 +355,7 @@ def receipt_lines(
 class Scenario(Ledger):
     """A ledger on which PROVIDER publishes DATASET and CONSUMER has the grant `grant_id`."""
 
-    def __init__(self, city: Consortium = CITY) -> None:
+    def __init__(self, city: InMemoryConsortium = CITY) -> None:
         super().__init__(city)
         self.accept(self.publish())
         self.grant_id = self.add_grant()

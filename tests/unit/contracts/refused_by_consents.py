@@ -4,7 +4,7 @@ from support.factories import sign_in_issuer
 
 from contracts.consents import ConsentGive, ConsentWithdraw
 from contracts.emergencies import EmergencyStart
-from contracts.membership import AddIssuer
+from contracts.membership import AddIssuer, RemoveIssuer
 from ledger.records import Record
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER, THIRD_PARTY, Submission, fake_id, grant_request
@@ -15,13 +15,14 @@ CONSENT, CONSENT_ID, PORTAL = "dpv:Consent", fake_id("consent"), THIRD_PARTY
 
 def add_consent_grant(governance: GovernanceScenario) -> bytes:
     """Approve a portal and a grant that relies on consent, and return the grant's id."""
-    governance.pass_proposal(AddIssuer(sign_in_issuer(PORTAL)))
+    governance.pass_proposal(AddIssuer(PORTAL, sign_in_issuer()))
     return governance.add_grant(legal_basis=CONSENT)
 
 
 def give_record(governance: GovernanceScenario, grant_id: bytes, by: str = PORTAL) -> Record:
     """Build the record of the consent CONSENT_ID."""
-    return governance.sign(by, "consent.give", ConsentGive(CONSENT_ID, grant_id, fake_id("terms")))
+    body = ConsentGive(CONSENT_ID, grant_id, fake_id("terms"), registration=1)
+    return governance.sign(by, "consent.give", body)
 
 
 def withdraw_record(governance: GovernanceScenario, by: str = PORTAL) -> Record:
@@ -80,14 +81,20 @@ def loss_after_requested_withdrawal(governance: GovernanceScenario) -> Submissio
 
 @refused("unknown-consent")
 def replacement_of_unknown_consent(governance: GovernanceScenario) -> Submission:
-    body = ConsentGive(fake_id("new"), add_consent_grant(governance), bytes(32), (CONSENT_ID,))
+    body = ConsentGive(fake_id("new"), add_consent_grant(governance), bytes(32), 1, (CONSENT_ID,))
     return governance.sign(PORTAL, "consent.give", body)
 
 
-@refused("not-the-portal")
-def replacement_by_another_portal(governance: GovernanceScenario) -> Submission:
+@refused("unknown-issuer")
+def consent_under_an_ended_registration(governance: GovernanceScenario) -> Submission:
     grant_id = add_consent_grant(governance)
-    governance.accept(give_record(governance, grant_id))
-    governance.pass_proposal(AddIssuer(sign_in_issuer(CONSUMER)))
-    body = ConsentGive(fake_id("new"), grant_id, bytes(32), (CONSENT_ID,))
-    return governance.sign(CONSUMER, "consent.give", body)
+    governance.pass_proposal(RemoveIssuer(sign_in_issuer().url))
+    governance.pass_proposal(AddIssuer(PORTAL, sign_in_issuer()))
+    return give_record(governance, grant_id)
+
+
+@refused("consent-withdrawn")
+def withdrawal_by_a_former_portal(governance: GovernanceScenario) -> Submission:
+    governance.accept(give_record(governance, add_consent_grant(governance)))
+    governance.pass_proposal(AddIssuer(CONSUMER, sign_in_issuer()))
+    return withdraw_record(governance)

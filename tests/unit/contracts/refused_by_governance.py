@@ -35,10 +35,8 @@ from unit.contracts import (
     refused_by_disclosure,
     refused_by_exchanges,
     refused_by_grants,
-    refused_by_inquiries,
     refused_by_policies,
     refused_by_retention,
-    refused_by_subject_requests,
     refused_by_writes,
 )
 from unit.contracts.builders import add_access, index_record, recount_record
@@ -119,13 +117,6 @@ def node_for_unknown_department(governance: GovernanceScenario) -> Submission:
 @refused("department-retired")
 def resumption_of_retired_department(governance: GovernanceScenario) -> Submission:
     return with_retired(governance).proposal(ResumeDepartment(THIRD_PARTY))
-
-
-@refused("addressee-retired")
-def subject_request_to_retired_department(governance: GovernanceScenario) -> Submission:
-    return refused_by_subject_requests.request_record(
-        with_retired(governance), addressee=THIRD_PARTY
-    )
 
 
 @refused("department-retired")
@@ -357,10 +348,15 @@ def too_many_keys_in_department(governance: GovernanceScenario) -> Submission:
 
 
 @refused("invalid-issuer")
-def portals_that_share_a_client_id(governance: GovernanceScenario) -> Submission:
-    issuer = sign_in_issuer("health", "housing")
-    portals = tuple(msgspec.structs.replace(each, client_id="my-data") for each in issuer.portals)
-    return governance.proposal(AddIssuer(msgspec.structs.replace(issuer, portals=portals)))
+def representation_without_an_end(governance: GovernanceScenario) -> Submission:
+    issuer = msgspec.structs.replace(sign_in_issuer(), represented_until_claim="")
+    return governance.proposal(AddIssuer("health", issuer))
+
+
+@refused("portal-exists")
+def second_portal(governance: GovernanceScenario) -> Submission:
+    governance.pass_proposal(AddIssuer("health", sign_in_issuer()))
+    return governance.proposal(AddIssuer("housing", sign_in_issuer("https://other.example")))
 
 
 @refused("unknown-issuer")
@@ -609,8 +605,6 @@ CASE_MODULES = (
     refused_by_policies,
     refused_by_retention,
     refused_by_exchanges,
-    refused_by_inquiries,
-    refused_by_subject_requests,
     refused_by_writes,
 )
 """Imported so that their cases are registered."""

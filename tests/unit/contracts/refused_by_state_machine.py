@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import msgpack
 import msgspec
-from support.factories import Consortium, signer
+from support.factories import InMemoryConsortium, signer
 
 from contracts.catalogue import DatasetWithdraw
 from contracts.exchanges import DenialLine, Denials, Receipts
@@ -79,7 +79,7 @@ def non_canonical_record(scenario: Scenario) -> Submission:
 
 @refused("wrong-ledger")
 def record_for_other_ledger(scenario: Scenario) -> Submission:
-    return Consortium(voter_count=3).record(
+    return InMemoryConsortium(voter_count=3).record(
         PROVIDER, "dataset.withdraw", DatasetWithdraw(DATASET, "x"), created_ms=scenario.time_ms
     )
 

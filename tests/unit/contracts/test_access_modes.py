@@ -66,7 +66,6 @@ def test_grant_counts_searches_and_exports() -> None:
     grant = scenario.grant(grant_id)
     assert (grant.exchanges, grant.searches, grant.exports) == (9, 3, 2)
     assert grant.exported_ms == exported_ms
-    assert 0 < grant.first_exported_ms <= exported_ms
 
 
 def with_field(field: Field) -> dict[str, Any]:

@@ -40,7 +40,6 @@ def test_publication_stores_offer_fields_and_document_digest(
     assert known.subject_field == "person"
     assert [name for name, _ in known.fields] == list(FIELDS)
     assert dict(known.fields)["insured"] == "boolean" and "income" not in dict(known.fields)
-    assert ledger.lists[b"list/datasets/health"] == [DATASET.encode()]
 
 
 def test_unpublished_dataset_is_not_found(ledger: Ledger) -> None:
@@ -64,7 +63,6 @@ def test_change_may_add_and_reorder_fields_and_replace_offer(scenario: Scenario)
     assert (known.version, known.changed_height) == (2, scenario.tip.height)
     assert dict(known.fields)["income"] == "decimal"
     assert known.offer.sharing == "open"
-    assert scenario.lists[b"list/datasets/health"] == [DATASET.encode()]
 
 
 def test_change_cannot_remove_previously_added_field(scenario: Scenario) -> None:

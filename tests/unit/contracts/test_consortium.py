@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from support.factories import DEPARTMENTS, Consortium, signer
+from support.factories import DEPARTMENTS, InMemoryConsortium, signer
 
 from contracts.consortium import (
     NODES_MAX,
@@ -53,7 +53,7 @@ def test_lookup_of_non_member_returns_none() -> None:
 
 
 def test_only_genesis_voters_vote() -> None:
-    voters = genesis_voters(Consortium(voter_count=3).genesis_file.genesis)
+    voters = genesis_voters(InMemoryConsortium(voter_count=3).genesis_file.genesis)
     assert voters.voters == tuple(sorted(CITY.node_ids[:3]))
     assert voters.incoming == ()
 
@@ -89,13 +89,13 @@ def test_genesis_with_empty_voter_count_range_is_refused(name: str, value: int) 
 
 def test_genesis_with_too_many_nodes_is_refused() -> None:
     names = tuple(f"department-{number:02}" for number in range(NODES_MAX + 1))
-    check_genesis(Consortium(names[:-1]).genesis_file.genesis)
+    check_genesis(InMemoryConsortium(names[:-1]).genesis_file.genesis)
     with pytest.raises(Malformed, match="65 nodes"):
-        check_genesis(Consortium(names).genesis_file.genesis)
+        check_genesis(InMemoryConsortium(names).genesis_file.genesis)
 
 
 def test_genesis_lists_active_members_and_voters() -> None:
-    genesis = Consortium(voter_count=3).genesis_file.genesis
+    genesis = InMemoryConsortium(voter_count=3).genesis_file.genesis
     state = genesis_state(genesis)
     assert get_active_departments(state) == tuple(sorted(DEPARTMENTS))
     assert get_active_nodes(state) == tuple(sorted(CITY.node_ids))

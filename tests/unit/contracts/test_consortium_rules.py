@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 
 from contracts import catalogue, state_machine
 from contracts.admin_events import AdminEvent
@@ -95,7 +95,7 @@ def test_notice_period_can_be_shortened(governance: GovernanceScenario) -> None:
 
 
 def test_upgrade_requires_more_voters_if_some_may_be_byzantine() -> None:
-    governance = GovernanceScenario(Consortium(settings=(("byzantine-voters", 1),)))
+    governance = GovernanceScenario(InMemoryConsortium(settings=(("byzantine-voters", 1),)))
     governance.rules_supported = 2
     declare_support(governance, 3)
     governance.pass_proposal(ChangeSetting("rules-notice-ms", 0))

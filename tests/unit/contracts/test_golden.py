@@ -11,10 +11,10 @@ from contracts.registry import CONTRACTS
 from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
-HEIGHT, TREE_SIZE = 94, 207
-TREE_ROOT = "2c86f3d6a90c6eae777f20eaf337b9069bba8a7cfddd36cf75f87513e9c8e4db"
-STATE_ROOT = "faea7a38cca92fa0cedf3802934875f4b7247fbddadf47f9ce06e81f91c16498"
-BLOCK_HASH = "f759fd59074ba398dac458d9eb614b1220b42566d8903b639e26198662f456f6"
+HEIGHT, TREE_SIZE = 91, 199
+TREE_ROOT = "d6dc0903c389aaafa23be7daeeb41bc1a6b6d2361e8683ff399c79fd37b7b986"
+STATE_ROOT = "baa15714185550a739929a0b8d569cddb48103b69d0acf3ced43aad52bfa6157"
+BLOCK_HASH = "6c4255f9d3be4fb07675ce24d00a5cbfdce5c0a869c5eb3d0d5adabf4d403467"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:

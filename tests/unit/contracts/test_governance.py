@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from support.factories import START_MS, Consortium, node_description, sign_enrolment, signer
+from support.factories import START_MS, InMemoryConsortium, node_description, sign_enrolment, signer
 
 from contracts.consortium import (
     DEPARTMENT_KEYS_MAX,
@@ -98,7 +98,7 @@ def test_approvals_must_exceed_threshold_percentage(
 ) -> None:
     names = tuple(f"department-{number:02}" for number in range(departments))
     percents = (("setting-threshold-percent", percent),)
-    governance = GovernanceScenario(Consortium(names, 1, percents), with_grant=False)
+    governance = GovernanceScenario(InMemoryConsortium(names, 1, percents), with_grant=False)
     record = governance.proposal(CHANGE, names[0])
     governance.accept(record)
     for count, name in enumerate(names[1:], 1):
@@ -220,7 +220,7 @@ def test_deciding_ballot_is_refused_if_action_is_no_longer_possible(
 
 def test_voters_must_outnumber_byzantine_voters() -> None:
     governance = GovernanceScenario(
-        Consortium(settings=(("byzantine-voters", 1), ("voters-min", 1))), with_grant=False
+        InMemoryConsortium(settings=(("byzantine-voters", 1), ("voters-min", 1))), with_grant=False
     )
     leaving = sorted(governance.node_of(name) for name in governance.names[1:])
     assert governance.codes(governance.proposal(ChangeVoters((), tuple(leaving)))) == [
@@ -230,7 +230,7 @@ def test_voters_must_outnumber_byzantine_voters() -> None:
 
 
 def test_sole_department_decides_by_proposing() -> None:
-    governance = GovernanceScenario(Consortium(("health",), 1), with_grant=False)
+    governance = GovernanceScenario(InMemoryConsortium(("health",), 1), with_grant=False)
     record = governance.proposal(AdmitDepartment(governance.enrolment()), "health")
     governance.accept(record)
     assert governance.proposal_state(record.record_id).status == "decided"

@@ -5,7 +5,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from support.factories import Consortium, joining_enrolment, signer
+from support.factories import InMemoryConsortium, joining_enrolment, signer
 
 from contracts import consortium
 from contracts.governance import get_proposal
@@ -28,7 +28,7 @@ from ledger.signatures import Signer
 from unit.contracts import governance_oracle
 from unit.contracts.governance_harness import GovernanceScenario
 
-CITY = Consortium(
+CITY = InMemoryConsortium(
     ("health", "housing", "tourism", "transport"),
     voter_count=3,
     settings=(("proposal-validity-ms", 8_000), ("voters-min", 2), ("voters-max", 4)),

@@ -1,64 +1,126 @@
-"""Tests for adding, replacing and removing sign-in issuers by governance vote."""
+"""Votes on the portal and its issuers, and which of them end consents."""
 
-import msgspec
 import pytest
+from msgspec.structs import asdict, replace
 from support import id_tokens
 from support.factories import sign_in_issuer
 
-from contracts.issuers import (
-    ISSUERS_MAX,
-    Issuer,
-    Portal,
-    get_issuers,
-    get_portal_departments,
-    issuer_to_json,
+from contracts.consents import ConsentSet, find_consent_refusal
+from contracts.issuers import ISSUERS_MAX, get_issuers, get_portal, issuer_from_json
+from contracts.membership import (
+    Action,
+    AddIssuer,
+    RemoveIssuer,
+    RetireDepartment,
+    SuspendDepartment,
+    list_deregistered_issuers,
 )
-from contracts.issuers import issuer_from_json as read
-from contracts.membership import AddIssuer, RemoveIssuer
 from unit.contracts.governance_harness import GovernanceScenario
+from unit.contracts.harness import CONSUMER
+from unit.contracts.refused_by_consents import CONSENT_ID, PORTAL, add_consent_grant, give_record
+
+ISSUER, OTHER_ISSUER = sign_in_issuer(), sign_in_issuer("https://other.example")
+WITHOUT_REPRESENTATIVES = replace(ISSUER, represented_claim="", represented_until_claim="")
 
 
-def test_votes_add_issuer_replace_its_portals_and_remove_it() -> None:
-    governance, issuer = GovernanceScenario(), sign_in_issuer("health")
-    governance.pass_proposal(AddIssuer(issuer))
-    assert (get_issuers(governance.state), get_portal_departments(governance.state)) == (
-        (issuer,),
-        {"health"},
-    )
-    renewed = sign_in_issuer("health", "housing")
-    governance.pass_proposal(AddIssuer(renewed))
-    assert get_issuers(governance.state) == (renewed,)
-    governance.pass_proposal(RemoveIssuer(issuer.url))
-    assert get_issuers(governance.state) == ()
+@pytest.fixture
+def governance() -> GovernanceScenario:
+    """A ledger with a consent that was given at PORTAL through ISSUER."""
+    governance = GovernanceScenario()
+    governance.accept(give_record(governance, add_consent_grant(governance)))
+    return governance
 
 
-def test_issuer_count_is_limited() -> None:
-    governance, issuer = GovernanceScenario(), sign_in_issuer("health")
-    for number in range(ISSUERS_MAX):
-        governance.pass_proposal(
-            AddIssuer(msgspec.structs.replace(issuer, url=f"https://id{number}"))
-        )
-    one_more = governance.proposal(AddIssuer(issuer))
-    assert governance.codes(one_more) == ["limit-reached"]
-
-
-def test_json_form_round_trips() -> None:
-    assert issuer_to_json(read(id_tokens.issuer_json())) == id_tokens.issuer_json()
-
-
-def issuer_with(**changes: object) -> Issuer:
-    return msgspec.structs.replace(sign_in_issuer("health"), **changes)
+def is_consent_in_force(governance: GovernanceScenario) -> bool:
+    consents = ConsentSet((CONSENT_ID,), valid_until_ms=1)
+    return find_consent_refusal(governance.state, consents, time_ms=0) is None
 
 
 @pytest.mark.parametrize(
-    ("issuer", "code"),
+    "action",
     [
-        (issuer_with(portals=(Portal("health", "a"), Portal("housing", "a"))), "invalid-issuer"),
-        (issuer_with(represented_until_claim=""), "invalid-issuer"),
-        (sign_in_issuer("housing", "health"), "invalid-issuer"),
-        (sign_in_issuer("nobody"), "unknown-department"),
+        RemoveIssuer(ISSUER.url),
+        AddIssuer(CONSUMER, ISSUER),
+        AddIssuer(PORTAL, replace(ISSUER, person_claim="email")),
+        AddIssuer(PORTAL, replace(ISSUER, represented_claim="ward")),
+        AddIssuer(PORTAL, replace(ISSUER, represented_until_claim="until")),
+        AddIssuer(PORTAL, WITHOUT_REPRESENTATIVES),
     ],
 )
-def test_invalid_issuer_is_refused(issuer: Issuer, code: str) -> None:
+def test_deregistration_ends_consents_for_good(
+    governance: GovernanceScenario, action: Action
+) -> None:
+    assert list_deregistered_issuers(action, portal=PORTAL, trusted=[ISSUER]) == [ISSUER.url]
+    governance.pass_proposal(action)
+    assert not is_consent_in_force(governance)
+    governance.pass_proposal(AddIssuer(PORTAL, ISSUER))
+    assert not is_consent_in_force(governance)
+
+
+@pytest.mark.parametrize(
+    "action",
+    [
+        AddIssuer(PORTAL, replace(ISSUER, client_id="renamed")),
+        AddIssuer(PORTAL, replace(OTHER_ISSUER, person_claim="email")),
+        RemoveIssuer(OTHER_ISSUER.url),
+        SuspendDepartment(PORTAL),
+        RetireDepartment(CONSUMER),
+    ],
+)
+def test_other_votes_keep_consents(governance: GovernanceScenario, action: Action) -> None:
+    governance.pass_proposal(AddIssuer(PORTAL, OTHER_ISSUER))
+    trusted = get_issuers(governance.state)
+    assert ISSUER.url not in list_deregistered_issuers(action, portal=PORTAL, trusted=trusted)
+    governance.pass_proposal(action)
+    assert is_consent_in_force(governance)
+
+
+def test_allowing_representatives_changes_whom_a_token_names() -> None:
+    assert not ISSUER.keeps_identities_of(WITHOUT_REPRESENTATIVES)
+
+
+def test_retiring_the_portal_removes_its_issuers(governance: GovernanceScenario) -> None:
+    governance.pass_proposal(AddIssuer(PORTAL, OTHER_ISSUER))
+    governance.pass_proposal(RetireDepartment(PORTAL))
+    assert get_portal(governance.state).department is None
+    assert get_issuers(governance.state) == ()
+    assert not is_consent_in_force(governance)
+    again = governance.proposal(AddIssuer(PORTAL, ISSUER), CONSUMER)
+    assert governance.codes(again) == ["department-retired"]
+
+
+def test_portal_moves_once_its_other_issuers_are_removed(governance: GovernanceScenario) -> None:
+    governance.pass_proposal(AddIssuer(PORTAL, OTHER_ISSUER))
+    assert governance.codes(governance.proposal(AddIssuer(CONSUMER, ISSUER))) == ["portal-exists"]
+    governance.pass_proposal(RemoveIssuer(OTHER_ISSUER.url))
+    for issuer in (ISSUER, OTHER_ISSUER):
+        governance.pass_proposal(AddIssuer(CONSUMER, issuer))
+    assert get_portal(governance.state).department == CONSUMER
+    assert get_issuers(governance.state) == (ISSUER, OTHER_ISSUER)
+
+
+def test_concurrent_proposals_cannot_create_two_portals() -> None:
     governance = GovernanceScenario()
-    assert governance.codes(governance.proposal(AddIssuer(issuer))) == [code]
+    rival_id = governance.open_proposal(AddIssuer(CONSUMER, OTHER_ISSUER))
+    governance.pass_proposal(AddIssuer(PORTAL, ISSUER))
+    ballots = [governance.ballot(name, rival_id) for name in governance.names]
+    assert "portal-exists" in governance.codes(*ballots)
+    assert get_portal(governance.state).department == PORTAL
+
+
+def test_issuer_count_is_limited() -> None:
+    governance = GovernanceScenario()
+    for number in range(ISSUERS_MAX):
+        governance.pass_proposal(AddIssuer(PORTAL, sign_in_issuer(f"https://id{number}")))
+    assert governance.codes(governance.proposal(AddIssuer(PORTAL, ISSUER))) == ["limit-reached"]
+
+
+def test_json_form_round_trips() -> None:
+    assert asdict(issuer_from_json(id_tokens.issuer_json())) == id_tokens.issuer_json()
+
+
+@pytest.mark.parametrize(
+    ("portal", "code"), [(PORTAL, "nothing-to-change"), ("nobody", "unknown-department")]
+)
+def test_invalid_update_is_refused(governance: GovernanceScenario, portal: str, code: str) -> None:
+    assert governance.codes(governance.proposal(AddIssuer(portal, ISSUER))) == [code]

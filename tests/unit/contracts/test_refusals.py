@@ -6,7 +6,7 @@ Codes that only a provider's gateway returns are triggered through
 
 import msgspec
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 
 from contracts.catalogue import DatasetWithdraw
 from contracts.exchanges import DenialLine, ExchangeRequest, find_request_refusal
@@ -38,7 +38,7 @@ PROVIDER_SIDE = ("consent-required", "delivered-externally", "subjects-exhausted
 The last two come from the gateway (see `tests/integration/exchanges/test_refused_exchanges.py`).
 """
 
-SMALL_BLOCKS = Consortium(settings=(("records-per-block", 2),))
+SMALL_BLOCKS = InMemoryConsortium(settings=(("records-per-block", 2),))
 
 
 def _write_then_raise(context: Context, body: object) -> Refusal | None:

@@ -3,8 +3,6 @@
 from typing import Any
 
 import pytest
-from concordat_client import formats
-from concordat_client.encoding import unpack
 from msgspec.structs import replace
 from support.service_operations import FIND, GET, GET_FIELDS, MOVE, PERSONS, describe, varied
 
@@ -105,11 +103,6 @@ def test_invalid_service(described: Description, error: str) -> None:
 
 def test_contract_refuses_invalid_service(scenario: Scenario) -> None:
     assert scenario.codes(write(scenario, "publish", describe(FIND))) == ["invalid-dataset"]
-
-
-def test_client_reads_state_of_service(persons: Dataset) -> None:
-    parsed = unpack(encode(persons), formats.DATASET)
-    assert parsed["service"]["operations"][0]["response_fields"][1]["name"] == "get.parents"
 
 
 ADDITIONS = (

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 
 from contracts.catalogue import DatasetOffer
 from contracts.exchanges import Receipts
@@ -141,7 +141,9 @@ def test_window_length_ranges_from_one_millisecond_to_maximum(
 
 
 def test_window_limits_follow_genesis_settings() -> None:
-    ledger = Ledger(Consortium(settings=(("record-skew-ms", 0), ("record-window-ms", 60_000))))
+    ledger = Ledger(
+        InMemoryConsortium(settings=(("record-skew-ms", 0), ("record-window-ms", 60_000)))
+    )
     now = START_MS + 10_000
     early = publication(ledger, "early", created_ms=now + 1, valid_ms=60_000)
     long = publication(ledger, "long", created_ms=now, valid_ms=60_001)
@@ -174,7 +176,7 @@ def test_refused_record_does_not_consume_nonce(scenario: Scenario) -> None:
 
 
 def test_refused_records_do_not_consume_quota() -> None:
-    scenario = Scenario(Consortium(settings=(("records-per-block", 2),)))
+    scenario = Scenario(InMemoryConsortium(settings=(("records-per-block", 2),)))
     wrong = [scenario.receipts(department=THIRD_PARTY) for _ in range(3)]
     right = [scenario.denials(department=THIRD_PARTY) for _ in range(3)]
     codes = scenario.codes(wrong[0], right[0], wrong[1], right[1], wrong[2], right[2])
@@ -184,7 +186,7 @@ def test_refused_records_do_not_consume_quota() -> None:
 
 
 def test_quotas_are_per_department() -> None:
-    scenario = Scenario(Consortium(settings=(("records-per-block", 1),)))
+    scenario = Scenario(InMemoryConsortium(settings=(("records-per-block", 1),)))
     codes = scenario.codes(
         scenario.denials(), scenario.denials(), scenario.denials(department=THIRD_PARTY)
     )

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 import pytest
-from support.factories import START_MS, Consortium, signer
+from support.factories import START_MS, InMemoryConsortium, signer
 
 from contracts.consortium import (
     Host,
@@ -26,7 +26,7 @@ from ledger.codec import encode
 from ledger.errors import BadSignature, CertificateRefused, LedgerError, Malformed
 from ledger.genesis import LINEAGE_MAX, GenesisFile, Setting, parse_genesis_file
 
-CITY = Consortium(settings=(("byzantine-voters", 1), ("voters-min", 2)))
+CITY = InMemoryConsortium(settings=(("byzantine-voters", 1), ("voters-min", 2)))
 OLD = CITY.genesis_file
 STATE = genesis_state(OLD.genesis)
 END = Checkpoint(OLD.ledger_id, 9, 20, b"r" * 32)
@@ -125,7 +125,7 @@ def test_recovery_key_signs_for_department_without_node() -> None:
 
 
 def test_exactly_half_of_departments_is_not_enough() -> None:
-    four = Consortium(departments=CITY.departments[:4], voter_count=4)
+    four = InMemoryConsortium(departments=CITY.departments[:4], voter_count=4)
     old = four.genesis_file
     end = Checkpoint(old.ledger_id, 9, 20, b"r" * 32)
     for half in (four.departments[:2], four.departments[2:]):
@@ -210,14 +210,14 @@ def test_lineage_depth_is_limited() -> None:
             last, STATE, certify(end), voters=CITY.node_ids, created_ms=START_MS
         )
 
-    text = b'{"concordat":"genesis/2","fingerprint":"","genesis":"","signatures":[],"continues":'
+    text = b'{"concordat":"genesis/3","fingerprint":"","genesis":"","signatures":[],"continues":'
     for depth in (LINEAGE_MAX, 500, 900, 990, 5_000, 40_000):
         with pytest.raises(Malformed, match="at most 64|recursion"):
             parse_genesis_file(text * depth + text[:-13] + b"}" * (depth + 1))
 
 
 def test_department_without_keys_counts_towards_total() -> None:
-    city = Consortium(departments=(*CITY.departments, "water"), voter_count=5)
+    city = InMemoryConsortium(departments=(*CITY.departments, "water"), voter_count=5)
     keyless = get_member(genesis_state(city.genesis_file.genesis), "water")
     assert keyless is not None
     keyless = msgspec.structs.replace(keyless, record_keys=(), recovery_key=None)

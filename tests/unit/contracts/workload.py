@@ -11,7 +11,7 @@ from hashlib import sha256
 from typing import Any
 
 from msgspec.structs import replace
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 
 import contracts.emergencies as emergencies
 import contracts.policies as policies
@@ -115,7 +115,7 @@ class Workload:
         self.weights = WEIGHTS | STEADY_WEIGHTS if steady else WEIGHTS
         self.batch_size_max = 6 if steady else 1
         self.names = names
-        self.ledger = Ledger(Consortium(departments=names))
+        self.ledger = Ledger(InMemoryConsortium(departments=names))
         self.oracle = Oracle()
         self.queued: list[tuple[Record, str, Any, Any]] = []
         self.differences: list[str] = []

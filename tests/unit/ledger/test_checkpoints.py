@@ -3,7 +3,7 @@
 import base64
 
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 
 from ledger.checkpoints import (
     Checkpoint,
@@ -17,7 +17,7 @@ from ledger.checkpoints import (
 from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE, Note, NoteSignature, key_id
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 CHECKPOINT = Checkpoint(CITY.ledger_id, 7, 20, bytes(range(32)))
 FIRST, SECOND = CITY.node_ids[:2]
 

@@ -8,7 +8,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from hypothesis import given
 from hypothesis import strategies as st
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 
 from ledger.blocks import VoterSets
 from ledger.checkpoints import (
@@ -35,7 +35,7 @@ from ledger.notes import (
 from ledger.statements import record_statement
 from ledger.tree import CompactRange, consistency_proof, leaf_hash, root_of
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 VOTERS = tuple(sorted(CITY.node_ids))
 CHECKPOINT = Checkpoint(CITY.ledger_id, 7, 20, sha256(b"root").digest())
 BY_NODE = {

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 
 from ledger.codec import encode
 from ledger.errors import BadSignature, Malformed, NewerFormatVersion
@@ -29,7 +29,7 @@ from ledger.genesis import (
 )
 from ledger.statements import genesis_statement
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 FILE = CITY.genesis_file
 
 
@@ -131,7 +131,7 @@ def corrupted(made: GenesisFile | EnrolmentFile = FILE, **changes) -> bytes:
         (b"not json", "malformed"),
         (b"\xff", "JSON is malformed|utf-8|invalid"),
         (bytes(5 * 1024 * 1024), "at most"),
-        (corrupted(concordat="genesis/3"), "genesis/3"),
+        (corrupted(concordat="genesis/4"), "genesis/4"),
         (corrupted(extra=1), "unknown field"),
         (corrupted(fingerprint="0"), "fingerprint"),
         (corrupted(genesis="é"), "base64"),
@@ -246,7 +246,7 @@ def test_arbitrary_bytes_parse_as_genesis_file_or_are_malformed(data: bytes) -> 
 
 @pytest.mark.parametrize(("at", "named"), [(0, "version 2"), (6, "suite 2")])
 def test_newer_genesis_version_requires_software_update(at: int, named: str) -> None:
-    fields = msgspec.msgpack.decode(Consortium().genesis_file.genesis_bytes)
+    fields = msgspec.msgpack.decode(InMemoryConsortium().genesis_file.genesis_bytes)
     fields[at] = 2
     with pytest.raises(NewerFormatVersion, match=f"does not know its {named}$") as caught:
         parse_genesis(msgspec.msgpack.encode(fields))

@@ -6,7 +6,7 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 
 from ledger.attachments import (
     ITEMS_MAX,
@@ -41,7 +41,7 @@ from ledger.records import (
 from ledger.signatures import verify
 from ledger.tree import CompactRange, leaf_hash
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 
 
 def test_record_layout_matches_specification() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, cosign
 from support.leveldb_ledger import dataset
 
@@ -46,12 +46,12 @@ BYZANTINE = ("civil-affairs", "health", "transport")
 
 
 @pytest.fixture(scope="module")
-def consortium() -> Consortium:
-    return Consortium()
+def consortium() -> InMemoryConsortium:
+    return InMemoryConsortium()
 
 
 @pytest.fixture(scope="module")
-def trunk(consortium: Consortium) -> Branch:
+def trunk(consortium: InMemoryConsortium) -> Branch:
     branch = Branch(consortium)
     for number in range(5):
         branch.block(dataset(consortium, "health", f"table-{number}"))
@@ -270,7 +270,7 @@ def test_ledger_and_its_prefix_accuse_nobody(trunk: Branch) -> None:
 
 def test_forged_and_foreign_statements_are_not_evidence(trunk: Branch) -> None:
     """A10. Forged input makes an auditor accuse an honest node."""
-    elsewhere = Consortium(settings=(("record-skew-ms", 4_000),))
+    elsewhere = InMemoryConsortium(settings=(("record-skew-ms", 4_000),))
     stranger = Branch(elsewhere)
     for number in range(6):
         stranger.block(dataset(elsewhere, "housing", f"other-{number}"))

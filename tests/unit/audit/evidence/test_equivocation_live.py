@@ -16,10 +16,10 @@ import msgspec
 import pytest
 import uvicorn
 from click.testing import CliRunner, Result
-from demo.cluster import free_ports
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
+from support.ports import free_ports
 
 from cli.main import main
 from ledger import store_keys
@@ -86,7 +86,7 @@ def run(command: str, nodes: list[tuple[str, str]], *arguments: str) -> Result:
     return CliRunner().invoke(main, ["audit", command, *targets, "--format=json", *arguments])
 
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 
 
 def trunk() -> Branch:

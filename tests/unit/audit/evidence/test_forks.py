@@ -1,7 +1,7 @@
 """Ledger comparison (same, prefix or fork) and Merkle paths computed from leaves."""
 
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 
@@ -23,12 +23,12 @@ from ledger.types import LeafIndex, TreeSize
 
 
 @pytest.fixture(scope="module")
-def consortium() -> Consortium:
-    return Consortium()
+def consortium() -> InMemoryConsortium:
+    return InMemoryConsortium()
 
 
 @pytest.fixture(scope="module")
-def trunk(consortium: Consortium) -> Branch:
+def trunk(consortium: InMemoryConsortium) -> Branch:
     branch = Branch(consortium)
     for number in range(9):
         branch.block(dataset(consortium, "health", f"table-{number}"))
@@ -58,7 +58,9 @@ def test_shorter_ledger_compares_as_prefix(trunk: Branch) -> None:
         assert found.common.height == 9 and found.heads[1 - shorter].height == 10
 
 
-def test_fork_is_reported_at_first_differing_leaf(trunk: Branch, consortium: Consortium) -> None:
+def test_fork_is_reported_at_first_differing_leaf(
+    trunk: Branch, consortium: InMemoryConsortium
+) -> None:
     one, other = trunk.copy(), trunk.copy()
     one.block(dataset(consortium, "health", "mine"))
     other.block(dataset(consortium, "health", "yours"))
@@ -113,7 +115,7 @@ def test_paths_computed_from_leaves_match_tree(trunk: Branch) -> None:
         assert are_conflicting(wrong, end, path)
 
 
-def test_ledger_id_is_read_from_store(trunk: Branch, consortium: Consortium) -> None:
+def test_ledger_id_is_read_from_store(trunk: Branch, consortium: InMemoryConsortium) -> None:
     assert read_ledger_id(trunk) == consortium.ledger_id
     assert read_ledger_id(Branch(consortium)) is None
     assert compare_ledgers(Branch(consortium), Branch(consortium)).relation == "same"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, cosign, make_successor_genesis, write_store
 from support.leveldb_ledger import dataset
 
@@ -21,7 +21,7 @@ from ledger.genesis import parse_genesis_file
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create stores that fork after five blocks, and their signed notes."""
     folder = tmp_path_factory.mktemp("forks")
-    consortium = Consortium()
+    consortium = InMemoryConsortium()
     trunk = Branch(consortium)
     for number in range(5):
         trunk.block(dataset(consortium, "health", f"table-{number}"))
@@ -39,7 +39,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         write_store(branch, folder / name)
         (folder / f"{name}.note").write_bytes(certificate.to_note().to_bytes())
         (folder / f"{name}.certificate").write_bytes(certificate.to_bytes())
-    stranger = Branch(Consortium(settings=(("record-skew-ms", 4_000),)))
+    stranger = Branch(InMemoryConsortium(settings=(("record-skew-ms", 4_000),)))
     stranger.block()
     write_store(stranger, folder / "stranger")
     return folder
@@ -129,7 +129,7 @@ def test_successor_ledger_does_not_clear_equivocation_in_predecessor(
 ) -> None:
     """Each ledger gets its own evidence file. The newest genesis verifies all of them."""
     newest = parse_genesis_file((folder / "continued.json").read_bytes())
-    city = Consortium()
+    city = InMemoryConsortium()
     for number in range(2):
         checkpoint = Checkpoint(newest.ledger_id, 9, 20, bytes([number]) * 32)
         signed = Certificate.of(checkpoint, [cosign(city, "tourism", checkpoint)])

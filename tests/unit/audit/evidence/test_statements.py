@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 
@@ -22,7 +22,7 @@ from ledger.evidence import ProposedTwice, SignedOther, SignedText, evidence_byt
 from ledger.evidence import SignedProposal as KeptProposal
 from ledger.types import Height
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 BYZANTINE = ("civil-affairs", "health", "transport")
 
 

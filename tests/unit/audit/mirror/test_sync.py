@@ -10,7 +10,7 @@ import duckdb
 import pytest
 from click.testing import CliRunner
 from support.audit_tables import build_tables
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import dataset, grant_request
 from support.mirrors import write_export
@@ -57,7 +57,9 @@ def assert_mirrors(path: Path, branch: Branch) -> None:
 
 @pytest.fixture(scope="module")
 def branch() -> Branch:
-    return extend(extend(Branch(Consortium(("health", "housing"), voter_count=1)), "a"), "b")
+    return extend(
+        extend(Branch(InMemoryConsortium(("health", "housing"), voter_count=1)), "a"), "b"
+    )
 
 
 @pytest.fixture(scope="module")
@@ -212,7 +214,7 @@ def test_unusable_source_is_an_error(branch: Branch, path: Path) -> None:
     before = (path / "mirror.json").read_bytes()
     with pytest.raises(MirrorError, match="cannot be reached"):
         sync_mirror(path, "http://127.0.0.1:1", token="cct_x")
-    other = extend(Branch(Consortium(("health", "tourism"), voter_count=1)), "a")
+    other = extend(Branch(InMemoryConsortium(("health", "tourism"), voter_count=1)), "a")
     with pytest.raises(MirrorError, match="belongs to another ledger"):
         sync_mirror(path, str(write_export(other, path.with_name("other"))))
     with pytest.raises(MirrorError, match="belongs to another genesis"):

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 from click.testing import CliRunner
 from prometheus_client import CollectorRegistry, generate_latest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 from support.requirements import needs_tool
@@ -28,7 +28,7 @@ from ledger import store_keys
 from ledger.checkpoints import parse_certificate
 from ledger.codec import encode
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 HONEST = ("health", "housing", "transport")
 
 

@@ -4,7 +4,6 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace as replace_struct
 
 from audit.reports.anomalies import (
     BASELINE_EXCHANGES_MIN,
@@ -21,14 +20,11 @@ from audit.reports.anomalies import (
     GrantActivity,
     NewField,
     detect_alerts,
-    filter_open_alerts,
     find_new_fields,
     group_alerts,
 )
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, Calendar, WorkingDays
-from contracts.grants import GrantEvent
-from contracts.inquiries import InquiryOpen, InquiryState
 
 LINE = GrantNames("ab" * 32, "housing", "registry", "registry/residents")
 DAYS = WorkingDays.from_calendar(DEFAULT_CALENDAR)
@@ -174,32 +170,7 @@ def test_unacknowledged_responses_trigger_alert_after_one_hour() -> None:
     assert late.topic == "unconfirmed"
 
 
-def test_inquiry_covers_only_alerts_that_began_before_it() -> None:
-    alert = Alert("rate", LINE, NOW_MS, 600)
-    question = inquiry_from("audit")
-    assert settles(alert, question)
-    for other in (
-        alert._replace(since_ms=NOW_MS + 6),  # recurred
-        alert._replace(last_ms=NOW_MS + 6),  # continued
-        alert._replace(topic="people"),
-        alert._replace(grant=LINE._replace(grant_id="cd" * 32)),
-    ):
-        assert not settles(other, question)
-
-
-def test_inquiry_without_grant_covers_all_alerts_of_department() -> None:
-    alert = Alert("rate", LINE, NOW_MS, 600)
-    known = inquiry_from("audit")
-    general = replace_struct(known, body=replace_struct(known.body, grant_id=None))
-    other = alert._replace(grant=LINE._replace(grant_id="cd" * 32))
-    assert settles(alert, general)
-    assert settles(other._replace(topic="people"), general)
-    health = alert._replace(grant=LINE._replace(consumer="health"))
-    for unsettled in (health, alert._replace(since_ms=NOW_MS + 6)):
-        assert not settles(unsettled, general)
-
-
-def test_alerts_are_grouped_per_inquiry_largest_first() -> None:
+def test_alerts_are_grouped_per_department_largest_first() -> None:
     small = Alert("rate", LINE, NOW_MS, 60)
     large = small._replace(number=900, grant=LINE._replace(grant_id="cd" * 32))
     before = small._replace(number=5_000, since_ms=NOW_MS - DAY_MS)
@@ -209,26 +180,6 @@ def test_alerts_are_grouped_per_inquiry_largest_first() -> None:
         AlertGroup((large, people), (small,), 2),
         AlertGroup((other,), (), 1),
     ]
-
-
-def inquiry_from(department: str, asked: str = "housing") -> InquiryState:
-    """Return an inquiry about an alert on `LINE`."""
-    body = InquiryOpen(asked, "rate", bytes.fromhex(LINE.grant_id), NOW_MS, "Why?")
-    return InquiryState(bytes(32), body, GrantEvent(7, NOW_MS + 5, department, "auditor"), None)
-
-
-def test_inquiry_to_self_or_ally_does_not_dismiss_alert_for_others() -> None:
-    alert = Alert("rate", LINE, NOW_MS, 600)
-    settled = {
-        by for by in ("housing", "friend", "registry", "audit") if settles(alert, inquiry_from(by))
-    }
-    assert settled == {"registry", "audit"}
-    nobody = alert._replace(grant=LINE._replace(consumer=""))  # the provider must explain it
-    assert not settles(nobody, inquiry_from("registry", "registry"))
-
-
-def settles(alert: Alert, question: InquiryState) -> bool:
-    return not filter_open_alerts([alert], [question], own_department="audit")
 
 
 def test_every_rule_documents_condition_and_rationale() -> None:

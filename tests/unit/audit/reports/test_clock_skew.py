@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
 from support.mirrors import create_mirror
 
@@ -20,7 +20,7 @@ NOW_S = START_MS // 1_000
 @pytest.fixture(scope="module")
 def branch() -> Branch:
     """Return three certified blocks: on time, backdated by an hour, and with a fast signer."""
-    city = Consortium()
+    city = InMemoryConsortium()
     made = Branch(city)
     for block_s, clocks in (
         (10, {"health": 10, "housing": 11, "tourism": 11}),

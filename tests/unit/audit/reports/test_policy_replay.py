@@ -5,7 +5,7 @@ from hashlib import sha256
 
 import msgspec
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.ledger_checks import replay_decisions
 from support.leveldb_ledger import dataset, grant_request
@@ -219,7 +219,7 @@ class PolicyLedger:
     """A ledger with a policy, and correct and incorrect decisions that cite it."""
 
     def __init__(self) -> None:
-        self.consortium = Consortium(("health", "housing"), voter_count=1)
+        self.consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
         self.branch = Branch(self.consortium)
         self.branch.block(dataset(self.consortium, "health", "births"))
         body = forms.PolicyPublish("births")

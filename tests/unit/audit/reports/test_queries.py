@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
-from attacks.world import World, make_world
+from attacks.target_ledger import TargetLedger, make_target_ledger
 from click.testing import CliRunner, Result
 from support.audit_tables import build_tables, query_results
 from support.exchange_ledger import ExchangeLedger
@@ -44,19 +44,19 @@ from ledger.types import LeafIndex
 
 
 @pytest.fixture(scope="module")
-def world() -> World:
-    return make_world()
+def target() -> TargetLedger:
+    return make_target_ledger()
 
 
 @pytest.fixture(scope="module")
-def tables(world: World) -> Tables:
-    return build_tables(world.branch, world.branch.genesis)
+def tables(target: TargetLedger) -> Tables:
+    return build_tables(target.branch, target.branch.genesis)
 
 
-def test_tables_match_ledger(world: World, tables: Tables) -> None:
+def test_tables_match_ledger(target: TargetLedger, tables: Tables) -> None:
     assert (tables.height, tables.root) == (
-        world.branch.checkpoint.height,
-        world.branch.checkpoint.root,
+        target.branch.checkpoint.height,
+        target.branch.checkpoint.root,
     )
     counts = {name: len(rows) for name, rows in tables.rows.items()}
     assert (counts["grants"], counts["receipts"], counts["datasets"]) == (3, 10, 2)
@@ -64,20 +64,20 @@ def test_tables_match_ledger(world: World, tables: Tables) -> None:
     assert all(len(row) == len(SCHEMA[name]) for name, rows in tables.rows.items() for row in rows)
 
 
-def test_each_named_query_returns_expected_rows(world: World, tables: Tables) -> None:
+def test_each_named_query_returns_expected_rows(target: TargetLedger, tables: Tables) -> None:
     (reader,) = query_results(tables, "readers", dataset="health/vaccinations")
     assert (reader["consumer"], reader["exchanges"], reader["rows_at_most"]) == ("housing", 10, 10)
     (reader,) = query_results(tables, "field-readers", dataset="health/vaccinations", field="name")
-    assert reader["grant_id"] == world.used.hex()
+    assert reader["grant_id"] == target.used.hex()
     assert query_results(tables, "field-readers", dataset="health/vaccinations", field="nam") == []
-    kinds = [row["kind"] for row in query_results(tables, "timeline", grant=world.used.hex())]
+    kinds = [row["kind"] for row in query_results(tables, "timeline", grant=target.used.hex())]
     assert kinds == [
         "grant.request",
         "grant.approve",
         "exchange.receipts",
         "exchange.acknowledgements",
     ]
-    exchanges = query_results(tables, "exchanges", grant=world.used.hex())
+    exchanges = query_results(tables, "exchanges", grant=target.used.hex())
     assert [row["outcome"] for row in exchanges] == ["complete"] * 10
     done = query_results(tables, "activity", department="housing")
     assert [row["kind"] for row in done] == [
@@ -86,7 +86,7 @@ def test_each_named_query_returns_expected_rows(world: World, tables: Tables) ->
         "exchange.acknowledgements",
     ]
     assert len(query_results(tables, "official", actor="tester")) == len(tables.rows["records"])
-    assert [row["grant_id"] for row in query_results(tables, "unused")] == [world.limited.hex()]
+    assert [row["grant_id"] for row in query_results(tables, "unused")] == [target.limited.hex()]
     for name in ("emergencies", "refused", "overdue", "writes"):
         assert query_results(tables, name) == []
 
@@ -166,11 +166,11 @@ def test_expiry_is_listed_once_for_each_used_grant_that_had_not_ended() -> None:
     assert {row["verdict"] for row in rows} == {"no access"}
 
 
-def test_writes_are_listed_with_their_outcomes(world: World) -> None:
-    tables = build_tables(world.branch, world.branch.genesis)
-    writer, header = TableWriter(tables), next(iter_blocks(world.branch))[0]
+def test_writes_are_listed_with_their_outcomes(target: TargetLedger) -> None:
+    tables = build_tables(target.branch, target.branch.genesis)
+    writer, header = TableWriter(tables), next(iter_blocks(target.branch))[0]
     first, second = (
-        WriteRequest(each, world.used, "housing", None, "persons", "move", each, each, each)
+        WriteRequest(each, target.used, "housing", None, "persons", "move", each, each, each)
         for each in (b"1" * 32, b"2" * 32)
     )
     for kind, body in (
@@ -178,7 +178,7 @@ def test_writes_are_listed_with_their_outcomes(world: World) -> None:
         ("write.request", second),
         ("write.outcome", WriteOutcome(first, "rejected", 409)),
     ):
-        writer.add_record(header, 0, world.record("health", kind, body))
+        writer.add_record(header, 0, target.record("health", kind, body))
     rows = query_results(tables, "writes")
     assert [(row["outcome"], row["status"]) for row in rows] == [("rejected", 409), ("open", None)]
 
@@ -240,11 +240,11 @@ def test_field_readers_follow_grant_version_active_at_the_time() -> None:
 
 
 @pytest.fixture(scope="module")
-def stripped(tmp_path_factory: pytest.TempPathFactory) -> tuple[World, Path]:
+def stripped(tmp_path_factory: pytest.TempPathFactory) -> tuple[TargetLedger, Path]:
     """Return a ledger with a denial, and a copy of its store without any items."""
-    world, folder = make_world(), tmp_path_factory.mktemp("stripped")
-    deny(world, 1)
-    branch = world.branch
+    target, folder = make_target_ledger(), tmp_path_factory.mktemp("stripped")
+    deny(target, 1)
+    branch = target.branch
     branch.block(time_ms=branch.replay.tip.time_ms + 367 * DAY_MS)
     branch.certify(branch.consortium.departments)
     left = branch.copy()
@@ -252,14 +252,16 @@ def stripped(tmp_path_factory: pytest.TempPathFactory) -> tuple[World, Path]:
         for index, record in records:
             if record.header.attached is not None and record.header.attached.form == "items":
                 del left.values[attached_key(LeafIndex(index))]
-    return world, write_store(left, folder / "data")
+    return target, write_store(left, folder / "data")
 
 
-def test_result_with_missing_items_is_not_reported_complete(stripped: tuple[World, Path]) -> None:
-    world, data = stripped
+def test_result_with_missing_items_is_not_reported_complete(
+    stripped: tuple[TargetLedger, Path],
+) -> None:
+    target, data = stripped
     mirror = data.parent / "mirror"
-    sync_mirror(mirror, str(data), genesis=world.branch.genesis)
-    for words in (["query", "exchanges", "--grant", world.used.hex()], ["sql", "FROM receipts"]):
+    sync_mirror(mirror, str(data), genesis=target.branch.genesis)
+    for words in (["query", "exchanges", "--grant", target.used.hex()], ["sql", "FROM receipts"]):
         done = CliRunner().invoke(main, ["audit", *words, f"--mirror={mirror}", "--format=json"])
         assert done.exit_code == 0, done.output
         answer = json.loads(done.stdout)
@@ -268,28 +270,28 @@ def test_result_with_missing_items_is_not_reported_complete(stripped: tuple[Worl
 
 
 def test_verification_counts_missing_attachments(
-    stripped: tuple[World, Path],
+    stripped: tuple[TargetLedger, Path],
 ) -> None:
-    world, data = stripped
+    target, data = stripped
     with DirectorySource(data) as source:
-        report = Verifier(world.branch.genesis, source).run()
+        report = Verifier(target.branch.genesis, source).run()
     assert [finding.code for finding in report.findings] == ["key-missing"]
     assert "2 attachments, 3 missing" in str(report.steps["leaves"])
 
 
-def deny(world: World, number: int) -> None:
+def deny(target: TargetLedger, number: int) -> None:
     """Add a block in which health denies three requests."""
     denial = Denial(bytes([number]) * 32, "housing", bytes(32), "grant-revoked", 3)
     items = (encode(denial),)
-    body = Denials((DenialLine(world.used, 1, items_root(items), 1),))
-    world.branch.block(world.record("health", "exchange.denials", body, items=items))
+    body = Denials((DenialLine(target.used, 1, items_root(items), 1),))
+    target.branch.block(target.record("health", "exchange.denials", body, items=items))
 
 
 # Commands.
 
 
-def test_every_format_says_how_far_it_is_verified(world: World, tmp_path: Path) -> None:
-    mirror = mirror_branch(world.branch, tmp_path)
+def test_every_format_says_how_far_it_is_verified(target: TargetLedger, tmp_path: Path) -> None:
+    mirror = mirror_branch(target.branch, tmp_path)
 
     def audit(*words: str) -> Result:
         done = CliRunner().invoke(main, ["audit", *words, "--mirror", str(mirror)])
@@ -297,10 +299,10 @@ def test_every_format_says_how_far_it_is_verified(world: World, tmp_path: Path) 
         return done
 
     readers = ("query", "readers", "--dataset", "health/vaccinations")
-    verified = f"Verified up to block {world.branch.checkpoint.height}"
+    verified = f"Verified up to block {target.branch.checkpoint.height}"
     shown = json.loads(audit(*readers, "--format=json").stdout)
     assert shown["rows"][0]["consumer"] == "housing"
-    assert shown["verified"]["root"] == world.branch.checkpoint.root.hex()
+    assert shown["verified"]["root"] == target.branch.checkpoint.root.hex()
     assert verified in audit(*readers).stdout
     done = audit(*readers, "--format=csv")
     assert done.stdout.startswith("\ufeffconsumer,grant_id,version,") and verified in done.stderr
@@ -309,7 +311,7 @@ def test_every_format_says_how_far_it_is_verified(world: World, tmp_path: Path) 
     later = json.loads(audit(*readers, "--format=json", "--from", "2090-01-01").stdout)
     assert later["rows"] == [] and "The mirror ends earlier" in later["notes"][0]
     assert "Period: " in audit(*readers, "--last-month").stdout
-    assert "approved" in audit("query", "approvals", "--grant", f"{world.used.hex()[:16]}…").stdout
+    assert "approved" in audit("query", "approvals", "--grant", f"{target.used.hex()[:16]}…").stdout
 
 
 def test_previous_month_crosses_the_year() -> None:

@@ -5,8 +5,6 @@ from support.audit_tables import build_tables, query_results
 from support.emergency_ledger import DAY_MS, EmergencyLedger
 from support.factories import START_MS
 
-from contracts.subject_requests import SubjectRequestOpen
-
 
 @pytest.fixture(scope="module")
 def flood() -> EmergencyLedger:
@@ -34,8 +32,6 @@ def test_missing_review_and_undecided_request_become_overdue() -> None:
     ledger = EmergencyLedger()
     branch = ledger.branch
     assert query_results(build_tables(branch, branch.genesis), "overdue") == []
-    request = SubjectRequestOpen("housing", "erasure", bytes(32))
-    branch.block(ledger.record("health", "subject-request.open", request))
     branch.block(time_ms=START_MS + 200 * DAY_MS)
     tables = build_tables(branch, branch.genesis)
     overdue = {
@@ -44,6 +40,5 @@ def test_missing_review_and_undecided_request_become_overdue() -> None:
     assert overdue == {
         ("decide", "health"),
         ("review", "health"),
-        ("decide-subject-request", "housing"),
     }
     assert query_results(tables, "emergencies")[1]["outcome"] == "review-missing"

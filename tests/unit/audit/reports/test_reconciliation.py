@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from attacks.world import World, force_block
+from attacks.target_ledger import TargetLedger, force_block
 from support.exchange_ledger import HOUR_MS, ExchangeLedger, number, request_grant
 from support.factories import START_MS
 from support.forged_ledgers import Branch
@@ -184,14 +184,14 @@ def test_receipts_outside_allowed_hours_are_reported() -> None:
     amend = book.record("housing", "grant.amend", GrantAmend(book.grant, request_grant(None)), ())
     book.branch.block(amend)
     book.branch.block(book.record("health", "grant.approve", GrantApprove(book.grant, 2), ()))
-    world = World(book.consortium, book.branch, book.grant, b"", b"")
+    target = TargetLedger(book.consortium, book.branch, book.grant, b"", b"")
     night_ms = START_MS + 3 * HOUR_MS
     for version, value in ((2, 2), (1, 3)):
         items = (encode(book.receipt(value)),)
         right = (version, *GRANT_TERMS[1:])
         line = forms.ReceiptLine(book.grant, *right, 1, 2, 30, items_root(items), 1)
         record = book.record("health", "exchange.receipts", forms.Receipts((line,)), items)
-        force_block(world, record, time_ms=night_ms)
+        force_block(target, record, time_ms=night_ms)
     found = reconcile(book.branch, grace_ms=10 * HOUR_MS)
     assert [(gap.code, gap.location.record_id) for gap in found] == [
         ("outside-hours", record.record_id)

@@ -4,7 +4,7 @@ from functools import reduce
 from unittest.mock import Mock
 
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 
 from audit.reports.metrics import Totals, compute_figures
 from audit.reports.request_counter import RequestCounter
@@ -25,7 +25,7 @@ from ledger.codec import Format, encode
 
 GRANT, EXCHANGE, HASH = b"g" * 32, b"e" * 32, b"h" * 32
 WRITE = WriteRequest(HASH, GRANT, "housing", "rents", "rooms", "book", HASH, EXCHANGE, HASH)
-CONSORTIUM = Consortium(("hotel", "housing"), voter_count=1)
+CONSORTIUM = InMemoryConsortium(("hotel", "housing"), voter_count=1)
 
 
 class Records:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request, receipts
 
@@ -78,7 +78,7 @@ def test_repeated_nonce_is_detected_immediately_or_at_end() -> None:
 
 @pytest.mark.usefixtures("tight")
 def test_verification_result_is_same_with_minimal_memory(tmp_path: Path) -> None:
-    consortium = Consortium(("health", "housing"), voter_count=1)
+    consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
     branch = Branch(consortium)
     for number in range(8):
         branch.block(dataset(consortium, "health", f"table-{number}"))
@@ -106,7 +106,7 @@ def test_temporary_scratch_store_is_removed(tmp_path: Path, monkeypatch) -> None
 
 
 def test_records_buffered_per_block_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    consortium = Consortium(("health", "housing"), voter_count=1)
+    consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
     branch = Branch(consortium)
     for number in range(2):
         records = [dataset(consortium, "health", f"table-{number}-{at}") for at in range(4)]

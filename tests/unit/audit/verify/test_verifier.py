@@ -5,7 +5,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.leveldb_ledger import build_populated_store
 
 from audit.verify.findings import FINDINGS
@@ -43,7 +43,9 @@ class MemoryStore:
 
 
 @pytest.fixture(scope="module")
-def recorded(tmp_path_factory: pytest.TempPathFactory) -> tuple[dict[bytes, bytes], Consortium]:
+def recorded(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> tuple[dict[bytes, bytes], InMemoryConsortium]:
     folder = tmp_path_factory.mktemp("recorded") / "data"
     consortium = build_populated_store(folder)
     with leveldb.DB(str(folder)) as db:
@@ -51,12 +53,12 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> tuple[dict[bytes, byte
 
 
 @pytest.fixture
-def store(recorded: tuple[dict[bytes, bytes], Consortium]) -> MemoryStore:
+def store(recorded: tuple[dict[bytes, bytes], InMemoryConsortium]) -> MemoryStore:
     return MemoryStore(dict(recorded[0]))
 
 
 @pytest.fixture
-def genesis(recorded: tuple[dict[bytes, bytes], Consortium]) -> GenesisFile:
+def genesis(recorded: tuple[dict[bytes, bytes], InMemoryConsortium]) -> GenesisFile:
     return recorded[1].genesis_file
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 import pytest
-from support.factories import START_MS, Consortium, signer
+from support.factories import START_MS, InMemoryConsortium, signer
 from support.forged_ledgers import Branch, make_successor_genesis, write_store
 
 from audit.sources.directory import DirectorySource
@@ -28,7 +28,7 @@ from ledger.records import Record
 from ledger.statements import record_key_statement
 from ledger.types import Height, LeafIndex
 
-CITY = Consortium(voter_count=3)
+CITY = InMemoryConsortium(voter_count=3)
 CIVIL, HEALTH, HOUSING, TOURISM, TRANSPORT = CITY.departments
 OLD = tuple(sorted(CITY.node_ids[:3]))
 NEW = tuple(sorted(CITY.node_ids[1:4]))

@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request, receipts
 from support.requirements import needs_package
@@ -29,7 +29,7 @@ from ledger.types import LeafIndex
 @pytest.fixture(scope="module")
 def branch() -> Branch:
     """A certified ledger with a batch of receipts in each of eight blocks."""
-    consortium = Consortium(("health", "housing"), voter_count=1)
+    consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
     made = Branch(consortium)
     made.block(dataset(consortium, "health", "table"))
     asked = grant_request(consortium, "housing", "health", "table")

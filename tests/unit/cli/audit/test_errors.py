@@ -14,9 +14,9 @@ from pathlib import Path
 from threading import Thread
 
 import pytest
-from attacks.world import World, make_world
+from attacks.target_ledger import TargetLedger, make_target_ledger
 from click.testing import CliRunner, Result
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import write_store
 from support.mirrors import create_mirror, write_export
 
@@ -39,15 +39,15 @@ class ErrorHandler(BaseHTTPRequestHandler):
 class Case:
     """A ledger on disk with its genesis, and files that are easily confused with each other."""
 
-    def __init__(self, folder: Path, world: World) -> None:
+    def __init__(self, folder: Path, ledger: TargetLedger) -> None:
         self.folder = folder
-        self.world = world
-        self.data = str(write_store(world.branch, folder / "data"))
-        self.genesis = self._file("genesis.json", world.branch.genesis.to_json())
-        other = Consortium(settings=(("record-skew-ms", 1_000),)).genesis_file
+        self.ledger = ledger
+        self.data = str(write_store(ledger.branch, folder / "data"))
+        self.genesis = self._file("genesis.json", ledger.branch.genesis.to_json())
+        other = InMemoryConsortium(settings=(("record-skew-ms", 1_000),)).genesis_file
         self.other_genesis = self._file("other.json", other.to_json())
         self.prove("voters", self.data, "voters.json")
-        self.prove("grant", world.used.hex(), self.data, "proof.json")
+        self.prove("grant", ledger.used.hex(), self.data, "proof.json")
         whole = (folder / "proof.json").read_bytes()
         self.truncated = self._file("truncated.json", whole[: len(whole) // 2])
         self.empty = self._file("empty.json", b"")
@@ -78,7 +78,7 @@ class Case:
 
 @pytest.fixture(scope="module")
 def case(tmp_path_factory: pytest.TempPathFactory) -> Case:
-    return Case(tmp_path_factory.mktemp("mistakes"), make_world())
+    return Case(tmp_path_factory.mktemp("mistakes"), make_target_ledger())
 
 
 @pytest.fixture(scope="module")
@@ -153,7 +153,7 @@ READERS = ("--dataset", "health/vaccinations")
 
 COMMANDS = (
     ["verify", "TARGET", "--no-state"],
-    ["prove", "datasets", "health", "TARGET", "-o", "never"],
+    ["prove", "voters", "TARGET", "-o", "never"],
     ["compare", "TARGET", "TARGET"],
 )
 """All commands that read a ledger."""
@@ -181,7 +181,7 @@ def test_partial_export_is_reported_and_not_read_as_shorter_ledger(
     words: list[str], case: Case, tmp_path: Path
 ) -> None:
     part = tmp_path / "part"
-    write_export(case.world.branch, part)
+    write_export(case.ledger.branch, part)
     bundle = next(path for path in (part / "tile" / "entries").rglob("*") if path.is_file())
     whole = bundle.read_bytes()
     again = "Download the export again"
@@ -237,7 +237,7 @@ def test_missing_token_and_missing_token_file_are_reported(case: Case) -> None:
 def test_every_command_rejects_genesis_of_other_ledger(case: Case) -> None:
     """No command reports the ledger as invalid or treats it as empty."""
     public = case.path("public")
-    write_export(case.world.branch, Path(public))
+    write_export(case.ledger.branch, Path(public))
     for target in (case.data, public):
         done = case.audit("verify", target, "--no-state", genesis=case.other_genesis)
         assert done.exit_code == 1 and done.output.count("FOUND") == 1
@@ -256,7 +256,7 @@ def test_every_command_rejects_genesis_of_other_ledger(case: Case) -> None:
 
 def test_unreadable_directory_is_reported(case: Case, tmp_path: Path) -> None:
     closed = tmp_path / "closed"
-    write_store(case.world.branch, closed)
+    write_store(case.ledger.branch, closed)
     closed.chmod(0)
     root = os.geteuid() == 0
     try:
@@ -272,7 +272,7 @@ def test_unreadable_directory_is_reported(case: Case, tmp_path: Path) -> None:
 
 def test_full_disk_is_reported_and_leaves_no_partial_file(case: Case, tmp_path: Path) -> None:
     proof = tmp_path / "proof.json"
-    making = [sys.executable, "-c", FULL_DISK, *("audit", "prove", "datasets", "health", case.data)]
+    making = [sys.executable, "-c", FULL_DISK, *("audit", "prove", "voters", case.data)]
     done = subprocess.run(
         [*making, "--genesis", case.genesis, "-o", str(proof)],
         capture_output=True,
@@ -310,7 +310,7 @@ def test_unwritable_output_is_reported_and_existing_files_are_preserved(case: Ca
         assert "what to do: " in done.output
     for words in (["prove", "voters", case.data, "-o", case.genesis],):
         assert case.audit(*words).exit_code == 3
-    assert Path(case.genesis).read_bytes() == case.world.branch.genesis.to_json()
+    assert Path(case.genesis).read_bytes() == case.ledger.branch.genesis.to_json()
 
 
 @pytest.mark.parametrize(

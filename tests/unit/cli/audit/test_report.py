@@ -3,7 +3,7 @@
 import json
 import shutil
 import zipfile
-from datetime import UTC, datetime
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -14,10 +14,8 @@ from support.factories import START_MS
 from support.mirrors import mirror_branch
 from support.sample_ledger import make_sample_ledger
 
-from audit.mirror import Mirror
 from audit.monitor import MonitorFinding
-from audit.reports.council import HEADINGS, SECTIONS
-from audit.reports.queries import NAMED_QUERIES
+from audit.reports.council.sections import SECTIONS
 from cli.main import main
 from contracts.exchanges import Denial, DenialLine, Denials
 from ledger.attachments import items_root
@@ -79,13 +77,16 @@ def test_page_has_the_figures_of_the_ledger(mirror: Path, tmp_path: Path) -> Non
     assert "concordat audit query flows --from" in text
 
 
-def test_each_column_has_a_heading_and_comes_from_the_query(mirror: Path) -> None:
-    with Mirror.open(mirror) as opened:
-        for name in sorted(SECTIONS.keys() - {"findings"}):
-            query = NAMED_QUERIES[name]
-            period = {"from_ms": 0, "to_ms": 1} if query.has_period else {}
-            available = opened.database.run_named_query(query, period, UTC).columns
-            assert set(SECTIONS[name].workbook_columns) <= HEADINGS.keys() & available, name
+def test_page_and_workbook_have_every_section_in_order(mirror: Path, tmp_path: Path) -> None:
+    page = read_page(mirror, tmp_path / "report.html")
+    assert page.xpath("//section/@id") == ["key-figures", *SECTIONS]
+    titles = [section.title for section in SECTIONS.values()]
+    assert CalamineWorkbook.from_path(tmp_path / "report.xlsx").sheet_names == ["Summary", *titles]
+
+
+def test_each_column_has_a_heading(mirror: Path, tmp_path: Path) -> None:
+    for table in read_page(mirror, tmp_path / "report.html").xpath("//table[thead]"):
+        assert {len(row) for row in table.iter("tr")} == {len(table.xpath(".//th"))}
 
 
 def test_ledger_text_is_inert(mirror: Path, tmp_path: Path) -> None:
@@ -106,7 +107,7 @@ def test_ledger_text_is_inert(mirror: Path, tmp_path: Path) -> None:
 def test_workbook_has_the_rows_that_the_page_omits(
     mirror: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("audit.reports.council_files.PRINTED_ROWS_MAX", 2)
+    monkeypatch.setattr("audit.reports.council.report.PRINTED_ROWS_MAX", 2)
     page = read_page(mirror, tmp_path / "report.html")
     assert len(read_rows(page, "readers")) == 2
     assert "The first 2 of 7 rows" in page.text_content()
@@ -152,7 +153,7 @@ def test_open_fork_qualifies_the_verdict(
     mirror: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fork = MonitorFinding("0" * 16, "fork", START_MS, ("health",), "Two histories.", "Compare.")
-    monkeypatch.setattr("audit.reports.council.list_findings", lambda _: [fork])
+    monkeypatch.setattr("audit.reports.council.content.list_findings", lambda _: [fork])
     page = read_page(mirror, tmp_path / "report.html")
     assert "conflicting or invalid ledger" in page.find(".//header").text_content()
     assert read_rows(page, "findings")[0][1:] == ["Health Commission", f"Two histories. {fork.id}"]

@@ -12,7 +12,7 @@ from threading import Thread
 
 import pytest
 from click.testing import CliRunner, Result
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, make_successor_genesis, write_store
 from support.leveldb_ledger import dataset
 from support.mirrors import serve_branch, write_export
@@ -36,7 +36,7 @@ from ledger.types import LeafIndex
 @pytest.fixture
 def branch() -> Branch:
     """Return a ledger of 14 leaves."""
-    consortium = Consortium(("health", "housing"), voter_count=1)
+    consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
     made = Branch(consortium)
     for number in range(7):
         made.block(dataset(consortium, "health", f"table-{number}"))

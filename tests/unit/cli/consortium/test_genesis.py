@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from click.testing import CliRunner
-from support.factories import START_MS, Consortium, joining_enrolment
+from support.factories import START_MS, InMemoryConsortium, joining_enrolment
 
 from cli.main import main
 from contracts.consortium import genesis_state, get_member
@@ -113,7 +113,7 @@ def test_founders_sign_separate_files_and_merge_adds_new_signatures(tmp_path: Pa
 
 
 def test_only_department_without_node_signs_successor_genesis_here(tmp_path: Path) -> None:
-    city = Consortium()
+    city = InMemoryConsortium()
     guest, housed = city.departments[:2]
     state = genesis_state(city.genesis_file.genesis)
     known = get_member(state, guest)

@@ -15,6 +15,8 @@ from cli.main import main
 HEALTH, FISHERIES = "a" * 64, "ab" + "c" * 62
 PROPOSAL, OTHER = "5b88423e" + "0" * 56, "5b88423f" + "0" * 56
 WRITTEN = "9" * 64
+ISSUER = {"url": "https://id.example", "client_id": "my-data"}
+CONSENT_WARNING = "permanently ends every consent given by signing in with https://id.example"
 
 
 def node_view(node_id: str) -> dict[str, Any]:
@@ -39,6 +41,8 @@ CONSORTIUM = {
     "target_voters": [HEALTH],
     "settings": {"byzantine-voters": 0},
     "next_rules": None,
+    "portal": "health",
+    "issuers": [ISSUER],
 }
 SHOWN = {
     "proposal_id": PROPOSAL,
@@ -66,6 +70,7 @@ SHOWN = {
     "rejections": 0,
     "needed": 2,
     "departments": 3,
+    "ends_consents_of": [],
 }
 
 
@@ -193,11 +198,10 @@ def test_enrolment_file_is_sent_unchanged(node: Node, name: str, tmp_path: Path)
 
 def test_issuer_is_proposed_from_its_file(node: Node, tmp_path: Path) -> None:
     file = tmp_path / "issuer.json"
-    file.write_text('{"url": "https://id.example", "portals": []}')
+    file.write_text(json.dumps(ISSUER | {"portal": "health"}))
     run_command(node, "propose", "add-issuer", str(file), "--reason", "city sign-in")
     [(_, body)] = node.written
-    issuer = {"url": "https://id.example", "portals": []}
-    assert body["action"] == {"action": "add-issuer", "issuer": issuer}
+    assert body["action"] == {"action": "add-issuer", "portal": "health", "issuer": ISSUER}
 
 
 @pytest.mark.parametrize(("options", "votes"), [((), False), (("--votes",), True)])
@@ -266,3 +270,30 @@ def test_proposal_details_show_fingerprint_and_eligible_voters(node: Node) -> No
     for word in ("12345 67890", "health: yes", "tourism: no (does not count)"):
         assert word in " ".join(shown.split())
     assert json.loads(run_command(node, "status", PROPOSAL, "--format=json")) == SHOWN
+
+
+def warns_of_consents(node: Node, *arguments: str) -> bool:
+    return CONSENT_WARNING in " ".join(run_command(node, *arguments).split())
+
+
+@pytest.mark.parametrize(("portal", "is_warned"), [("health", False), ("library", True)])
+def test_proposer_is_warned_if_the_portal_moves(
+    node: Node, tmp_path: Path, portal: str, is_warned: bool
+) -> None:
+    file = tmp_path / "issuer.json"
+    file.write_text(json.dumps(ISSUER | {"portal": portal, "client_id": "renamed"}))
+    assert warns_of_consents(node, "propose", "add-issuer", str(file), "--reason=x") == is_warned
+
+
+def test_proposer_is_warned_of_a_removal_that_ends_consents(node: Node) -> None:
+    assert warns_of_consents(node, "propose", "remove-issuer", ISSUER["url"], "--reason=x")
+    assert warns_of_consents(node, "propose", "retire-department", "health", "--reason=x")
+    assert not warns_of_consents(node, "propose", "retire-department", "library", "--reason=x")
+
+
+@pytest.mark.parametrize("command", [("status",), ("status", PROPOSAL), ("vote", PROPOSAL, "yes")])
+def test_voter_is_warned_that_consents_end(node: Node, command: tuple[str, ...]) -> None:
+    proposal = SHOWN | {"ends_consents_of": [ISSUER["url"]]}
+    node.answers[f"/v1/proposals/{PROPOSAL}"] = proposal
+    node.answers["/v1/proposals"] = {"items": [proposal], "next": None}
+    assert warns_of_consents(node, *command)

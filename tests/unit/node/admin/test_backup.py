@@ -381,7 +381,7 @@ def forge_backup(
     ("part", "content"),
     [
         ("backup.json", b"[" * 100_000),
-        ("backup.json", b'{"version": 2, "more": ' + b"[" * 100_000),
+        ("backup.json", b'{"version": 3, "more": ' + b"[" * 100_000),
         ("backup.json", b'{"version": 1e999}'),
         ("secret.key", b"00"),
         ("files/node.toml", b"a = " + b"[" * 100_000),
@@ -422,9 +422,9 @@ def test_backup_from_newer_version_is_rejected(
     node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as later:
-        later.setattr(backup, "VERSION", 3)
+        later.setattr(backup, "VERSION", 4)
         file = make_backup(node_dir)
-    assert "its format version is 3; this release supports 2" in run_failing(
+    assert "its format version is 4; this release supports 3" in run_failing(
         "backup", "--verify", file
     )
 

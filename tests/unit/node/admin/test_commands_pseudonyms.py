@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from click.testing import CliRunner
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 
 from node.admin.commands import main

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from demo.cluster import Cluster
 from support import event_loop
-from support.factories import Consortium
+from support.cluster import Cluster
+from support.factories import InMemoryConsortium
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node, get_recovery_key
 from support.services import publish_service
 
@@ -182,7 +182,7 @@ def test_invalid_successor_genesis_is_rejected(tmp_path: Path) -> None:
 
 
 def test_voter_count_is_preserved_and_surviving_voters_are_preferred() -> None:
-    city = Consortium(voter_count=3)
+    city = InMemoryConsortium(voter_count=3)
     view, names = genesis_state(city.genesis_file.genesis), city.departments
     node_of = dict(zip(names, city.node_ids, strict=True))
     before = city.genesis_file.genesis.voters

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
-from demo.cluster import Cluster, DemoFailed, build_command, run
 from support import databases
+from support.cluster import Cluster, DemoFailed, build_command, run
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 
 from consensus.messages import PROTOCOL_VERSION

@@ -13,8 +13,8 @@ from support.in_process_cluster import bootstrap_single_node
 from support.json_api import Call, JsonApi, Reply, json_api
 from support.private_ca import issue_certificates
 
-from contracts.issuers import Issuer, Portal
-from contracts.state import ISSUERS
+from contracts.issuers import Issuer, Portal, RegisteredIssuer
+from contracts.state import PORTAL
 from ledger.checkpoints import origin
 from ledger.codec import encode
 from ledger.notes import COSIGNATURE_TYPE, verifier_key
@@ -109,8 +109,8 @@ def test_client_login_is_tested(
     [
         (["city", "state"], "state", ["state"], ["ok", "ok"]),
         (["city", "state"], None, [], ["failed"]),
-        (["city"], "state", [], ["ok"]),
-        (["city"], None, [], ["warning"]),
+        (["city"], "state", [], ["failed"]),
+        (["city"], None, [], ["failed"]),
     ],
 )
 def test_client_secret_is_sent_only_to_its_issuer(
@@ -137,14 +137,14 @@ def test_client_secret_is_sent_only_to_its_issuer(
         return Reply({"issuer": url, **methods} | {name: f"{url}/{name}" for name in ENDPOINTS})
 
     server.respond = respond
-    portals = (Portal("housing", "my-data"),)
-    issuers = [Issuer(f"{server.url}/{realm}", "person", "", "", portals) for realm in realms]
-    state = {ISSUERS: encode(tuple(issuers))}
+    issuers = [Issuer(f"{server.url}/{realm}", "person", "", "", "my-data") for realm in realms]
+    registered = tuple(RegisteredIssuer(each, number) for number, each in enumerate(issuers, 1))
+    state = {PORTAL: encode(Portal("housing", registered, len(registered)))}
     monkeypatch.setattr(identity_providers, "read_stored_state", lambda _, read: read(state))
     with (folder / "node.toml").open("a") as file:
         file.write(f'{TRUST}[console]\npublic_url = "{server.url}"\n')
-        file.write('my_data_secret_file = "secret"\n')
         if configured:
+            file.write('my_data_secret_file = "secret"\n')
             file.write(f'my_data_issuer = "{server.url}/{configured}"\n')
     checks = identity_providers.check_identity_providers(load_config(folder / "node.toml"))
     assert received == recipients

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from click.testing import CliRunner
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.requirements import needs_root
 
 from cli.main import consortium
@@ -133,7 +133,7 @@ def test_backup_key_is_kept_unless_recovery_key_is_replaced(node_dir: Path) -> N
 
 def test_admission_proposal_matches_nodes_and_voters_on_ledger(node_dir: Path) -> None:
     config = load_config(node_dir / "node.toml")
-    city = Consortium(voter_count=1)
+    city = InMemoryConsortium(voter_count=1)
     genesis = city.genesis_file.genesis
     [voter] = [each for each in genesis.departments if each.nodes[0].node_id in genesis.voters]
     learner = next(each for each in genesis.departments if each != voter)

@@ -77,3 +77,11 @@ def test_ambiguous_sub_path_is_refused(tmp_path: Path, path: str) -> None:
 def test_redirect_after_sign_in_cannot_leave_the_sub_path() -> None:
     assert not any(map(is_safe_redirect, ["/../a", "/a/%2E./%2e%2e/b"]))
     assert is_safe_redirect("/console/catalogue?q=/..")
+
+
+def test_secret_of_my_data_requires_its_issuer(tmp_path: Path) -> None:
+    path = write_config(tmp_path, "https://data.example")
+    with path.open("a", encoding="utf-8") as file:
+        file.write('my_data_secret_file = "env:SECRET"\n')
+    with pytest.raises(ConfigInvalid, match=r"requires console\.my_data_issuer"):
+        load_config(path)

@@ -13,24 +13,18 @@ from node.console.views import PAGES
 
 CONFIRMED = {
     "/console/consortium/vote",
-    "/console/data-protection/notices/{notice_id}",
-    "/console/data-protection/requests/{request_id}",
     "/console/publish-service",
     "/console/publish/{name}",
     "/console/requests/{grant_id}",
     "/my-data/consents/{consent}/withdraw",
-    "/my-data/requests/new",
 }
 """Routes with a decisive or destructive action."""
 
 IMMEDIATE = {
     # Requests and messages, which change nobody's access.
-    "/console/alerts",
     "/console/catalogue/{publisher}/{name}",
-    "/console/data-protection/requests/letter",
-    "/console/inquiries/{inquiry_id}",
     # Lookups.
-    "/console/data-protection/requests/{request_id}/accesses",
+    "/console/data-protection",
     "/console/exchange",
     "/console/form-check",
     # Sessions.
@@ -80,6 +74,7 @@ def test_vote_shows_every_title_of_an_enrolment() -> None:
     translations = {"en-GB": "Tourism", "zh-Hans": "<b>公安局"}
     enrolment = Mock(department="tourism", title="Police", translations=translations)
     proposal = Mock(action={"enrolment": enrolment}, reason="", expires_ms=1, approvals=0, needed=2)
+    proposal.ends_consents_of = []
     page = environment.get_template("confirm_vote.html").render(
         proposal=proposal, summary="Admit Tourism", approves=True, department=str, cancel_url=""
     )

@@ -5,7 +5,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.leveldb_ledger import LedgerBuilder, dataset
 from support.usage_ledger import UsageLedger
 
@@ -13,17 +13,17 @@ from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.consortium import get_active_nodes, get_node
 from node.console.dashboard import LAG_MS_MAX, UnreachableNode, get_figures, get_series, get_status
 from node.console.periods import choose_default_period, parse_period
+from node.statistics.reader import Selection, UsageStatsReader
+from node.statistics.updater import DATABASE_FILE
+from node.statistics.writer import UsageStatsWriter
 from node.storage.leveldb import StateView
-from node.usage.reader import Selection, UsageStatsReader
-from node.usage.updater import DATABASE_FILE
-from node.usage.writer import UsageStatsWriter
 
 
 class Console:
     """The page context of a node whose statistics advance only on request."""
 
     def __init__(self, folder: Path) -> None:
-        self.consortium = Consortium(("health", "housing"), voter_count=1)
+        self.consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
         self.ledger = LedgerBuilder(folder, self.consortium)
         self.path = folder / DATABASE_FILE
         self.ctx = Mock(is_halted=False, token=Mock(datasets=()))

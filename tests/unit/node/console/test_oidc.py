@@ -16,8 +16,8 @@ from node.console import oidc
 from node.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, TokenResponse
 from node.console.sessions import CookieSigner
 from node.handlers.problems import Problem
+from node.oidc.issuer_keys import IssuerKeys
 from node.outbound.http import Outgoing
-from node.privacy.issuer_keys import IssuerKeys
 from node.system.files import read_secret
 
 DISCOVERY_DOCUMENT = {"authorization_endpoint": "https://issuer.example/sign-in"}

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.leveldb_ledger import LedgerBuilder, dataset, grant_request, receipts
 
 from contracts import exchanges, grants
@@ -71,9 +71,9 @@ def test_only_receipts_neither_acknowledged_nor_voided_are_voided(builder: Ledge
     builder.close()
 
 
-def two_grants(folder: Path) -> tuple[Consortium, LedgerBuilder, Record, Record]:
+def two_grants(folder: Path) -> tuple[InMemoryConsortium, LedgerBuilder, Record, Record]:
     """Build a ledger on which health has granted its table to two departments."""
-    consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=1)
+    consortium = InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=1)
     builder = LedgerBuilder(folder / "data", consortium)
     builder.put(dataset(consortium, "health", "table"))
     request = grant_request(consortium, "housing", "health", "table")

@@ -28,6 +28,8 @@ from node.exchange.vault import (
     open_vault,
 )
 from node.replica.errors import StoreCorrupt
+from node.storage import group_commit
+from node.storage.scoped_store import ScopedStore
 from node.system.alarms import Alarms
 
 SEED = bytes(range(32))
@@ -255,3 +257,25 @@ def test_vault_with_key_files_is_refused_and_left_untouched(tmp_path: Path) -> N
     with pytest.raises(VaultTooOld, match="older version"):
         Vault(tmp_path, identity_for_vault(bytes(32)))
     assert list(tmp_path.rglob("*")) == [tmp_path / "scopes"]
+
+
+@pytest.mark.parametrize("is_deferred_before_closing", [True, False])
+def test_closed_vault_makes_no_deferred_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_deferred_before_closing: bool
+) -> None:
+    """A node that has failed closes its vault without flushing it."""
+    write = Mock()
+    monkeypatch.setattr(ScopedStore, "write", write)
+    monkeypatch.setattr(group_commit, "DEFERRED_WRITE_DELAY_S", 0)
+    vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
+
+    async def scenario() -> None:
+        if is_deferred_before_closing:
+            vault.end(b"\x01" * 32)
+        vault.close()
+        vault.end(b"\x02" * 32)
+        await asyncio.sleep(0.001)  # timers fire in order, so the vault's would come first
+        await vault.flush()
+
+    asyncio.run(scenario())
+    write.assert_not_called()

@@ -9,7 +9,7 @@ from typing import Any
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 
 from contracts.grants import GrantAccept, GrantApprove
 from contracts.state import receipts_list
@@ -111,7 +111,7 @@ def match_last_key(key: bytes) -> bytes | None:
 @pytest.fixture(scope="module")
 def ledger() -> CountingStore:
     """Blocks of 0, 1, … 39 `grant.approve` records, except that each ends in `grant.accept`."""
-    consortium, store, index = Consortium(), CountingStore(), 0
+    consortium, store, index = InMemoryConsortium(), CountingStore(), 0
     for height in range(1, 41):
         for place in range(height - 1):
             kind = "grant.approve" if place < height - 2 else "grant.accept"

@@ -35,7 +35,6 @@ ROUTES_BY_ROLES = {
     "steward app": """
         POST /v1/exchanges, GET /v1/exchanges/{exchange_id}/rows, POST /v1/exports,
         GET /v1/writes/{key}, GET /v1/filings/{key},
-        POST /v1/exchanges/{exchange_id}/rectification-requests,
         GET /v1/exports/{export_id}, DELETE /v1/exports/{export_id},
         GET /v1/exports/{export_id}/content, POST /cgi-bin/consumer_proxy,
         """
@@ -55,22 +54,14 @@ ROUTES_BY_ROLES = {
         GET /v1/grants/{grant_id}/history, GET /v1/emergencies, GET /v1/proposals,
         GET /v1/proposals/{proposal_id}, GET /v1/calendar, GET /v1/vocabulary,
         GET /v1/policies/schema, GET /v1/policies/{publisher}/{name}, GET /v1/usage/summary,
-        GET /v1/usage/timeseries, GET /v1/inquiries, GET /v1/subject-requests""",
+        GET /v1/usage/timeseries""",
     "steward auditor": """
         GET /v1/exchanges, GET /v1/records, GET /v1/ledger/entries, GET /v1/ledger/statements,
-        GET /v1/alerts, GET /v1/openings, POST /v1/inquiries""",
-    f"{STAFF} portal": "GET /v1/subject-requests/{request_id}/proof",
-    "steward dpo": """
-        GET /v1/subject-requests/{request_id}, POST /v1/subject-requests/{request_id}/decision""",
-    "dpo": "POST /v1/subject-requests",
-    "steward auditor dpo": """
-        POST /v1/subject-accesses, GET /v1/processing-activities,
-        GET /v1/subject-requests/{request_id}/notices""",
-    "steward app dpo": """
-        GET /v1/notices, GET /v1/notices/{notice_id}, POST /v1/notices/{notice_id}/confirm""",
+        GET /v1/alerts, GET /v1/openings""",
+    "steward auditor dpo": "POST /v1/subject-accesses, GET /v1/processing-activities",
     "steward delegate operator": "POST /v1/records",
     "steward": """
-        POST /v1/records/batch, POST /v1/grants, POST /v1/grants/{grant_id}/amend,
+        POST /v1/grants, POST /v1/grants/{grant_id}/amend,
         POST /v1/grants/{grant_id}/accept, POST /v1/grants/{grant_id}/approve,
         POST /v1/grants/{grant_id}/defer, POST /v1/grants/{grant_id}/ask,
         POST /v1/grants/{grant_id}/answer, POST /v1/grants/{grant_id}/refuse,
@@ -83,16 +74,13 @@ ROUTES_BY_ROLES = {
         PUT /v1/datasets/{name}, POST /v1/datasets/{name}/withdraw, POST /v1/policies/{name},
         POST /v1/policies/{name}/simulate, POST /v1/policies/{name}/withdraw,
         POST /v1/emergencies, POST /v1/emergencies/{grant_id}/confirm,
-        POST /v1/emergencies/{grant_id}/review, POST /v1/inquiries/{inquiry_id}/reply""",
+        POST /v1/emergencies/{grant_id}/review""",
     "delegate": """
         POST /v1/proposals, POST /v1/proposals/{proposal_id}/ballot,
         POST /v1/proposals/{proposal_id}/withdraw, POST /v1/keys, POST /v1/keys/recover,
         POST /v1/keys/{key}/revoke""",
     "operator": "GET /v1/metrics",
     "portal": """
-        POST /v1/my-data/requests, POST /v1/my-data/requests/list,
-        POST /v1/my-data/requests/{request_id}/notices,
-        POST /v1/my-data/requests/{request_id}/notices/proof,
         POST /v1/my-data/consents, POST /v1/my-data/consents/terms, POST /v1/my-data/consents/list,
         POST /v1/my-data/consents/{consent_id}/withdraw,
         POST /v1/my-data/access-log, GET /v2/findUsage, GET /v2/usagePeriod, GET /v2/heartbeat""",

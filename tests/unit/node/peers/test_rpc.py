@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from demo.cluster import free_ports
+from support.ports import free_ports
 
 from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.frames import (

@@ -4,7 +4,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.leveldb_ledger import LedgerBuilder, dataset, grant_request, receipts
 
 from contracts.grants import GrantApprove
@@ -16,7 +16,7 @@ TEN_YEARS_MS = 10 * 366 * 86_400_000
 
 @pytest.mark.parametrize("withheld", [False, True])
 def test_block_sync_requires_items_of_any_age(tmp_path: Path, withheld: bool) -> None:
-    consortium = Consortium(("health", "housing"), voter_count=1)
+    consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
     with (
         closing(LedgerBuilder(tmp_path / "source", consortium)) as source,
         closing(LedgerBuilder(tmp_path / "learner", consortium, department_index=1)) as learner,

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 from support.leveldb_ledger import LedgerBuilder, dataset, grant_request
 
 from contracts.grants import GrantApprove
@@ -24,8 +24,8 @@ def test_genesis_mismatch_is_reported_without_advising_new_keys(tmp_path: Path) 
     with closing(LedgerStore(tmp_path / "data")) as store:
         buffer = WriteBuffer(store, last_batch_number=0)
         nonces = NonceFilter(store, size_bytes=1024)
-        Chain(Consortium().genesis_file, buffer, nonces=nonces, dirty_pages_max=8)
-        other = Consortium(voter_count=3).genesis_file
+        Chain(InMemoryConsortium().genesis_file, buffer, nonces=nonces, dirty_pages_max=8)
+        other = InMemoryConsortium(voter_count=3).genesis_file
         with pytest.raises(StoreCorrupt, match="different ledger") as refused:
             Chain(other, buffer, nonces=nonces, dirty_pages_max=8)
     assert "right genesis file" in refused.value.remedy and "enrol" not in refused.value.remedy

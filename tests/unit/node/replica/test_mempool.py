@@ -6,11 +6,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.leveldb_ledger import LedgerBuilder, dataset
 
 from consensus import Role
-from contracts.inquiries import InquiryReply
+from contracts.grants import GrantReply
 from ledger.records import assemble_record, parse_record
 from ledger.types import NodeId
 from node.replica import ports
@@ -19,7 +19,7 @@ from node.replica.mempool import Mempool
 from node.replica.messages import ForwardRefused
 from node.replica.settings import MempoolLimits, QueueLimits
 
-CONSORTIUM = Consortium()
+CONSORTIUM = InMemoryConsortium()
 RAWS = [dataset(CONSORTIUM, "health", f"table-{number}").to_bytes() for number in range(12)]
 LEADER, GREEDY, HONEST = (NodeId(bytes([number]) * 32) for number in range(3))
 
@@ -143,8 +143,8 @@ def test_leader_does_not_propose_record_reusing_expired_nonce(
     def blocks_for(nonce: bytes) -> int:
         """Submit a new record with `nonce`, and return the number of blocks that this adds."""
         before, now_ms = chain.tip.height, builder.clock.time_ms
-        body = InquiryReply(bytes(32), "no such question")
-        record = city.record("health", "inquiry.reply", body, created_ms=now_ms, nonce=nonce)
+        body = GrantReply(bytes(32), "no such grant", 1)
+        record = city.record("health", "grant.ask", body, created_ms=now_ms, nonce=nonce)
         if forwarded:
             builder.replica._mempool.receive(HONEST, [record.to_bytes()])
             builder.tick()

@@ -1,7 +1,7 @@
 """Pending records, the proposal queue, the verification cache and the write buffer."""
 
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.leveldb_ledger import dataset
 
 from contracts.state_machine import parse_candidate
@@ -17,7 +17,7 @@ from node.replica.mempool import (
 from node.replica.settings import QueueLimits
 from node.replica.write_buffer import WriteBuffer
 
-CONSORTIUM = Consortium()
+CONSORTIUM = InMemoryConsortium()
 ONE, OTHER = NodeId(b"1" * 32), NodeId(b"2" * 32)
 RECORDS = [dataset(CONSORTIUM, "health", f"table-{number}") for number in range(5)]
 

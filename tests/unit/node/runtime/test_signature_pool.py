@@ -4,7 +4,7 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.leveldb_ledger import receipts
 
 from ledger.attachments import ITEMS_MAX
@@ -151,7 +151,7 @@ def test_thread_error_is_reported_but_cancellation_is_not(
 
 
 def test_large_attachment_is_hashed_in_thread() -> None:
-    record = receipts(Consortium(), "health", bytes(32), range(ITEMS_MAX))
+    record = receipts(InMemoryConsortium(), "health", bytes(32), range(ITEMS_MAX))
     assert record.attached is not None
     other = record.attached[:-1] + bytes([record.attached[-1] ^ 1])
 

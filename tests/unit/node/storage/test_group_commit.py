@@ -5,6 +5,7 @@ import threading
 from collections.abc import Mapping, Sequence
 
 import pytest
+from support import event_loop
 
 from node.storage.group_commit import GroupCommitWriter
 
@@ -100,3 +101,16 @@ def test_later_deletion_overrides_pending_entry() -> None:
         assert writes.done == [({b"1": b""}, []), ({}, [b"2"])]
 
     asyncio.run(scenario())
+
+
+def test_failure_is_not_logged_as_unhandled_if_every_waiter_was_cancelled() -> None:
+    writes = WriteRecorder(failing=True)
+
+    async def scenario() -> None:
+        writer = GroupCommitWriter(writes.write)
+        writer.write({b"1": b""}).cancel()
+        writes.proceed.set()
+        await writer.flush()
+
+    event_loop.run(scenario())  # fails on an exception that was never retrieved
+    assert writes.started.is_set()

@@ -86,7 +86,7 @@ def test_close_waits_for_write_in_progress(tmp_path: Path) -> None:
         writing = threads.submit(write_until_closed)
         written.get()
         store.close()
-        with pytest.raises(RuntimeError, match="closed"):
+        with pytest.raises(Unavailable, match="was closed"):
             writing.result()
 
 
@@ -111,3 +111,24 @@ def test_corrupt_store_is_reported_with_configured_remedy(tmp_path: Path, damage
     with pytest.raises(StoreCorrupt, match=str(store.path)) as raised:
         KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     assert raised.value.remedy == REMEDY
+
+
+def test_closed_store_is_unavailable(tmp_path: Path) -> None:
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    write_prepared = store.prepare({b"a": b"1"})
+    store.close()
+    with pytest.raises(Unavailable, match="was closed"):
+        store.get(b"a")
+    with pytest.raises(Unavailable, match="was closed"):
+        store.write({b"a": b"1"})
+    with pytest.raises(Unavailable, match="was closed"):
+        write_prepared()
+
+
+def test_store_closed_after_a_failed_write_is_not_reopened(tmp_path: Path) -> None:
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    with file_size_limit(400), pytest.raises(Unavailable):
+        store.write({b"a": bytes(3_000)})
+    store.close()
+    with pytest.raises(Unavailable, match="was closed"):
+        store.write({b"b": b"2"})

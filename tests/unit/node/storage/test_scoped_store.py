@@ -140,8 +140,7 @@ def test_list_is_ordered_across_scopes_and_loses_destroyed_entries(path: Path) -
             store_key = store.store_key(scope, "case", name)
             assert store_key is not None
             store.write(store.prepare_list_entry("inbox", time_ms, store_key))
-        assert list(store.iter_list("inbox", from_ms=9)) == [b"about B-18", b"about A-17"]
-        assert list(store.iter_list("inbox", from_ms=10)) == [b"about A-17"]
+        assert list(store.iter_list("inbox")) == [b"about B-18", b"about A-17"]
         store.destroy(OLD)
         assert [key[:1] for key in store._store.keys(b"") if OLD.to_bytes() in key] == [b"z"]
 

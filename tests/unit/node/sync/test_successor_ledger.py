@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import MagicMock
 
 import pytest
-from support.factories import START_MS, Consortium
+from support.factories import START_MS, InMemoryConsortium
 
 from contracts.consortium import genesis_state
 from contracts.successor_ledger import build_successor_genesis
@@ -40,7 +40,7 @@ def test_stalled_genesis_download_times_out(monkeypatch: pytest.MonkeyPatch) -> 
 def test_genesis_is_verified_in_thread_only_if_known_departments_signed(
     monkeypatch: pytest.MonkeyPatch, signing: int
 ) -> None:
-    city = Consortium()
+    city = InMemoryConsortium()
     state = genesis_state(city.genesis_file.genesis)
     end = Checkpoint(city.ledger_id, 9, 20, b"r" * 32)
     file = build_successor_genesis(

@@ -47,3 +47,15 @@ def test_repeatedly_cancelled_caller_waits_for_thread() -> None:
         assert caller.cancelled() and not has_ended
 
     event_loop.run(run())
+
+
+def test_function_is_asked_to_stop_before_the_caller_waits_for_it() -> None:
+    stop, results = threading.Event(), []
+
+    async def run() -> None:
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await in_thread(lambda: results.append(stop.wait(30)), on_cancel=stop.set)
+
+    event_loop.run(run())
+    assert results == [True]

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from demo.cluster import Cluster
 from starlette.datastructures import FormData
 from support import event_loop
+from support.cluster import Cluster
 from support.console_client import console_session
 from support.in_process_cluster import bootstrap_cluster
 

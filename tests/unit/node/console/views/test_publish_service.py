@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from demo.cluster import Cluster
 from support import event_loop
+from support.cluster import Cluster
 from support.console_client import ConsoleClient, console_session
 from support.descriptions import NEWER_PERSONS, PERSONS
 from support.in_process_cluster import bootstrap_cluster

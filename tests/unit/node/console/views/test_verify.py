@@ -10,7 +10,7 @@ from node.console.views.verify import KINDS, REASONS
 def test_every_error_code_has_message(project: Path) -> None:
     scripts = (
         project / "client" / "concordat_client" / "browser" / name
-        for name in ("verify.js", "access-log.js", "bundle.js", "notices.js")
+        for name in ("verify.js", "access-log.js", "bundle.js")
     )
     source = "".join(each.read_text(encoding="utf-8") for each in scripts)
     raised = (

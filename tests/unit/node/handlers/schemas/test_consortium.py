@@ -11,7 +11,7 @@ import pytest
 from pydantic import TypeAdapter, ValidationError
 from support import event_loop, id_tokens
 from support.console_client import console_session
-from support.factories import Consortium, joining_enrolment
+from support.factories import InMemoryConsortium, joining_enrolment
 from support.in_process_cluster import bootstrap_single_node
 
 from contracts import membership
@@ -25,7 +25,7 @@ from node.handlers.problems import Problem
 from node.handlers.schemas.consortium import ActionJson
 from node.server.wiring import run_node
 
-CITY = Consortium()
+CITY = InMemoryConsortium()
 FILE = joining_enrolment(CITY.ledger_id, "fisheries")
 ENROLMENT = json.loads(FILE.to_json())
 FIRST, SECOND = sorted(CITY.node_ids[:2])
@@ -78,8 +78,8 @@ CASES: list[tuple[dict[str, Any], Action]] = [
     ),
     ({"action": "upgrade-rules", "number": 2, "cancel": True}, membership.UpgradeRules(2, True)),
     (
-        {"action": "add-issuer", "issuer": id_tokens.issuer_json()},
-        membership.AddIssuer(id_tokens.issuer()),
+        {"action": "add-issuer", "portal": id_tokens.PORTAL, "issuer": id_tokens.issuer_json()},
+        membership.AddIssuer(id_tokens.PORTAL, id_tokens.issuer()),
     ),
     (
         {"action": "remove-co-approver", "publisher": "a", "dataset": "b", "department": "c"},

@@ -6,7 +6,7 @@ import httpx2
 import msgspec
 import pytest
 from support import event_loop
-from support.factories import Consortium
+from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.in_process_cluster import bootstrap_single_node
 
@@ -25,7 +25,7 @@ def test_entries_include_certificate_that_is_reported_but_not_stored(
     """Otherwise a mirror that is synced right after a certified write may lack that write."""
     folder = bootstrap_single_node(tmp_path)
     secret = TokenStore(folder / "tokens.json").add(name="ann", role="auditor", expires_at_ms=2**62)
-    branch = Branch(Consortium())
+    branch = Branch(InMemoryConsortium())
     for _ in range(5):
         branch.block()
     unstored = branch.certify(["health", "housing"])

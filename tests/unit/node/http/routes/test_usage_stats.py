@@ -15,9 +15,9 @@ from node.server.app import make_app
 from node.server.http_server import HttpServer
 from node.server.main import bind_http_socket
 from node.server.wiring import run_node
-from node.usage import updater
-from node.usage.reader import UsageStatsReader
-from node.usage.updater import DATABASE_FILE
+from node.statistics import updater
+from node.statistics.reader import UsageStatsReader
+from node.statistics.updater import DATABASE_FILE
 
 
 @pytest.mark.parametrize("counts", [True, False])
@@ -87,7 +87,7 @@ def test_query_stops_when_its_client_disconnects(
     async def scenario() -> None:
         loop, events = asyncio.get_running_loop(), asyncio.Queue[str]()
 
-        def query_slowly(db: sqlite3.Connection, _: object) -> None:
+        def query_slowly(db: sqlite3.Connection) -> None:
             loop.call_soon_threadsafe(events.put_nowait, "started")
             try:
                 db.execute(SLOW_QUERY)
@@ -96,7 +96,7 @@ def test_query_stops_when_its_client_disconnects(
                 raise
             loop.call_soon_threadsafe(events.put_nowait, "completed")
 
-        monkeypatch.setattr("node.usage.reader._cover_parameters", query_slowly)
+        monkeypatch.setattr("node.statistics.reader._query_bucket_calendar", query_slowly)
         url = f"http://{config.http.listen}"
         client = httpx2.AsyncClient(base_url=url, headers=headers, trust_env=False, timeout=60)
         async with run_node(config) as department, client:

@@ -1,0 +1,1 @@
+"""Tells a person, an auditor or a data protection officer who has used her data."""

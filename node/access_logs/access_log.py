@@ -1,0 +1,418 @@
+"""Serves data subjects their access log: who used their data, with proofs.
+
+A person signs in at the portal, the department that governance has approved (`contracts.issuers`).
+The portal's node requests the dataset `access-log` from each provider, with the person's ID
+token. That is an ordinary exchange: it needs a grant, and leaves a receipt that appears in the
+person's access log next time.
+
+    portal ── ID token ──> provider    verifies it, and proves all accesses in one period
+       └───── ID token ──> consumers   report the case, and whether an official acted
+
+Accesses under deferred grants are in no index, so nothing is computed about them for the person.
+An auditor gets the same log, and also the accesses that no index covers yet (`access_history`).
+"""
+
+import asyncio
+import base64
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Sequence
+from contextlib import closing
+from itertools import chain
+from typing import Annotated, Any, cast
+
+from msgspec import Meta
+
+from audit.usage_index import (
+    ACCESS_LOG_BYTES_MAX,
+    SubjectAccessProof,
+    VerifiableAccessLog,
+    open_tree,
+    parse_tag_keys,
+    prove_access_list,
+    prove_subject_accesses,
+    read_receipt,
+    read_terms,
+)
+from contracts.catalogue import (
+    ACCESS_LOG_DATASET,
+    Description,
+    Field,
+    FieldType,
+    Query,
+    SourceField,
+    normalize_identifier,
+)
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
+from contracts.grants import Grant, get_grant, get_subject_tag_key
+from contracts.periods import get_period
+from contracts.reports import REPORTED_ID_SUFFIX
+from contracts.state import View
+from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
+from ledger.codec import Decoder, Format, encode
+from ledger.errors import Malformed
+from ledger.store_keys import Get
+from ledger.types import Hash, Identifier
+from ledger.vrf import VrfKey
+from node.errors import Unavailable
+from node.exchange.errors import SignInRefused
+from node.exchange.openings import queried_subjects
+from node.exchange.subject_tags import TagKeys
+from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
+from node.oidc.id_token import VerifiedSubject, check_portal_node, verify_id_token
+from node.oidc.issuer_keys import IssuerKeys
+from node.peers.rpc import ResponsePart, RpcError
+from node.runtime.node import Node
+from node.sources.base import Column, Row, Source, SourceUnavailable
+from node.system.lookup_rate_limiter import LOOKUPS_MAX, LookupRateLimiter
+from node.system.threads import CancellationToken, in_thread
+from node.usage_index.indexer import UsageIndexer
+
+DESCRIPTION = Description(
+    title="Access log for My data",
+    description=(
+        "Shows people who used their data in this department. It is served only to the signed-in "
+        "person or their representative."
+    ),
+    fields=(
+        Field(
+            "part",
+            "text",
+            "a part of the access log with its proofs",
+            translations=(("zh-Hans", "记录片段"),),
+            meaning_translations=(("zh-Hans", "访问记录的一部分及其证明"),),
+        ),
+        Field(
+            "person",
+            "text",
+            "the person's identifier",
+            translations=(("zh-Hans", "本人"),),
+            meaning_translations=(("zh-Hans", "本人的标识符"),),
+        ),
+    ),
+    subject_field="person",
+    translations=(("zh-Hans", "个人信息访问记录"),),
+    description_translations=(
+        ("zh-Hans", "记录谁在本部门使用过个人信息。仅向已登录的本人或其代理人提供。"),
+    ),
+)
+"""Description of the access log dataset that each department publishes."""
+
+DETAILS_METHOD = "access-details"
+"""Name of the RPC that returns a consumer's `AccessDetails` for an `AccessDetailsRequest`."""
+
+DETAILS_EXCHANGES_MAX = 1_000
+"""Maximum number of exchanges in one `AccessDetailsRequest`."""
+
+DETAILS_REQUESTS_MAX = 13 * LOOKUPS_MAX
+"""Rate limit of these requests per person. Each page needs one, and three years have 13 pages."""
+
+DETAILS_BYTES_MAX = 1024 * 1024
+"""Maximum size of its response."""
+
+DETAILED_ACCESSES_MAX = 2_000
+"""Number of accesses per response that can be marked as `named`: the newest of each grant."""
+
+PART_CHARACTERS = 48 * 1024
+"""Characters of the encoded access log per row.
+
+The last part is padded with spaces, because the receipt makes the response size public. So most
+people's responses fall into the same size step of 50,000 bytes.
+"""
+
+
+class AccessDetailsRequest(Format, frozen=True):
+    """Body of the `access-details` RPC.
+
+    Attributes:
+        portal: The requesting department.
+        id_token: The data subject's ID token.
+    """
+
+    portal: Identifier
+    id_token: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)]
+    exchange_ids: Annotated[tuple[Hash, ...], Meta(max_length=DETAILS_EXCHANGES_MAX)]
+
+
+class AccessDetails(Format, frozen=True):
+    """What a consumer reports about an exchange that it requested.
+
+    Attributes:
+        by_official: Whether an official acted, rather than an application on its own.
+        failed: Whether the consumer received no data.
+    """
+
+    case: str
+    by_official: bool
+    failed: bool
+
+
+class AccessLogResponse(Format, frozen=True):
+    """The content of an exchange of the dataset `access-log`.
+
+    Attributes:
+        named: The ids of recent accesses whose query named the person, so that the consumer knows
+            her identity. The portal asks consumers only about these. It is not proven or shown.
+        unopened_grants: The disclosed grants with receipts after the log's cutoff that the provider
+            cannot open. The next index proves them.
+    """
+
+    log: VerifiableAccessLog
+    named: tuple[bytes, ...]
+    unopened_grants: tuple[Hash, ...] = ()
+
+
+DETAILS_REQUEST: Decoder[AccessDetailsRequest] = Decoder(
+    AccessDetailsRequest, what="request", bytes_max=64 * 1024
+)
+DETAILS_RESPONSE: Decoder[tuple[AccessDetails | None, ...]] = Decoder(
+    tuple[AccessDetails | None, ...], what="response", bytes_max=DETAILS_BYTES_MAX
+)
+ACCESS_LOG_RESPONSE: Decoder[AccessLogResponse] = Decoder(
+    AccessLogResponse, what="access log", bytes_max=ACCESS_LOG_BYTES_MAX
+)
+
+
+class AccessLogService:
+    """Serves one department's access logs and access details to data subjects.
+
+    Attributes:
+        portal_rate_limiter: Limits lookups through this department's own portal.
+        proof_lock: Lets its portal build only one proof at a time.
+    """
+
+    def __init__(
+        self,
+        *,
+        node: Node,
+        vault: Vault,
+        indexer: UsageIndexer,
+        tag_keys: TagKeys,
+        issuer_keys: IssuerKeys,
+    ) -> None:
+        self._issuer_keys = issuer_keys
+        self._node = node
+        self._vault = vault
+        self._indexer = indexer
+        self._tag_keys = tag_keys
+        self._log_rate_limiter = LookupRateLimiter()
+        self._details_rate_limiter = LookupRateLimiter(DETAILS_REQUESTS_MAX)
+        self.portal_rate_limiter = LookupRateLimiter()
+        self.proof_lock = asyncio.Lock()
+
+    async def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
+        """Return a source that serves only this request.
+
+        Args:
+            named: The data subjects that the request's query names.
+
+        Raises:
+            SignInRefused: The ID token is invalid or for another person, or the rate limit is hit.
+        """
+        view, number = self._node.executed_view(), request.access_log_period
+        grant, period = get_grant(view, request.grant_id), None
+        if grant and number is not None and get_period(view, grant.request.provider, number):
+            period = number
+        person = await self._authenticate(
+            request.id_token, request.consumer, self._log_rate_limiter, period
+        )
+        if named != frozenset(person.identifiers):
+            raise SignInRefused("sign-in-refused", "the query names another person")
+        if number is None:
+            raise SignInRefused("query-refused", "the request names no period")
+        return _SingleAccessLogSource(self, person.identifiers, number, asyncio.get_running_loop())
+
+    async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
+        """Handle the `access-details` RPC."""
+        try:
+            request = DETAILS_REQUEST.decode(body)
+            check_portal_node(self._node.view(), sender, request.portal)
+            person = await self._authenticate(
+                request.id_token, request.portal, self._details_rate_limiter
+            )
+        except Malformed as error:
+            raise RpcError("malformed-request", str(error)) from None
+        except SignInRefused as error:
+            raise RpcError(error.code, error.detail) from None
+        identifiers = frozenset(person.identifiers)
+        yield encode(tuple(await in_thread(self._get_details, request.exchange_ids, identifiers)))
+
+    async def _authenticate(
+        self, token: str, portal: str, rate_limiter: LookupRateLimiter, period: int | None = None
+    ) -> VerifiedSubject:
+        now_ms = self._node.clock.now_ms()
+        person = await verify_id_token(
+            self._node.view(), token, self._issuer_keys, portal=portal, now_ms=now_ms
+        )
+        wait_ms = rate_limiter.acquire(person.principal, now_ms, period)
+        if wait_ms:
+            minutes = 1 + wait_ms // 60_000
+            raise SignInRefused("lookup-rate-limited", f"too many lookups; retry in {minutes} min")
+        return person
+
+    def _get_details(
+        self, exchange_ids: Sequence[bytes], identifiers: frozenset[str]
+    ) -> list[AccessDetails | None]:
+        """Return the details of this department's requests about a data subject. Blocking.
+
+        Exchange ids are public. So a request about someone else, or under a grant that is still
+        deferred, yields None just like an unknown one. Deferral is evaluated by the local clock,
+        because a leader may postdate blocks.
+        """
+        view, now_ms = self._node.view(), self._node.clock.now_ms()
+        details: list[AccessDetails | None] = []
+        for exchange_id in exchange_ids:
+            entry = self._vault.get(exchange_id)
+            details.append(None)
+            if not isinstance(entry, ConsumerEntry):
+                continue
+            grant = get_grant(view, entry.grant_id)
+            if grant is None or not is_disclosed(grant, now_ms):
+                continue
+            if _names_person(view, grant, entry, identifiers):
+                details[-1] = AccessDetails(
+                    entry.case, entry.actor != entry.app, entry.failed is not None
+                )
+        return details
+
+    def build_access_log(
+        self,
+        identifiers: Sequence[str],
+        period: int,
+        loop: asyncio.AbstractEventLoop,
+        check_cancelled: Callable[[], None] = lambda: None,
+    ) -> VerifiableAccessLog:
+        """Prove all accesses to a person's data in a period's latest usage index. Blocking.
+
+        Args:
+            check_cancelled: Called before each grant. It stops the work by raising an exception.
+
+        Raises:
+            SourceUnavailable: The index or a tag key is not available at the moment.
+        """
+        accesses: list[list[SubjectAccessProof]] = [[] for _ in identifiers]
+        try:
+            with self._indexer.publisher.open_published(period) as (until_ms, get):
+                tree = open_tree(get)
+                covered = prove_access_list(get, COVERED_GRANTS_KEY, tree)
+                for grant_id, epoch in parse_tag_keys(covered):
+                    check_cancelled()
+                    grant = self._get_grant(grant_id)
+                    key = self.load_tag_key(grant_id, epoch, loop)
+                    if key is None:
+                        continue
+                    for identifier, proofs in zip(identifiers, accesses, strict=True):
+                        normalized = normalize_identifier(identifier, grant.normalization)
+                        proof = prove_subject_accesses(get, key, grant_id, epoch, normalized, tree)
+                        proofs.append(proof)
+                terms = read_terms(get, chain(*accesses))
+        except (RpcError, Unavailable) as error:
+            raise SourceUnavailable(str(error)) from None
+        return VerifiableAccessLog(
+            period, until_ms, covered, tuple(identifiers), tuple(map(tuple, accesses)), terms
+        )
+
+    def load_tag_key(
+        self, grant_id: bytes, epoch: int, loop: asyncio.AbstractEventLoop
+    ) -> VrfKey | None:
+        """Return an epoch's private key, or None if it is lost, expired or absent. Blocking."""
+        public_key = get_subject_tag_key(self._node.view(), grant_id, epoch)
+        if public_key is None or self._get_grant(grant_id).get_tag_epoch(epoch) is None:
+            return None
+        seed = self._vault.get_tag_key(public_key)
+        if seed is None:
+            fetch = self._tag_keys.fetch_seed(grant_id, epoch, public_key)
+            seed = asyncio.run_coroutine_threadsafe(fetch, loop).result()
+        return None if seed is None else VrfKey(seed)
+
+    def _get_grant(self, grant_id: bytes) -> Grant:
+        grant = get_grant(self._node.view(), grant_id)
+        assert grant is not None, "an indexed grant is in the state"
+        return grant
+
+    def list_unopened_grants(self, period: int) -> tuple[bytes, ...]:
+        """Return `AccessLogResponse.unopened_grants`, or raise SourceUnavailable. Blocking."""
+        try:
+            grant_ids = sorted(self._indexer.unindexed.count_unopened(period))
+        except Unavailable as error:
+            raise SourceUnavailable(str(error)) from None
+        now_ms = self._node.clock.now_ms()
+        return tuple(each for each in grant_ids if is_disclosed(self._get_grant(each), now_ms))
+
+    def list_named_accesses(self, log: VerifiableAccessLog) -> tuple[bytes, ...]:
+        """Return the ids of the newest accesses whose query named the person. Blocking."""
+        lists = [(grant_id, accesses) for grant_id, accesses in log.list_accesses() if accesses]
+        count = 1 + DETAILED_ACCESSES_MAX // (1 + len(lists))
+        with closing(self._node.store.snapshot()) as ledger:
+            return tuple(
+                each.access
+                for grant_id, accesses in lists
+                for each in accesses[-count:]
+                if self._is_named(ledger.get, grant_id, each.access, log.identifiers)
+            )
+
+    def _is_named(
+        self, ledger: Get, grant_id: bytes, access: bytes, identifiers: Sequence[str]
+    ) -> bool:
+        """Return True if this node served an exchange, and its query named the person."""
+        try:
+            receipt = read_receipt(ledger, access)
+        except Malformed:
+            return False
+        if receipt.exchange_id.endswith(REPORTED_ID_SUFFIX):
+            return False  # the consumer's node knows nothing about it
+        entry = self._vault.get(receipt.exchange_id)
+        return isinstance(entry, ProviderEntry) and _names_person(
+            self._node.view(), self._get_grant(grant_id), entry, identifiers
+        )
+
+
+def _names_person(view: View, grant: Grant, entry: Entry, identifiers: Iterable[str]) -> bool:
+    normalized = (normalize_identifier(each, grant.normalization) for each in identifiers)
+    return not queried_subjects(view, entry).isdisjoint(normalized)
+
+
+class _SingleAccessLogSource(Source):
+    """A single-use source whose rows are the consecutive parts of one encoded access log."""
+
+    def __init__(
+        self,
+        service: AccessLogService,
+        identifiers: Sequence[str],
+        period: int,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self.name = ACCESS_LOG_DATASET
+        self._service = service
+        self._identifiers = identifiers
+        self._period = period
+        self._cancellation = CancellationToken()
+        self._loop = loop
+
+    def stream(
+        self, *, fields: Sequence[SourceField], query: Query, **limits: Any
+    ) -> Generator[Row, None, None]:
+        """Yield the parts of the access log."""
+        del query, limits
+        log = self._service.build_access_log(
+            self._identifiers,
+            self._period,
+            self._loop,
+            self._cancellation.check,
+        )
+        unopened = self._service.list_unopened_grants(log.period)
+        data = encode(AccessLogResponse(log, self._service.list_named_accesses(log), unopened))
+        text = base64.b64encode(data).decode()
+        for start in range(0, len(text), PART_CHARACTERS):
+            part = text[start : start + PART_CHARACTERS].ljust(PART_CHARACTERS)
+            row = {"part": part, "person": self._identifiers[0]}
+            yield tuple(row[field.name] for field in fields)
+
+    def describe(self) -> tuple[Column, ...]:
+        """List the columns."""
+        return tuple(Column(f.name, cast("FieldType", f.type), f.type) for f in DESCRIPTION.fields)
+
+    def probe(self) -> None:
+        """Do nothing: there is no connection to check."""
+
+    def close(self) -> None:
+        """Stop computing proofs. Thread-safe."""
+        self._cancellation.close()

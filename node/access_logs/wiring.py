@@ -1,0 +1,41 @@
+"""Sets up a department's access logs."""
+
+from typing import NamedTuple
+
+from node.access_logs.access_history import AccessHistory
+from node.access_logs.access_log import DETAILS_METHOD, AccessLogService
+from node.access_logs.portal_grants import PortalGrantManager
+from node.credentials.record_signer import RecordSigner
+from node.exchange.subject_tags import TagKeys
+from node.exchange.vault import Vault
+from node.oidc.issuer_keys import IssuerKeys
+from node.runtime.lifecycle import Lifecycle
+from node.usage_index.indexer import UsageIndexer
+
+
+class AccessLogComponents(NamedTuple):
+    """The components that find the accesses to a person's data."""
+
+    service: AccessLogService
+    history: AccessHistory
+    portal_grants: PortalGrantManager
+
+
+def set_up_access_logs(
+    lifecycle: Lifecycle,
+    signer: RecordSigner,
+    vault: Vault,
+    indexer: UsageIndexer,
+    tag_keys: TagKeys,
+    issuer_keys: IssuerKeys,
+) -> AccessLogComponents:
+    """Serve access logs, and maintain the grants under which the portal requests them."""
+    node = lifecycle.node
+    service = AccessLogService(
+        node=node, vault=vault, indexer=indexer, tag_keys=tag_keys, issuer_keys=issuer_keys
+    )
+    history = AccessHistory(node, signer.department, vault, indexer.unindexed, service)
+    portal_grants = PortalGrantManager(node=node, author=signer)
+    lifecycle.add_rpc_handlers({DETAILS_METHOD: service.serve}, department=signer.department)
+    lifecycle.add_worker(portal_grants.run)
+    return AccessLogComponents(service, history, portal_grants)

@@ -1,0 +1,1 @@
+"""People's consents, which the portal collects and each provider enforces."""

@@ -1,0 +1,68 @@
+"""The provider's side of consents: looks up those that an exchange needs."""
+
+from collections.abc import Collection
+
+from contracts.calendars import DAY_MS
+from contracts.consents import ConsentSet, get_deregistered_ms
+from contracts.grants import Grant
+from node.consent.messages import ConsentEntry
+from node.consent.store import ConsentStore, index_by_grant
+from node.consent.sync import ConsentSync
+from node.peers.rpc import RpcError
+from node.runtime.node import Node
+from node.system.threads import in_thread
+
+
+class ConsentLookup:
+    """Finds the active consents to the use of one provider's data."""
+
+    def __init__(self, *, node: Node, store: ConsentStore, sync: ConsentSync) -> None:
+        self._node = node
+        self._store = store
+        self._sync = sync
+
+    async def find_active(self, grant: Grant, named: Collection[str]) -> ConsentSet | None:
+        """Return an active consent for each named person, or None if any of them has none.
+
+        Args:
+            named: The identifiers. For a service, they are spelled as in the request.
+
+        Raises:
+            RpcError: The node cannot tell until it has recovered further consents.
+            Unavailable: The vault cannot be read.
+        """
+        view = self._node.executed_view()
+        values = {index_by_grant(view, grant, identifier) for identifier in named}
+        active = await self._read_active(grant, values)
+        if len(active) < len(values):  # this node may have missed some, or lag
+            has_all = await self._sync.sync_now() and not self._lacks_consent_to(grant)
+            active = await self._read_active(grant, values)
+            if len(active) < len(values) and not has_all:
+                raise RpcError("busy", "the provider's node is still recovering consents")
+        if not active or len(active) < len(values):
+            return None
+        # The consumer gets this time, so it must not give away a child's date of birth.
+        ends_ms = [entry.stored.valid_until_ms for entry in active.values()]
+        until_ms = min(self._node.ledger_clock.now_ms() + DAY_MS, *ends_ms)
+        return ConsentSet(tuple(entry.terms.consent_id for entry in active.values()), until_ms)
+
+    def _lacks_consent_to(self, grant: Grant) -> bool:
+        """Return True if a consent that may be active has yet to be fetched."""
+        view = self._node.executed_view()
+        return any(
+            state.grant_id == grant.grant_id
+            and state.withdrawn is None
+            and not state.is_replaced
+            and get_deregistered_ms(view, state) is None
+            for state in self._sync.list_missing()
+        )
+
+    async def _read_active(self, grant: Grant, values: Collection[str]) -> dict[str, ConsentEntry]:
+        """Return the active consents that this node has, by index value."""
+        found = await in_thread(lambda: {value: self._store.find([value]) for value in values})
+        active = {}
+        for value, consents in found.items():
+            for entry in self._store.evaluate(consents, grant):
+                if entry.status == "active":
+                    active[value] = entry
+        return active

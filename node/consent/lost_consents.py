@@ -1,0 +1,49 @@
+"""Remembers the consents of which no copy remains, until their retention ends."""
+
+from typing import NamedTuple
+
+from node.exchange.vault import Listing, Scope, Vault
+
+_KIND = "lost-consent"
+_OLDEST_FIRST = "lost-consent-ascending"
+_NEWEST_FIRST = "lost-consent-descending"
+_TIME_MS_MAX = 2**63
+
+
+class TimeRange(NamedTuple):
+    """Two Unix times, both inclusive."""
+
+    from_ms: int
+    until_ms: int
+
+
+class LostConsents:
+    """Stores a marker in place of each lost consent, which is destroyed with the same scope."""
+
+    def __init__(self, vault: Vault) -> None:
+        self._vault = vault
+
+    async def add(self, consent_id: bytes, *, recorded_ms: int | None) -> None:
+        """Mark a consent as lost. It counts towards `find_range` unless `recorded_ms` is None."""
+        content, listings = b"", []
+        if recorded_ms is not None:
+            content = recorded_ms.to_bytes(8, "big")
+            listings = [
+                Listing(_OLDEST_FIRST, recorded_ms),
+                Listing(_NEWEST_FIRST, _TIME_MS_MAX - recorded_ms),
+            ]
+        await self._vault.put_document(
+            _KIND, consent_id, content, scope=Scope(consent_id, 0), listings=listings
+        )
+
+    def contains(self, consent_id: bytes) -> bool:
+        """Return True if a consent is marked as lost. Blocking."""
+        return self._vault.get_document(_KIND, consent_id) is not None
+
+    def find_range(self) -> TimeRange | None:
+        """Return when the first and the last lost consent were recorded, or None. Blocking."""
+        first = next(self._vault.iter_documents(_OLDEST_FIRST), None)
+        last = next(self._vault.iter_documents(_NEWEST_FIRST), None)
+        if first is None or last is None:
+            return None
+        return TimeRange(int.from_bytes(first, "big"), int.from_bytes(last, "big"))

@@ -1,0 +1,39 @@
+"""Sets up a department's handling of consents."""
+
+from typing import NamedTuple
+
+from node.consent.lookup import ConsentLookup
+from node.consent.messages import CONSENT_STORE_METHOD
+from node.consent.portal import ConsentPortal
+from node.consent.store import ConsentStore
+from node.consent.sync import CONSENT_FETCH_METHOD, ConsentSync
+from node.credentials.record_signer import RecordSigner
+from node.exchange.vault import Vault
+from node.oidc.issuer_keys import IssuerKeys
+from node.runtime.lifecycle import Lifecycle
+
+
+class ConsentComponents(NamedTuple):
+    """The components that keep, recover, collect and enforce consents."""
+
+    store: ConsentStore
+    sync: ConsentSync
+    portal: ConsentPortal
+    lookup: ConsentLookup
+
+
+def set_up_consent(
+    lifecycle: Lifecycle, signer: RecordSigner, vault: Vault, issuer_keys: IssuerKeys
+) -> ConsentComponents:
+    """Serve both sides of consents, since a vote can make any department the portal."""
+    node = lifecycle.node
+    store = ConsentStore(node, signer.department, vault, issuer_keys)
+    sync = ConsentSync(node, signer, vault, store)
+    portal = ConsentPortal(node=node, author=signer, store=store, sync=sync)
+    lookup = ConsentLookup(node=node, store=store, sync=sync)
+    lifecycle.add_rpc_handlers(
+        {CONSENT_STORE_METHOD: store.serve_store, CONSENT_FETCH_METHOD: sync.serve},
+        department=signer.department,
+    )
+    lifecycle.add_worker(sync.run)
+    return ConsentComponents(store, sync, portal, lookup)

@@ -1,0 +1,143 @@
+"""Sets up a department's vault, both sides of its exchanges, and its bulk imports."""
+
+from functools import partial
+from typing import NamedTuple
+
+from node.config import Config
+from node.credentials.identity import Identity
+from node.credentials.record_signer import RecordSigner
+from node.exchange.consumer.client import Consumer
+from node.exchange.consumer.export_jobs import ExportJobs
+from node.exchange.consumer.idempotency import IdempotentExchanges
+from node.exchange.consumer.idempotency_store import IdempotencyStore
+from node.exchange.consumer.write_sender import WriteSender
+from node.exchange.messages import BODY_METHOD, CALL_METHOD
+from node.exchange.provider.response_builder import AccessLogSource, ConsentSource
+from node.exchange.provider.server import Provider
+from node.exchange.reported.bulk import AcknowledgementImporter, ReportImporter
+from node.exchange.reported.bulk_journal import BulkJournal
+from node.exchange.spool import ExportSpool, Spool
+from node.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
+from node.exchange.vault import Vault, open_vault
+from node.runtime.lifecycle import Lifecycle
+from node.sources.base import SourceRegistry
+from node.system.files import make_private_directory
+
+
+class ConsumerComponents(NamedTuple):
+    """The components through which a department's applications request data."""
+
+    client: Consumer
+    idempotent_exchanges: IdempotentExchanges
+    writes: WriteSender
+    export_jobs: ExportJobs
+
+
+class BulkImportComponents(NamedTuple):
+    """The components that record exchanges which took place outside the nodes."""
+
+    journal: BulkJournal
+    receipts: ReportImporter
+    acknowledgements: AcknowledgementImporter
+
+
+def set_up_vault(lifecycle: Lifecycle, config: Config, identity: Identity) -> Vault:
+    """Open a department's vault."""
+    node, spool_dir = lifecycle.node, config.path(config.node.spool)
+    make_private_directory(spool_dir)
+    vault = open_vault(
+        spool_dir / "vault",
+        identity,
+        keys=config.path(config.node.keys),
+        alarms=node.alarms,
+        measure_sync=partial(node.syncs.measure, "vault"),
+    )
+    lifecycle.resources.callback(vault.close)
+    return vault
+
+
+def set_up_tag_keys(lifecycle: Lifecycle, signer: RecordSigner, vault: Vault) -> TagKeys:
+    """Share the keys for subject tags among the nodes of a department."""
+    tag_keys = TagKeys(node=lifecycle.node, author=signer, vault=vault)
+    lifecycle.add_rpc_handlers({TAG_KEY_METHOD: tag_keys.serve}, department=signer.department)
+    return tag_keys
+
+
+def set_up_provider(
+    lifecycle: Lifecycle,
+    config: Config,
+    signer: RecordSigner,
+    vault: Vault,
+    sources: SourceRegistry,
+    tag_keys: TagKeys,
+    access_log: AccessLogSource,
+    consents: ConsentSource,
+) -> Provider:
+    """Serve a department's datasets to other departments."""
+    provider = Provider(
+        node=lifecycle.node,
+        author=signer,
+        sources=sources,
+        vault=vault,
+        tag_keys=tag_keys,
+        access_log=access_log,
+        consents=consents,
+        **_create_spools(config),
+    )
+    lifecycle.add_rpc_handlers(
+        {
+            "exchange": provider.serve,
+            CALL_METHOD: provider.serve_call,
+            "resume": provider.resume,
+            "close": provider.close,
+        },
+        department=signer.department,
+    )
+    lifecycle.on_startup(provider.recover)
+    lifecycle.on_shutdown(provider.stop)
+    return provider
+
+
+def set_up_consumer(
+    lifecycle: Lifecycle, config: Config, signer: RecordSigner, vault: Vault
+) -> ConsumerComponents:
+    """Let a department's applications query, call and export other departments' datasets."""
+    node = lifecycle.node
+    consumer = Consumer(node=node, author=signer, vault=vault, **_create_spools(config))
+    directory = config.path(config.node.spool) / "retained"
+    store = IdempotencyStore(directory, signer.identity, vault, node.alarms, node.clock.now_ms)
+    idempotent_exchanges = IdempotentExchanges(node, consumer, store)
+    lifecycle.resources.push_async_callback(idempotent_exchanges.close)
+    writes = WriteSender(node, consumer, idempotent_exchanges, vault)
+    export_jobs = ExportJobs(node, consumer)
+    lifecycle.add_rpc_handlers({BODY_METHOD: consumer.serve_body}, department=signer.department)
+    lifecycle.on_shutdown(export_jobs.stop)
+    lifecycle.on_shutdown(consumer.stop)
+    return ConsumerComponents(consumer, idempotent_exchanges, writes, export_jobs)
+
+
+def set_up_bulk_imports(
+    lifecycle: Lifecycle, config: Config, signer: RecordSigner, vault: Vault, provider: Provider
+) -> BulkImportComponents:
+    """Accept streams of reported exchanges and of their acknowledgements.
+
+    Args:
+        signer: Signs records that are valid for `node.exchange.reported.bulk.VALID_MS`.
+    """
+    node = lifecycle.node
+    journal = BulkJournal(config.path(config.node.spool) / "bulk", node.alarms)
+    lifecycle.resources.callback(journal.close)
+    receipts = ReportImporter(
+        node=node, author=signer, journal=journal, vault=vault, preparer=provider.report_preparer
+    )
+    acknowledgements = AcknowledgementImporter(node=node, author=signer, journal=journal)
+    return BulkImportComponents(journal, receipts, acknowledgements)
+
+
+def _create_spools(config: Config) -> dict[str, Spool]:
+    """Create the two spools of a consumer or a provider, as keyword arguments."""
+    directory, limits = config.path(config.node.spool), config.limits
+    return {
+        "spool": Spool(directory, bytes_max=limits.spool_bytes_max),
+        "export_spool": ExportSpool(directory, bytes_max=limits.export_spool_bytes_max),
+    }

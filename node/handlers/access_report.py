@@ -1,0 +1,129 @@
+"""The answer to a person's access request: who received her data from this department.
+
+It contains what Article 15(1) of the GDPR asks for, as far as the ledger knows it. Unlike an
+auditor's listing it is meant for the person, so it omits everything under a deferred grant.
+"""
+
+from collections.abc import Iterator, Mapping
+
+from common.i18n import Language
+from common.workbook import Sheet
+from contracts.grants import Grant
+from contracts.usage_index import AccessTerms, is_disclosed
+from ledger.timestamps import format_time
+from node.access_logs.access_history import FoundAccesses
+from node.handlers.grant_descriptions import (
+    describe_retention,
+    describe_term,
+    get_department_title,
+    get_grant_dataset,
+    iter_grants,
+    load_field_titles,
+)
+from node.storage.leveldb import StateView
+
+
+def build_access_report(
+    view: StateView, provider: str, found: FoundAccesses, _: Language, *, now_ms: int
+) -> Sheet:
+    """List a person's accesses, newest first, and then those that may concern anybody. Blocks.
+
+    If accesses may be missing, the first note and the first rows say so.
+    """
+    grants = {
+        grant.grant_id: grant
+        for grant in iter_grants(view, provider)
+        if grant.request.provider == provider and is_disclosed(grant, now_ms)
+    }
+    datasets = {grant.request.dataset_name for grant in grants.values()}
+    titles = {name: load_field_titles(view, name, _) for name in datasets}
+    accesses = {each.access_id: each for each in found.accesses}  # identifiers may share one
+    rows = [
+        _describe(view, grants[each.grant_id], format_time(each.time_ms), each.terms, titles, _)
+        for each in sorted(accesses.values(), key=lambda each: -each.time_ms)
+        if each.grant_id in grants
+    ]
+    gaps = []
+    for grant in grants.values():
+        request = grant.request
+        terms = AccessTerms(
+            grant.version, request.purpose, request.legal_basis, "search", request.revealed_fields
+        )
+        rows += (
+            _describe(view, grant, text, terms, titles, _)
+            for text in _iter_untagged(view, grant, _)
+        )
+        if gap := _describe_gap(found, grant, _):
+            gaps.append(_describe(view, grant, gap, terms, titles, _))
+    headings = (_("Recipient"), _("Access"), _("Data"), _("Fields"), _("Purpose"))
+    notes = _list_notes(view, provider, _, now_ms=now_ms)
+    if gaps:
+        notes.insert(0, _("This report is incomplete. Its first rows say what may be missing."))
+    return Sheet(
+        _("Access log"), notes, (*headings, _("Legal basis"), _("Entry retained for")), gaps + rows
+    )
+
+
+def _describe_gap(found: FoundAccesses, grant: Grant, _: Language) -> str | None:
+    if grant.grant_id in found.unopened:
+        return _("Incomplete: some accesses cannot be attributed to a person, and may concern you")
+    if grant.grant_id in found.unsearched:
+        return _("Incomplete: some accesses could not be searched yet, and may concern you")
+    return None
+
+
+def _iter_untagged(view: StateView, grant: Grant, _: Language) -> Iterator[str]:
+    """Describe the exchanges under a grant that can concern a person without tagging her."""
+    dataset = get_grant_dataset(view, grant)
+    if not dataset.is_personal and dataset.subject_field is None:
+        return
+    lookups = 0 if dataset.needs_tags else grant.exchanges - grant.searches - grant.exports
+    counts = {
+        _("Searches that may concern you: %(count)s"): grant.searches,
+        _("Copies of the dataset that may include you: %(count)s, last on %(time)s"): grant.exports,
+        _("Lookups that do not record whom they concern: %(count)s"): lookups,
+    }
+    for text, count in counts.items():
+        if count:
+            yield text % {"count": count, "time": format_time(grant.exported_ms)}
+
+
+def _describe(
+    view: StateView,
+    grant: Grant,
+    access: str,
+    terms: AccessTerms,
+    titles: Mapping[str, Mapping[str, str]],
+    _: Language,
+) -> tuple[str, ...]:
+    request = grant.request
+    is_current = terms.version == grant.version  # the state has no texts of earlier versions
+    return (
+        get_department_title(view, grant.consumer, _),
+        access,
+        _.localize(get_grant_dataset(view, grant)),
+        ", ".join(titles[request.dataset_name].get(each, each) for each in terms.fields)
+        or _("Asked; nothing was released"),
+        describe_term(view, _, terms.purpose, request.description if is_current else ""),
+        describe_term(view, _, terms.legal_basis, request.legal_reference if is_current else ""),
+        describe_retention(view, grant, _),
+    )
+
+
+def _list_notes(view: StateView, provider: str, _: Language, *, now_ms: int) -> list[str]:
+    return [
+        _("Data that %(name)s provided to other departments, as of %(time)s.")
+        % {"name": get_department_title(view, provider, _), "time": format_time(now_ms)},
+        _(
+            "Accesses whose retention period has ended, or whose disclosure is deferred by law, "
+            "are never listed. This sentence is in every report."
+        ),
+        _(
+            "This report does not contain the data itself, its origin, how long it is stored, or "
+            "automated decisions based on it. The department provides these separately."
+        ),
+        _(
+            "You may request rectification, erasure or restriction, object to the processing, and "
+            "complain to the supervisory authority."
+        ),
+    ]

@@ -1,0 +1,88 @@
+"""A department's record of processing activities, generated from its grants.
+
+The columns follow Article 30(1) of the GDPR, and also cover the processing record that Article 55
+of China's PIPL requires when personal information is provided to another handler. What the ledger
+does not know is marked as not recorded, for the data protection officer to complete.
+"""
+
+from collections.abc import Iterable
+
+from common.i18n import Language
+from common.workbook import Sheet
+from contracts.catalogue import Dataset
+from contracts.grants import Grant
+from ledger.timestamps import format_time
+from node.handlers.grant_descriptions import (
+    describe_retention,
+    describe_term,
+    get_department_title,
+    get_grant_dataset,
+    load_field_titles,
+)
+from node.storage.leveldb import StateView
+
+
+def build_processing_record(
+    view: StateView, department: str, grants: Iterable[Grant], _: Language, *, now_ms: int
+) -> Sheet:
+    """Return one row for each of the department's `grants` that is in force for personal data.
+
+    A suspended grant counts as in force. Rows are sorted by dataset and recipient.
+    """
+    activities = [
+        _describe_activity(view, department, grant, dataset, _)
+        for grant in sorted(grants, key=lambda each: (each.request.dataset_name, each.consumer))
+        if grant.status in ("approved", "suspended") and now_ms < grant.request.valid_until_ms
+        if (dataset := get_grant_dataset(view, grant)).is_personal
+    ]
+    notes = (
+        _("Controller (a): %(name)s.") % {"name": get_department_title(view, department, _)},
+        _("Contact details of the controller and its data protection officer (a): not recorded."),
+        _(
+            "Generated on %(time)s from the grants in force. Processing without a grant is not "
+            "covered. The letters refer to Article 30(1) of the GDPR."
+        )
+        % {"time": format_time(now_ms)},
+    )
+    headings = list(activities[0]) if activities else [_("Data")]
+    rows = [list(activity.values()) for activity in activities]
+    return Sheet(_("Processing activities"), notes, headings, rows)
+
+
+def _describe_activity(
+    view: StateView, department: str, grant: Grant, dataset: Dataset, _: Language
+) -> dict[str, str]:
+    request, unknown = grant.request, _("not recorded")
+    titles = load_field_titles(view, request.dataset_name, _)
+    measures = {
+        _("Only the granted fields are released, over TLS, after their receipt is certified."): (
+            dataset.offer.delivery == "nodes"
+        ),
+        _("Delivered by another system, which reports the exchanges."): (
+            dataset.offer.delivery == "external"
+        ),
+        _("Only lookups of named persons are allowed."): request.modes == ("lookup",),
+        _("The dataset may be copied in full."): "export" in request.modes,
+        _("A row filter applies."): bool(request.row_filter),
+        _("The grant is suspended."): grant.status == "suspended",
+    }
+    return {
+        _("Data"): _.localize(dataset),
+        _("Our role"): _("provider") if request.provider == department else _("recipient"),
+        _("Source"): get_department_title(view, request.provider, _),
+        _("Purpose (b)"): describe_term(view, _, request.purpose, request.description),
+        _("Legal basis"): describe_term(view, _, request.legal_basis, request.legal_reference),
+        _("Categories of data subjects (c)"): unknown,
+        _("Categories of data (c)"): ", ".join(
+            titles.get(each, each) for each in request.revealed_fields
+        ),
+        _("Sensitive data"): _("yes") if dataset.offer.classification == "sensitive" else _("no"),
+        _("Recipient (d)"): get_department_title(view, grant.consumer, _),
+        _("Onward sharing allowed (d)"): _("yes") if request.onward else _("no"),
+        _("Transfers to third countries (e)"): unknown,
+        _("Time limit for erasing the data (f)"): unknown,
+        _("Retention of the access log (f)"): describe_retention(view, grant, _),
+        _("Security measures (g)"): " ".join(text for text, applies in measures.items() if applies),
+        _("Valid until"): format_time(request.valid_until_ms),
+        _("Grant"): grant.grant_id.hex(),
+    }

@@ -1,0 +1,109 @@
+"""The recipients to notify when a person's data is corrected, erased or restricted (GDPR Art. 19).
+
+The list includes deferred grants, so it is only for the data protection officer. The person's
+document is `node.handlers.access_report`.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+from common.i18n import Language
+from common.workbook import Sheet
+from contracts.catalogue import ACCESS_LOG_DATASET, Dataset
+from contracts.grants import Grant
+from contracts.usage_index import is_disclosed
+from ledger.timestamps import format_time
+from node.access_logs.access_history import FoundAccess, FoundAccesses
+from node.handlers.grant_descriptions import (
+    describe_term,
+    get_department_title,
+    get_grant_dataset,
+    iter_grants,
+    load_field_titles,
+)
+from node.storage.leveldb import StateView
+
+
+def build_recipient_list(
+    view: StateView, provider: str, found: FoundAccesses, _: Language, *, now_ms: int
+) -> Sheet:
+    """List each grant under which a person's data was, or may have been, released. Blocks."""
+    releases: dict[bytes, list[FoundAccess]] = defaultdict(list)
+    for access in found.accesses:
+        if access.terms.fields:  # a lookup without consent released nothing
+            releases[access.grant_id].append(access)
+    rows = []
+    for grant in iter_grants(view, provider):
+        request = grant.request
+        if request.provider != provider or request.dataset == ACCESS_LOG_DATASET:
+            continue
+        dataset = get_grant_dataset(view, grant)
+        reasons = list(_iter_possible_releases(grant, dataset, found, _))
+        if grant.grant_id in releases:
+            reasons.insert(0, _describe_releases(view, grant, releases[grant.grant_id], _))
+        if not reasons:
+            continue
+        row = (
+            get_department_title(view, grant.consumer, _),
+            _.localize(dataset),
+            describe_term(view, _, request.purpose, request.description),
+            " ".join(reasons),
+            _describe_disclosure(grant, _, now_ms=now_ms),
+            grant.grant_id.hex()[:16],
+        )
+        rows.append(row)
+    headings = (_("Recipient"), _("Data"), _("Purpose"), _("Reason"), _("Disclosure"), _("Grant"))
+    return Sheet(_("Recipients to notify"), _list_notes(found, _), headings, sorted(rows))
+
+
+def _describe_releases(
+    view: StateView, grant: Grant, releases: Sequence[FoundAccess], _: Language
+) -> str:
+    titles = load_field_titles(view, grant.request.dataset_name, _)
+    names = sorted({name for each in releases for name in each.terms.fields})
+    return _("Accessed %(fields)s, last on %(time)s.") % {
+        "fields": _(", ").join(titles.get(name, name) for name in names),
+        "time": format_time(max(each.time_ms for each in releases)),
+    }
+
+
+def _iter_possible_releases(
+    grant: Grant, dataset: Dataset, found: FoundAccesses, _: Language
+) -> Iterator[str]:
+    """Describe how a consumer may have received the person's data without a known access."""
+    if not dataset.is_personal and dataset.subject_field is None:
+        return
+    if grant.exports:
+        yield _("Copied the dataset, last on %(time)s.") % {"time": format_time(grant.exported_ms)}
+    # A search of a table tags everybody whom it returns, but that of a service may not.
+    has_service_searches = dataset.service is not None and grant.searches > 0
+    has_untagged_queries = not dataset.needs_tags and grant.exchanges > grant.exports
+    if has_service_searches or has_untagged_queries or grant.grant_id in found.unopened:
+        yield _("Some accesses cannot be attributed to a person.")
+    if grant.grant_id in found.unsearched:
+        yield _("Some accesses could not be searched yet. Create the report again later.")
+
+
+def _describe_disclosure(grant: Grant, _: Language, *, now_ms: int) -> str:
+    if is_disclosed(grant, now_ms):
+        return _("Not deferred")
+    return _("Deferred until %(time)s. Do not tell the person.") % {
+        "time": format_time(grant.disclosed_from_ms)
+    }
+
+
+def _list_notes(found: FoundAccesses, _: Language) -> list[str]:
+    notes = [
+        _("Do not give this copy to the person: it lists any recipients under deferred grants."),
+        _(
+            "If you correct, erase or restrict data, notify its recipients yourself "
+            "(GDPR Art. 19). Accesses whose retention period has ended are not covered."
+        ),
+        _(
+            "A recipient of a copy or a search result may not know whose data it has. Check that "
+            "before you name the person."
+        ),
+    ]
+    if not found.is_whole:
+        notes.append(_("The search was incomplete, so recipients may be listed as a precaution."))
+    return notes

@@ -1,0 +1,32 @@
+"""Sets up the health checks of a running node."""
+
+from collections.abc import Sequence
+from functools import partial
+
+from node.credentials.identity import Identity
+from node.health.key_monitor import PROBE_INTERVAL_S, probe_keys
+from node.health.runtime_checks import HEALTH_METHOD, Health
+from node.oidc.issuer_keys import IssuerKeys
+from node.runtime.lifecycle import Lifecycle
+from node.system.periodic import run_periodically
+
+
+def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys) -> Health:
+    """Run the health checks in the background, and serve their results to `doctor`."""
+    health = Health(lifecycle.node, issuer_keys)
+    lifecycle.add_out_of_service_handler(HEALTH_METHOD, health.serve)
+    lifecycle.add_worker(health.run, needs_trusted_clock=False)
+    lifecycle.add_worker(health.watch_peer_disks, needs_trusted_clock=False)
+    lifecycle.add_worker(health.lateness.run, needs_trusted_clock=False)
+    return health
+
+
+async def set_up_key_monitor(lifecycle: Lifecycle, identities: Sequence[Identity]) -> None:
+    """Probe the keys that are in a PKCS#11 token, now and then periodically."""
+    signers = [signer for identity in identities for signer in identity.token_signers]
+    if not signers:
+        return
+    probe = partial(probe_keys, signers, lifecycle.node.alarms)
+    await probe()
+    worker = partial(run_periodically, probe, interval_s=PROBE_INTERVAL_S)
+    lifecycle.add_worker(worker, needs_trusted_clock=False)

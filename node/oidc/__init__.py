@@ -1,0 +1,1 @@
+"""Validates ID tokens with the keys that OpenID Connect providers publish."""

@@ -1,0 +1,265 @@
+"""Validates ID tokens.
+
+`validate_id_token` has the checks that all sign-ins share, including those to the console.
+
+Every department that receives a request about a person's data verifies the accompanying ID token
+(OpenID Connect Core §2) itself. The token is valid if all of these conditions are met:
+
+- Issuer: governance has approved it, and one of the keys that it publishes signed the token.
+- Audience: the requesting department is the portal, and the token was issued for its client id.
+- Time: the person signed in within `SIGN_IN_AGE_MS_MAX`, so a portal cannot act on its own.
+- Subject: the token identifies the person, or someone whom that person currently represents.
+
+The token alone determines whose data is returned, so a portal cannot query anyone else's.
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from joserfc import jws
+from joserfc.errors import JoseError
+
+from contracts.consortium import may_act_for
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from contracts.grants import GrantEvent
+from contracts.issuers import get_portal
+from contracts.periods import CLOCK_JUMP_MS_MAX
+from contracts.state import View
+from ledger.types import NodeId
+from node.exchange.errors import SignInRefused
+from node.oidc.issuer_keys import ALGORITHMS, IssuerKeys, PublicKey
+from node.runtime.ledger_time import is_postdated
+from node.runtime.node import Node
+
+SIGN_IN_AGE_MS_MAX = 600_000
+"""Maximum time since the person signed in."""
+
+LEEWAY_MS = 60_000
+"""Tolerated clock skew of the issuer."""
+
+IDENTIFIERS_MAX = 8
+"""Maximum number of a person's current and former identifiers."""
+
+IDENTIFIER_LENGTH_MAX = 200
+"""Maximum length of each identifier, in characters."""
+
+
+class IssuerKeysUnavailable(SignInRefused):
+    """A token may be valid, but its issuer's keys cannot be fetched at the moment."""
+
+    def __init__(self, issuer: str) -> None:
+        super().__init__("sign-in-refused", f"this node cannot get the current keys of {issuer}")
+
+
+@dataclass(frozen=True, slots=True)
+class VerifiedSubject:
+    """A signed-in person.
+
+    Attributes:
+        principal: The person's current identifier, qualified by its issuer.
+        identifiers: Identifiers of the data subject whose access log the person may see, the
+            current one first.
+        represents_until_ms: When the right to represent that subject expires, or None if the person
+            is the subject.
+        expires_ms: When the sign-in expires.
+        registration: The number of the issuer's registration (`contracts.issuers`).
+        nonce: The token's `nonce` claim, or empty.
+    """
+
+    principal: str
+    identifiers: tuple[str, ...]
+    represents_until_ms: int | None
+    expires_ms: int
+    registration: int
+    nonce: str = ""
+
+
+async def validate_id_token(
+    token: str, keys: IssuerKeys, *, issuer: str, client_id: str, now_ms: int
+) -> dict[str, Any]:
+    """Validate an ID token (OpenID Connect Core §3.1.3.7), and return its claims.
+
+    If no cached key has signed it, this waits for the issuer's current keys. The client that
+    started the sign-in must also check the `nonce`.
+
+    Raises:
+        SignInRefused: The signature, type, issuer, audience or validity period is wrong, or the
+            issuer's keys are not available.
+    """
+    header, claims = _parse_unverified(token)
+    if claims.get("iss") != issuer:
+        raise _refusal("the token is from another issuer")
+    if not any(_is_signed_by(token, header, key) for key in keys.get(issuer)):
+        await keys.refresh(issuer)
+        if not any(_is_signed_by(token, header, key) for key in keys.get(issuer)):
+            if keys.get_status(issuer).error:
+                raise IssuerKeysUnavailable(issuer)
+            raise _refusal("the token is not signed by a current key of its issuer")
+    if not _is_id_token(header, claims):
+        raise _refusal("the token is of another type than an ID token")
+    audience = claims.get("aud")
+    audiences = audience if isinstance(audience, list) else [audience]
+    authorized_party = claims.get("azp", audiences[0] if len(audiences) == 1 else None)
+    if client_id not in audiences or authorized_party != client_id:
+        raise _refusal("the token is for another client")
+    starts = ("iat", "nbf") if "nbf" in claims else ("iat",)
+    start_ms = max(_get_timestamp_ms(claims, name) for name in starts)
+    if not start_ms - LEEWAY_MS <= now_ms < _get_timestamp_ms(claims, "exp") + LEEWAY_MS:
+        raise SignInRefused("sign-in-expired", "the token is not valid now")
+    return claims
+
+
+def check_portal_node(view: View, sender: bytes, portal: str) -> None:
+    """Raise SignInRefused unless the peer `sender` may present ID tokens for `portal`."""
+    if not may_act_for(view, NodeId(sender), portal):
+        raise _refusal(f"this node does not serve {portal}")
+
+
+async def verify_id_token(
+    view: View, token: str, keys: IssuerKeys, *, portal: str, now_ms: int
+) -> VerifiedSubject:
+    """Verify an ID token that the department `portal` presents, and return whom it identifies.
+
+    Raises:
+        SignInRefused: The token is invalid or expired, or the representation has expired.
+    """
+    if len(token) > ID_TOKEN_LENGTH_MAX:
+        raise _refusal("not an ID token")
+    approved = get_portal(view)
+    registered = approved.find_issuer(_parse_unverified(token)[1].get("iss", ""))
+    if registered is None:
+        raise _refusal("the token's issuer is not approved")
+    if portal != approved.department:
+        raise _refusal(f"the portal is {approved.department}, not {portal}")
+    issuer, registration = registered.issuer, registered.registration
+    claims = await validate_id_token(
+        token, keys, issuer=issuer.url, client_id=issuer.client_id, now_ms=now_ms
+    )
+    expires_ms = _get_timestamp_ms(claims, "auth_time") + SIGN_IN_AGE_MS_MAX
+    if not -LEEWAY_MS <= expires_ms - now_ms <= SIGN_IN_AGE_MS_MAX + LEEWAY_MS:
+        minutes = SIGN_IN_AGE_MS_MAX // 60_000
+        raise SignInRefused(
+            "sign-in-expired", f"the person signed in more than {minutes} minutes ago"
+        )
+    own_identifiers = _parse_identifiers(get_claim(claims, issuer.person_claim))
+    if not own_identifiers:
+        raise _refusal(f"the token has no {issuer.person_claim}")
+    principal = f"{issuer.url} {own_identifiers[0]}"
+    nonce = str(claims.get("nonce", ""))
+    represented = issuer.represented_claim and get_claim(claims, issuer.represented_claim)
+    if not represented:
+        return VerifiedSubject(principal, own_identifiers, None, expires_ms, registration, nonce)
+    until_ms = _get_timestamp_ms(claims, issuer.represented_until_claim)
+    if until_ms <= now_ms:
+        raise SignInRefused("representation-expired", "the right to represent this person expired")
+    identifiers = _parse_identifiers(represented)
+    if not identifiers:
+        raise _refusal(f"the claim {issuer.represented_claim} identifies nobody")
+    return VerifiedSubject(
+        principal, identifiers, until_ms, min(expires_ms, until_ms), registration, nonce
+    )
+
+
+async def verify_recorded_id_token(
+    node: Node, token: str, keys: IssuerKeys, *, event: GrantEvent
+) -> VerifiedSubject:
+    """Verify the ID token behind a portal's record, as of the time when its block was created.
+
+    That is normally the block's timestamp, so a portal cannot use a token for a later record. If
+    ledger time was ahead, the block may have been created up to `CLOCK_JUMP_MS_MAX` earlier, and
+    a token that was valid at any time in that range is accepted.
+
+    Args:
+        event: The record's block and author.
+
+    Raises:
+        SignInRefused: The token is invalid, or was not valid then.
+    """
+    time_ms = event.time_ms
+    if is_postdated(node, height=event.height, time_ms=time_ms):
+        issued_ms = _get_timestamp_ms(_parse_unverified(token)[1], "iat")
+        time_ms = min(time_ms, max(issued_ms, time_ms - CLOCK_JUMP_MS_MAX))
+    return await verify_id_token(node.view(), token, keys, portal=event.department, now_ms=time_ms)
+
+
+def find_signing_key(token: str, keys: IssuerKeys) -> PublicKey:
+    """Return the cached key that signed a token which was just verified."""
+    header, claims = _parse_unverified(token)
+    return next(key for key in keys.get(claims["iss"]) if _is_signed_by(token, header, key))
+
+
+def get_claim(claims: Mapping[str, Any], path: str) -> Any:
+    """Return a claim by its dotted path, such as `realm_access.roles`, or None."""
+    value: Any = claims.get(path)
+    if value is None:
+        value = claims
+        for name in path.split("."):
+            value = value.get(name) if isinstance(value, dict) else None
+    return value
+
+
+def _parse_unverified(token: str) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return a token's header and claims, or raise `SignInRefused`."""
+    try:
+        signed = jws.extract_compact(token.encode())
+        header, claims = signed.headers(), json.loads(signed.payload)
+    except (JoseError, LookupError, RecursionError, TypeError, ValueError):
+        raise _refusal("not an ID token") from None
+    if not isinstance(header, dict) or not isinstance(claims, dict):
+        raise _refusal("not an ID token")
+    if header.get("alg") not in ALGORITHMS or "crit" in header:
+        raise _refusal("the token's signature algorithm is not supported")
+    return header, claims
+
+
+def _is_signed_by(token: str, header: Mapping[str, Any], key: PublicKey) -> bool:
+    algorithm = header["alg"]
+    if header.get("kid") not in (None, key.kid) or key.get("alg") not in (None, algorithm):
+        return False
+    registry = jws.JWSRegistry(algorithms=[algorithm], strict_check_header=False)
+    try:
+        jws.deserialize_compact(token, key, registry=registry)
+    except (JoseError, TypeError, ValueError):
+        return False
+    return True
+
+
+def _is_id_token(header: Mapping[str, Any], claims: Mapping[str, Any]) -> bool:
+    """Tell ID tokens from the other tokens that an issuer signs with the same key (RFC 8725 §3.11).
+
+    Access tokens (RFC 9068) and logout tokens have their own `typ` header. Keycloak names the type
+    in a `typ` claim and Amazon Cognito in `token_use`, and untyped logout tokens have `events`.
+    """
+    return (
+        str(header.get("typ", "JWT")).lower().removeprefix("application/") == "jwt"
+        and claims.get("typ", "ID") == "ID"
+        and claims.get("token_use", "id") == "id"
+        and "events" not in claims
+        and isinstance(claims.get("sub"), str)
+        and claims["sub"] != ""
+    )
+
+
+def _get_timestamp_ms(claims: Mapping[str, Any], path: str) -> int:
+    """Return a timestamp claim in milliseconds, or raise `SignInRefused`."""
+    value = get_claim(claims, path)
+    if type(value) not in (int, float) or not 0 <= value < 2**40:
+        raise _refusal(f"the claim {path} is missing or not a Unix time in seconds")
+    return int(value * 1_000)
+
+
+def _parse_identifiers(value: object) -> tuple[str, ...]:
+    """Parse one identifier or a list of them, without duplicates, or raise `SignInRefused`."""
+    listed = value if isinstance(value, list) else [] if value is None else [value]
+    identifiers = tuple(dict.fromkeys(str(each) for each in listed if type(each) in (int, str)))
+    if len(identifiers) > IDENTIFIERS_MAX or not all(
+        0 < len(each) <= IDENTIFIER_LENGTH_MAX for each in identifiers
+    ):
+        raise _refusal("the token's identifiers are empty, too long or too many")
+    return identifiers
+
+
+def _refusal(detail: str) -> SignInRefused:
+    return SignInRefused("sign-in-refused", detail)

@@ -1,0 +1,1 @@
+"""Expires retention periods, and destroys the data that belongs to them."""

@@ -1,0 +1,13 @@
+"""Sets up the usage statistics."""
+
+from node.runtime.lifecycle import Lifecycle
+from node.statistics.updater import UsageStats
+
+
+def set_up_statistics(lifecycle: Lifecycle) -> UsageStats | None:
+    """Keep the statistics up to date with the ledger. Return None if the console is disabled."""
+    if not lifecycle.node.config.console.enabled:
+        return None
+    statistics = UsageStats(lifecycle.node)
+    lifecycle.add_worker(statistics.run, needs_trusted_clock=False)
+    return statistics

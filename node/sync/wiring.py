@@ -1,0 +1,36 @@
+"""Sets up synchronization with the other nodes and with witnesses."""
+
+from functools import partial
+
+from node.credentials.record_signer import RecordSigner
+from node.runtime.lifecycle import Lifecycle
+from node.runtime.node import SUCCESSOR_GENESIS_METHOD
+from node.sync.announcer import announce
+from node.sync.block_sync import BLOCKS_METHOD, BlockFetcher
+from node.sync.state_sync import SnapshotServer
+from node.sync.successor_ledger import create_genesis_handler, watch_for_successor
+from node.sync.witness_client import WitnessClient
+
+
+def set_up_sync(lifecycle: Lifecycle, signer: RecordSigner) -> None:
+    """Announce the node, exchange blocks and snapshots, and watch for a successor ledger."""
+    node = lifecycle.node
+    lifecycle.add_worker(partial(announce, node, signer))
+
+    block_fetcher = BlockFetcher(node)
+    lifecycle.add_rpc_handlers({BLOCKS_METHOD: block_fetcher.serve})
+    lifecycle.add_worker(block_fetcher.run, needs_trusted_clock=False)
+
+    snapshot_server = SnapshotServer(node)
+    lifecycle.add_rpc_handlers(snapshot_server.handlers)
+    lifecycle.add_worker(snapshot_server.run, needs_trusted_clock=False)
+
+    lifecycle.add_out_of_service_handler(SUCCESSOR_GENESIS_METHOD, create_genesis_handler(node))
+    lifecycle.add_worker(partial(watch_for_successor, node), needs_trusted_clock=False)
+
+
+def set_up_witnesses(lifecycle: Lifecycle) -> WitnessClient:
+    """Have the configured witnesses cosign the node's checkpoints."""
+    client = WitnessClient(lifecycle.node, lifecycle.node.config.witnesses)
+    lifecycle.add_worker(client.run)
+    return client

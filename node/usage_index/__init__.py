@@ -1,0 +1,1 @@
+"""Builds, publishes and recounts the indexes that prove an access log complete."""

@@ -1,0 +1,327 @@
+"""Extends a usage index in a background thread, with the tags from all of its provider's nodes.
+
+Providers and recounters build an index in the same way (`audit.usage_index`). The work is divided
+into time slices, so that rebuilding an old period does not delay the current one. It is also
+throttled, so that it does not slow down exchanges.
+
+A provider's node keeps a copy of the tags that it fetches from the department's other nodes. They
+therefore survive the loss or the restore of the node that served the exchange.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
+from functools import cache, partial
+from threading import Event
+from typing import Any, TypeVar
+
+from audit.usage_index import (
+    RECEIPTS_MAX,
+    OpenedTags,
+    PendingReceipt,
+    finalize_index,
+    get_index_summary,
+    index_batch,
+    iter_pending_batches,
+    verify_opened_tags,
+)
+from contracts.consortium import get_member, get_serving_department
+from contracts.exchanges import Receipt
+from contracts.grants import get_grant
+from contracts.periods import get_period
+from ledger.codec import Decoder
+from ledger.errors import Malformed
+from ledger.store_keys import Get
+from node.errors import Unavailable
+from node.exchange.vault import ExchangeTags, Scope, Vault
+from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.runtime.department_rpc import get_outage_wait_ms
+from node.runtime.node import Node
+from node.storage.leveldb import StateView
+from node.system.periodic import Step, run_periodically
+from node.system.threads import in_thread
+from node.usage_index.stores import IndexStores, StoreId
+
+OPEN_TAGS_METHOD = "open-tags"
+"""Name of the RPC that takes a period and exchange ids, and returns the tags of the first ones."""
+
+INDEX_ENTRY_METHOD = "index-entry"
+"""Name of the RPC that takes a period and a key of its index, and returns the value, if any."""
+
+PERIOD_BYTES = 8
+"""Both requests start with the period's number, big-endian."""
+
+OPEN_TAGS_IDS_MAX = RECEIPTS_MAX
+
+RPC_TIMEOUT_S = 5.0
+"""Timeout for each part of an RPC response."""
+
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
+"""Maximum size of a response."""
+
+TIME_SLICE_S = 30.0
+"""After this time, `IndexBuilder.extend` starts no further batch."""
+
+RPC_BUDGET_S = 60.0
+"""Time from the start of a time slice within which all its RPCs must finish."""
+
+OUTAGE_GAP_S = 3_600.0
+"""Failed calls that are further apart than this belong to separate outages."""
+
+THROTTLE_FACTOR = 2
+"""The thread sleeps this many times as long as it has worked, to leave CPU time for exchanges."""
+
+THROTTLE_STEP_S = 0.002
+"""CPU time between two sleeps. It is less than an exchange takes, so none is delayed for long."""
+
+Result = TypeVar("Result")
+
+_TAGS_RESPONSE: Decoder[tuple[OpenedTags | None, ...]] = Decoder(
+    tuple[OpenedTags | None, ...], what="opened tags", bytes_max=RESPONSE_BYTES_MAX
+)
+
+
+class IndexBuilder:
+    """Builds usage indexes for one department. Call its blocking methods through `run`.
+
+    They raise `RpcError` or `PeerUnavailable` if a node of the provider fails, `Malformed` if its
+    response is invalid, and `Unavailable` if this node is stopping or cannot access the store.
+    """
+
+    def __init__(self, node: Node, department: str, vault: Vault, stores: IndexStores) -> None:
+        self._node = node
+        self._department = department
+        self._vault = vault
+        self._stores = stores
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix="indexing")
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._pending_calls: set[Future[bytes | None]] = set()
+        self._stopping = Event()
+        self._outages_s: dict[bytes, tuple[float, float]] = {}  # by node: first and last failure
+        self._started_s = 0.0
+        self._resumed_cpu_s = 0.0
+
+    async def run(self, function: Callable[..., Result], *arguments: Any) -> Result:
+        """Call a function in the indexing thread, as one time slice."""
+        self._loop = asyncio.get_running_loop()
+
+        def run_time_slice() -> Result:
+            self._started_s = time.monotonic()
+            self._resumed_cpu_s = time.thread_time()
+            return function(*arguments)
+
+        return await in_thread(run_time_slice, executor=self._executor)
+
+    async def run_periodically(self, step: Step, *, interval_s: float) -> None:
+        """Repeat a step that uses this builder, once the node has all blocks.
+
+        Cancellation interrupts the thread, which may be working, sleeping or waiting for a node.
+        """
+        await self._node.wait_for_backfill()
+        poller = asyncio.create_task(run_periodically(step, interval_s=interval_s))
+        try:
+            await asyncio.wait([poller])
+        finally:
+            self._stopping.set()
+            for pending in self._pending_calls.copy():
+                pending.cancel()
+            poller.cancel()
+            await asyncio.gather(poller, return_exceptions=True)
+
+    def close(self) -> None:
+        """Wait for the thread to end."""
+        self._executor.shutdown()
+
+    def extend(self, store_id: StoreId, until_ms: int) -> tuple[bytes, int] | None:
+        """Extend an index to the cutoff `until_ms`. Blocking.
+
+        Returns:
+            The root and the number of receipts whose tags could not be opened. None if the time
+            slice has ended, in which case the next call continues, or if the store has expired.
+        """
+        provider = store_id.provider
+        with self._stores.open(store_id) as store, closing(self._node.store.snapshot()) as snapshot:
+            view = StateView(snapshot)
+            period = get_period(view, provider, store_id.period)
+            if period is None or store_id.is_expired(view):
+                return None
+            ledger, index = self.throttled(snapshot.get), self.throttled(store.get)
+            for batch in iter_pending_batches(
+                ledger, view, index, provider=provider, period=period, until_ms=until_ms
+            ):
+                openings = self.open_receipts(provider, period.number, batch.receipts)
+                store.write(index_batch(index, batch, openings))
+                if time.monotonic() - self._started_s > TIME_SLICE_S:
+                    return None
+            if writes := finalize_index(ledger, view, index, provider, period.number):
+                store.write(writes)
+            return get_index_summary(store.get)
+
+    def open_receipts(
+        self,
+        provider: str,
+        period: int,
+        receipts: Sequence[PendingReceipt],
+        *,
+        local_only: bool = False,
+    ) -> list[OpenedTags | None]:
+        """Like `collect_openings`, but a provider also stores the tags that it lacks. Blocking."""
+        items = [each.receipt for each in receipts]
+        openings = self.collect_openings(provider, period, items, local_only=local_only)
+        if provider == self._department and self.list_other_nodes(provider):
+            self._vault.put_copied_tags(self._iter_new_tags(receipts, openings))
+        return openings
+
+    def _iter_new_tags(
+        self, receipts: Sequence[PendingReceipt], openings: Sequence[OpenedTags | None]
+    ) -> Iterator[tuple[Scope, bytes, ExchangeTags]]:
+        load_grant = cache(partial(get_grant, self._node.view()))
+        for pending, opening in zip(receipts, openings, strict=True):
+            self.throttle()
+            exchange_id, grant = pending.receipt.exchange_id, load_grant(pending.grant_id)
+            epoch = None if grant is None else grant.get_tag_epoch(pending.epoch)
+            if opening and epoch and self._vault.get_tags(exchange_id) is None:
+                tags = ExchangeTags(pending.grant_id, pending.epoch, opening)
+                yield Scope(pending.grant_id, epoch.period), exchange_id, tags
+
+    def collect_openings(
+        self,
+        provider: str,
+        period: int,
+        receipts: Sequence[Receipt],
+        *,
+        local_only: bool = False,
+    ) -> list[OpenedTags | None]:
+        """Return the verified tags of receipts, from the vault or the provider's nodes. Blocking.
+
+        Consumers choose exchange ids, so two nodes may have different exchanges under one id. Only
+        openings that match the receipt are accepted. An unreachable node matters only if it may
+        have tags that the others lack, and only until `get_outage_wait_ms` has passed.
+
+        Args:
+            receipts: At most OPEN_TAGS_IDS_MAX.
+            local_only: Do not call other nodes.
+        """
+        openings: list[OpenedTags | None] = [None] * len(receipts)
+        first_ledger_id = self._node.first_ledger_id
+        exchange_ids = [receipt.exchange_id for receipt in receipts]
+
+        def accept_matching(
+            positions: Sequence[int], candidates: Iterable[OpenedTags | None]
+        ) -> None:
+            for position, opening in zip(positions, candidates, strict=False):
+                self.throttle()
+                if verify_opened_tags(first_ledger_id, receipts[position], opening) is not None:
+                    openings[position] = opening
+
+        if provider == self._department:
+            accept_matching(range(len(receipts)), map(self._get_local_opening, exchange_ids))
+        if local_only:
+            return openings
+        # A receipt without subjects has no tags to open.
+        tagged = [position for position, receipt in enumerate(receipts) if receipt.subjects]
+
+        def fetch_missing(node_id: bytes) -> None:
+            missing = [position for position in tagged if openings[position] is None]
+            while missing:
+                ids = b"".join(exchange_ids[position] for position in missing)
+                response = self.call(node_id, provider, OPEN_TAGS_METHOD, period, ids)
+                self._outages_s.pop(node_id, None)
+                if response is None:
+                    break
+                candidates = _TAGS_RESPONSE.decode(response)
+                accept_matching(missing, candidates)
+                missing = missing[max(1, len(candidates)) :]
+
+        # Nodes that have failed before come last, because each call may take until its timeout.
+        nodes = sorted(self.list_other_nodes(provider), key=lambda each: each in self._outages_s)
+        failures, is_waiting = [], False
+        for node_id in nodes:
+            try:
+                fetch_missing(node_id)
+            except PeerUnavailable as error:
+                if time.monotonic() - self._started_s >= RPC_BUDGET_S:
+                    raise  # the node is only slow
+                failures.append(error)
+                is_waiting |= not self._record_outage(node_id)
+        has_response = provider == self._department or len(failures) < len(nodes)
+        has_missing = any(openings[position] is None for position in tagged)
+        if failures and has_missing and (is_waiting or not has_response):
+            raise failures[0]
+        return openings
+
+    def _record_outage(self, node_id: bytes) -> bool:
+        """Record a failed call, and return True if the node has been unreachable for too long."""
+        now_s, wait_s = time.monotonic(), get_outage_wait_ms(self._node.view()) / 1000
+        first_s, last_s = self._outages_s.get(node_id, (now_s, now_s))
+        if now_s - last_s > OUTAGE_GAP_S:
+            first_s = now_s
+        self._outages_s[node_id] = (first_s, now_s)
+        return now_s - first_s >= wait_s
+
+    def list_other_nodes(self, provider: str) -> list[bytes]:
+        """Return the ids of the nodes that serve a provider, except for this node."""
+        view = self._node.view()
+        member = get_member(view, get_serving_department(view, provider))
+        nodes = () if member is None else member.nodes
+        return [node_id for node_id in nodes if node_id != self._node.identity.node_id]
+
+    def call(
+        self, node_id: bytes, provider: str, name: str, period: int, argument: bytes
+    ) -> bytes | None:
+        """Call an RPC about one of a provider's periods. Blocking.
+
+        Returns:
+            The response, or None if it is empty or the node does not host this department.
+        """
+        method = method_name_at(self._node.view(), node_id, name, provider)
+        body = period.to_bytes(PERIOD_BYTES, "big") + argument
+
+        async def call() -> bytes | None:
+            network = self._node.network
+            assert network is not None
+            try:
+                async with asyncio.timeout(self._started_s + RPC_BUDGET_S - time.monotonic()):
+                    chunks = network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
+                    return await read_response(chunks, RESPONSE_BYTES_MAX) or None
+            except RpcError as error:
+                if method != name and error.code == "unknown-method":
+                    return None
+                if error.code == "malformed-response":  # another node may return a valid one
+                    raise Malformed("response", error.detail) from None
+                raise
+            except TimeoutError:
+                raise PeerUnavailable(f"{provider} is slow; continuing at the next poll") from None
+
+        assert self._loop is not None, "`run` has set the loop"
+        if self._stopping.is_set():
+            raise Unavailable("the node is stopping")
+        pending = asyncio.run_coroutine_threadsafe(call(), self._loop)
+        self._pending_calls.add(pending)
+        try:
+            return pending.result()
+        finally:
+            self._pending_calls.discard(pending)
+
+    def _get_local_opening(self, exchange_id: bytes) -> OpenedTags | None:
+        tags = self._vault.get_tags(exchange_id)
+        return None if tags is None else tags.opening
+
+    def throttled(self, get: Get) -> Get:
+        """Wrap a store's `get`. Indexing reads all the time, so that throttles all of it."""
+
+        def throttled_get(key: bytes) -> bytes | None:
+            self.throttle()
+            return get(key)
+
+        return throttled_get
+
+    def throttle(self) -> None:
+        """Sleep if the thread has worked for `THROTTLE_STEP_S` since it last did."""
+        worked_s = time.thread_time() - self._resumed_cpu_s
+        if worked_s >= THROTTLE_STEP_S:
+            if self._stopping.wait(THROTTLE_FACTOR * worked_s):
+                raise Unavailable("the node is stopping")
+            self._resumed_cpu_s = time.thread_time()

@@ -1,0 +1,281 @@
+"""Runs a department's work on usage indexes, and serves its tags to the recounters.
+
+    provider:   receipts + vault ── build index ── subjects.index
+    recounter:  receipts + `open-tags` RPC ── rebuild index ── subjects.recount
+                                                  └─ on a mismatch, `index-entry` RPC ── proof
+
+`contracts.usage_index` defines what an index covers and which department has to recount it.
+`index_publisher` and `index_recounter` are the two roles. Both use `index_builder` to fill the
+stores of `index_stores`.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import nullcontext
+from functools import cache, partial
+from pathlib import Path
+
+import structlog
+
+from audit.proofs.build import Unprovable
+from audit.usage_index import OpenedTags, read_for_peer
+from contracts.consortium import get_node, get_serving_department, get_setting
+from contracts.grants import get_grant
+from contracts.periods import get_grant_period
+from contracts.usage_index import get_latest_index, is_disclosed, must_recount
+from ledger.blocks import parse_block_header
+from ledger.codec import Format, encode
+from ledger.errors import LedgerError
+from ledger.store_keys import find_header, read_leaf
+from ledger.tree import hashes_of
+from ledger.types import HASH_BYTES
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.errors import Unavailable
+from node.exchange.batcher import TIMEOUT_S
+from node.exchange.vault import Vault
+from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleRequestGuard
+from node.replica import ports
+from node.runtime.node import Node
+from node.runtime.prover import NotCertified
+from node.system.threads import in_thread
+from node.usage_index.builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBuilder
+from node.usage_index.publisher import IndexPublisher
+from node.usage_index.recounter import IndexRecounter, list_due_recounters
+from node.usage_index.stores import IndexStores, StoreId
+from node.usage_index.unindexed_accesses import AccessTableUpdater
+
+RESPONSE_TARGET_BYTES = 1024 * 1024
+"""A response ends once its tags exceed this size."""
+
+OUTDATED_REJECTIONS = ("invalid-index", "already-recounted")
+"""Rejections that mean that another node of the department, or an expiry, was first."""
+
+POLL_INTERVAL_S = 10.0
+"""Interval at which the ledger is polled."""
+
+log = structlog.get_logger("concordat.exchange")
+
+_EXPECTED_ERRORS = (RpcError, PeerUnavailable, Unavailable, LedgerError, NotCertified, Unprovable)
+"""Errors that are logged without a traceback."""
+
+_Jobs = dict[tuple[str, int], Callable[[], Awaitable[bool]]]
+"""By provider and period, functions that work for one time slice and return True if finished."""
+
+
+class UsageIndexer:
+    """Builds a department's own usage indexes, and those that it has to recount."""
+
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, directory: Path) -> None:
+        self._node = node
+        self._author = author
+        self._vault = vault
+        name = author.department
+        self._stores = IndexStores(directory, node.view, node.alarms)
+        self._builder = IndexBuilder(node, name, vault, self._stores)
+        self._recounter = IndexRecounter(node, name, self._stores, self._builder, self._submit)
+        self.publisher = IndexPublisher(
+            node, name, vault, self._stores, self._builder, self._submit
+        )
+        self.unindexed = AccessTableUpdater(
+            node=node,
+            department=name,
+            vault=vault,
+            publisher=self.publisher,
+            builder=IndexBuilder(node, name, vault, self._stores),
+            settled_ms=self.settled_ms,
+        )
+        self._poll_lock = asyncio.Lock()
+        self._active_senders: set[bytes] = set()
+        self._last_errors: dict[tuple[str, int], str] = {}
+
+    async def run(self) -> None:
+        """Call `poll` every `POLL_INTERVAL_S`, and continuously while there is work left."""
+        await self._builder.run_periodically(self.poll, interval_s=POLL_INTERVAL_S)
+
+    async def poll(self) -> float | None:
+        """Work on the indexes and recounts that are due, for at most one time slice each.
+
+        Returns:
+            0 if there is work left, so that the next poll starts at once.
+        """
+        self._recounter.clear_expired_alarms()
+        async with self._poll_lock:
+            if not await in_thread(self._list_jobs):
+                return None
+            if await self._node.read_barrier(timeout_s=TIMEOUT_S) is None:
+                return None  # this node may be missing blocks
+            return await self._run_jobs(await in_thread(self._list_jobs))
+
+    def _list_jobs(self) -> _Jobs:
+        """Return the work that is due, starting with the department's current index. Blocking."""
+        jobs: _Jobs = {}
+        settled_ms = self.settled_ms()
+        if not settled_ms:
+            return jobs  # the store may still be empty
+        until_ms = settled_ms - settled_ms % get_setting(self._node.view(), "index-interval-ms")
+        for period in self.publisher.list_due(until_ms):
+            update = partial(self.publisher.update, period, until_ms)
+            jobs[self._author.department, period.number] = update
+        for state in self._recounter.list_due(settled_ms):
+            recount = partial(self._recounter.recount, state)
+            jobs[state.event.department, state.index.period] = recount
+        return jobs
+
+    async def _run_jobs(self, jobs: _Jobs) -> float | None:
+        """Run each provider's jobs until one is unfinished, so that its newest period is first.
+
+        An error is logged unless it repeats, and the next poll retries.
+        """
+        errors, unfinished = {}, set()
+        for (provider, period), job in jobs.items():
+            if provider in unfinished:
+                continue
+            try:
+                if not await job():
+                    unfinished.add(provider)
+            except Exception as error:
+                errors[provider, period] = str(error)
+                if self._last_errors.get((provider, period)) != str(error):
+                    log.warning(
+                        "usage index is delayed",
+                        provider=provider,
+                        period=period,
+                        error=str(error),
+                        remedy=getattr(error, "remedy", ""),
+                        exc_info=not isinstance(error, _EXPECTED_ERRORS),
+                    )
+        self._last_errors = errors
+        return 0.0 if unfinished else None
+
+    def settled_ms(self) -> int:
+        """Return the time up to which receipts are final, or 0 without a certified block.
+
+        This is the timestamp of the latest certified block: earlier receipts can still arrive until
+        a block has a later timestamp, and uncertified receipts can be lost in a disaster recovery.
+        It is capped by the local clock, because a leader may postdate blocks, and a published index
+        would then irrevocably disclose deferred accesses too early.
+        """
+        get, newest = self._node.store.get, self._node.certificate
+        leaf_index = None if newest is None else find_header(get, newest.height)
+        if leaf_index is None:
+            return 0
+        return min(
+            parse_block_header(read_leaf(get, leaf_index)).time_ms, self._node.clock.now_ms()
+        )
+
+    def remove_expired_stores(self) -> bool:
+        """Remove the stores and omission proofs with expired tags, of any provider. Blocking.
+
+        Returns:
+            False if such a store remains, because its period's index is still being rebuilt.
+        """
+        self.publisher.remove_expired()
+        self._recounter.remove_unused()
+        return not self.list_expired_stores()
+
+    def list_expired_stores(self) -> list[StoreId]:
+        """Return the stores on disk that may contain expired tags, of any provider. Blocking."""
+        return [each for each in self._stores.list_ids() if each.is_expired(self._node.view())]
+
+    async def serve_tags(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
+        """Handle the `open-tags` RPC, for one request per recounter at a time."""
+        period, ids = _split_request(body)
+        until_ms = self._authorize_reader(sender, period)
+        if not ids or len(ids) % HASH_BYTES or len(ids) > HASH_BYTES * OPEN_TAGS_IDS_MAX:
+            raise RpcError("malformed-request", f"expected 1 to {OPEN_TAGS_IDS_MAX} exchange ids")
+        # The department's own nodes update their index and their unindexed accesses concurrently.
+        guard = SingleRequestGuard(self._active_senders, sender)
+        async with nullcontext() if until_ms is None else guard:
+            response = await in_thread(self._encode_openings, hashes_of(ids), period, until_ms)
+            for offset in range(0, len(response), RESPONSE_TARGET_BYTES):
+                yield response[offset : offset + RESPONSE_TARGET_BYTES]
+
+    async def serve_index_entry(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
+        """Handle the `index-entry` RPC."""
+        period, key = _split_request(body)
+        self._authorize_reader(sender, period)
+
+        def read() -> bytes | None:
+            try:
+                with self.publisher.open_published(period) as index:
+                    return read_for_peer(index.get, key)
+            except Unavailable:
+                return None  # another node of the department may have the index
+
+        if (value := await in_thread(read)) is not None:
+            yield value
+
+    def close(self) -> None:
+        """Close the stores."""
+        self._builder.close()
+        self.unindexed.close()
+        self._stores.close()
+
+    def _authorize_reader(self, sender: bytes, period: int) -> int | None:
+        """Authorize a node to read a period's tags.
+
+        Returns:
+            The cutoff of the index that the sender has to recount, or None for a node of this
+            department, which may read all tags.
+
+        Raises:
+            RpcError: The sender's department is not selected to recount the period's index.
+        """
+        view, department = self._node.view(), self._author.department
+        sender_node = get_node(view, sender)
+        requester = ""
+        if sender_node is not None and sender_node.retired_height is None:
+            requester = sender_node.department
+        if requester == get_serving_department(view, department):
+            return None
+        state = get_latest_index(view, department, period)
+        if state and must_recount(state, requester, list_due_recounters(self._node, state)):
+            return state.index.until_ms
+        raise RpcError("not-the-recounter", "another department has to recount this index")
+
+    def _encode_openings(self, ids: Sequence[bytes], period: int, until_ms: int | None) -> bytes:
+        """Return the encoded tag openings for as many of the ids as fit in a response. Blocking.
+
+        Args:
+            until_ms: If given, only tags under keys that were used in the period are opened, and
+                none of a grant that is still deferred at this time.
+        """
+        view = self._node.view()
+
+        @cache
+        def may_open(grant_id: bytes, epoch: int) -> bool:
+            if until_ms is None:
+                return True
+            grant, used = get_grant(view, grant_id), get_grant_period(view, grant_id, period)
+            if grant is None or used is None:
+                return False
+            return epoch in used.epochs and is_disclosed(grant, until_ms)
+
+        response: list[OpenedTags | None] = []
+        size = 0
+        for tags in map(self._vault.get_tags, ids):
+            opened = None
+            if tags is not None and may_open(tags.grant_id, tags.epoch):
+                opened = tags.opening
+                size += len(encode(opened))
+            response.append(opened)
+            if size > RESPONSE_TARGET_BYTES:
+                break
+        return encode(tuple(response))
+
+    async def _submit(self, kind: str, body: Format) -> None:
+        """Submit a record, unless another node of the department was first.
+
+        Raises:
+            Unavailable: The ledger did not accept the record.
+        """
+        record = self._author.build(UnsignedRecord(kind, body, "node")).to_bytes()
+        outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
+        is_outdated = isinstance(outcome, ports.Rejected) and outcome.code in OUTDATED_REJECTIONS
+        if not isinstance(outcome, ports.Accepted) and not is_outdated:
+            raise Unavailable(f"{kind} was not recorded: {outcome}")
+
+
+def _split_request(body: bytes) -> tuple[int, bytes]:
+    """Return the period with which an RPC request starts, and the rest."""
+    return int.from_bytes(body[:PERIOD_BYTES], "big"), body[PERIOD_BYTES:]

@@ -1,0 +1,288 @@
+"""Keeps the vault's table of accesses by subject tag, for receipts that no usage index covers yet.
+
+Those are the receipts since the latest cutoff, and all receipts of deferred grants. The table is a
+projection of the ledger, and these rules keep it exact:
+
+1. A receipt is added after it is on the ledger, with tags that match it. An exchange therefore
+   waits for nothing, and a vault entry without a receipt never appears.
+2. Rows are written atomically with their grant's `AccessCursor`. After a crash, a restore or the
+   loss of the vault, the work resumes where the table ends.
+3. Each node adds the receipts of all nodes of its department. While another node is down, it adds
+   its own, and returns to the others later.
+4. A receipt that no node can open is counted, so that its loss is stated before the next index.
+5. The table is updated every `UPDATE_INTERVAL_S` and before each search, even if the next index is
+   late. A search therefore reads only the latest receipts, and the person's own rows. Updates and
+   searches both pause while a lost index is rebuilt.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from audit.usage_index import (
+    RECEIPTS_MAX,
+    SUBJECTS_MAX,
+    GrantProgress,
+    OpenedTags,
+    PendingReceipt,
+    count_unopened,
+    get_progress,
+    iter_grant_receipts,
+    iter_period_grants,
+)
+from contracts.grants import Grant
+from contracts.periods import (
+    GrantPeriod,
+    Period,
+    get_grant_period,
+    get_period,
+    get_provider_periods,
+)
+from ledger.errors import Malformed
+from ledger.store_keys import Get
+from node.errors import Unavailable
+from node.exchange.access_table import AccessCursor, AccessRow, AccessTable
+from node.exchange.vault import Scope, Vault
+from node.peers.rpc import PeerUnavailable, RpcError
+from node.runtime.node import Node
+from node.storage.leveldb import StateView
+from node.usage_index.builder import IndexBuilder
+from node.usage_index.publisher import IndexPublisher, PublishedIndex
+
+UPDATE_INTERVAL_S = 60.0
+
+RETRY_S = 2.0
+"""The interval while the node catches up, or waits for its vault or an index, after a restore."""
+
+
+class _Step(NamedTuple):
+    """A grant's next receipt, or None for a line without any, and the position after it."""
+
+    grant: Grant
+    pending: PendingReceipt | None
+    reached: GrantProgress
+
+
+class AccessTableUpdater:
+    """Updates one department's `AccessTable` of each period.
+
+    Args:
+        builder: Provides the throttled thread and the tags. It is not the one that builds indexes,
+            so that a late index does not delay the table.
+        settled_ms: Returns the Unix time up to which this node has all receipts.
+    """
+
+    def __init__(
+        self,
+        *,
+        node: Node,
+        department: str,
+        vault: Vault,
+        publisher: IndexPublisher,
+        builder: IndexBuilder,
+        settled_ms: Callable[[], int],
+    ) -> None:
+        self._node = node
+        self._department = department
+        self._vault = vault
+        self._publisher = publisher
+        self._builder = builder
+        self._settled_ms = settled_ms
+        self._finished_periods: set[int] = set()
+        self._lost: dict[int, dict[bytes, AccessCursor]] = {}  # cursors with unopened receipts
+        self._has_counted = False
+        self._update_lock = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Call `poll` every `UPDATE_INTERVAL_S`."""
+        await self._builder.run_periodically(self.poll, interval_s=UPDATE_INTERVAL_S)
+
+    def close(self) -> None:
+        """Wait for the thread to end."""
+        self._builder.close()
+
+    async def poll(self) -> float | None:
+        """Update the table of each retained period. Return `RETRY_S` if one is not ready."""
+        pause_s = None if self._settled_ms() and not self._vault.is_locked else RETRY_S
+        retained = get_provider_periods(self._node.view(), self._department).retained
+        self._finished_periods.intersection_update(retained)
+        self._lost = {number: self._lost[number] for number in self._lost.keys() & retained}
+        for period in reversed(retained.values()):
+            try:
+                await self.update(period)
+            except Unavailable:  # the indexer and the stores report their own faults
+                pause_s = RETRY_S
+        self._has_counted |= pause_s is None
+        return pause_s
+
+    def is_counting_losses(self) -> bool:
+        """Return True if the vault was restored, and `count_unopened` may be too low. Blocking."""
+        return not self._has_counted and bool(self._vault.list_gaps())
+
+    def count_unopened(self, number: int) -> dict[bytes, int]:
+        """Count a period's unopened receipts that no index covers yet, by grant id. Blocking.
+
+        The counts are as of the latest update. Raises the same as `update`.
+        """
+        view, counts = self._node.view(), {}
+        period, lost = get_period(view, self._department, number), self._lost.get(number)
+        if period is None or not lost:
+            return {}
+        with self.open_index(period) as index:
+            for grant_id, cursor in lost.items():
+                used = get_grant_period(view, grant_id, number)
+                if used and (count := count_unindexed_losses(index.get, grant_id, used, cursor)):
+                    counts[grant_id] = count
+        return counts
+
+    async def update(self, period: Period) -> bool:
+        """Add a period's new receipts to its table. A cancellation ends it after the current batch.
+
+        Returns:
+            False if some were left out, because another node or a part of the ledger is missing.
+
+        Raises:
+            Unavailable: The vault or the period's published index cannot be read at the moment.
+        """
+        if period.number in self._finished_periods:
+            return True
+        await self._node.wait_for_backfill()
+        async with self._update_lock:
+            has_ended = period.end_ms <= self._settled_ms()
+            try:
+                await self._add_receipts(period, local_only=False)
+            except (Malformed, PeerUnavailable, RpcError):
+                with suppress(Malformed):
+                    await self._add_receipts(period, local_only=True)
+                return False
+            if has_ended:
+                self._finished_periods.add(period.number)
+            return True
+
+    @contextmanager
+    def open_index(self, period: Period) -> Iterator[PublishedIndex]:
+        """Like `IndexPublisher.open_searchable`, but empty if the period has no index yet."""
+        if period.indexed_until_ms:
+            with self._publisher.open_searchable(period.number) as index:
+                yield index
+        else:
+            yield PublishedIndex(0, lambda _: None)
+
+    async def _add_receipts(self, period: Period, *, local_only: bool) -> None:
+        table = self._vault.get_access_table(self._node.ledger_id, period.number)
+        grants, cursors = await self._builder.run(self._load_cursors, period, table)
+        ledger = self._builder.throttled(self._node.store.get)
+
+        def iter_steps() -> Iterator[_Step]:
+            for grant, used in grants:
+                cursor = cursors[grant.grant_id]
+                start = GrantProgress(*(cursor.local_position if local_only else cursor.position))
+                for each in iter_grant_receipts(ledger, grant, used, start, period.end_ms):
+                    yield _Step(grant, *each)
+
+        def add_batch(steps: Iterator[_Step]) -> bool:
+            batch = _take_batch(steps)
+            receipts = [step.pending for step in batch if step.pending is not None]
+            openings = self._builder.open_receipts(
+                self._department, period.number, receipts, local_only=local_only
+            )
+            opened = {each.access: tags for each, tags in zip(receipts, openings, strict=True)}
+            if batch:
+                changed = _advance_cursors(cursors, batch, opened, local_only=local_only)
+                table.append(self._iter_rows(batch, opened), changed)
+                cursors.update(changed)
+            return bool(batch)
+
+        steps = iter_steps()
+        while await self._builder.run(add_batch, steps):
+            pass
+        self._lost[period.number] = {key: each for key, each in cursors.items() if each.unopened}
+
+    def _load_cursors(
+        self, period: Period, table: AccessTable
+    ) -> tuple[list[tuple[Grant, GrantPeriod]], dict[bytes, AccessCursor]]:
+        """Return a period's grants, and their cursors moved past what is indexed. Blocking."""
+        with self.open_index(period) as index, closing(self._node.store.snapshot()) as snapshot:
+            if index.until_ms >= max((period.end_ms, *period.disclosures)):
+                return [], {}
+            view, grants, cursors = StateView(snapshot), [], {}
+            for grant, used in iter_period_grants(
+                snapshot.get, view, self._department, period.number
+            ):
+                self._builder.throttle()
+                line = get_progress(index.get, grant.grant_id, used).line
+                cursor = table.get_cursor(grant.grant_id)
+                if cursor.position < (line, 0):
+                    cursor = AccessCursor((line, 0), max(cursor.local_position, (line, 0)), line)
+                if cursor.complete_from_line <= line:
+                    indexed = count_unopened(index.get, grant.grant_id, used.epochs)
+                    cursor = cursor._replace(unopened=indexed)
+                grants.append((grant, used))
+                cursors[grant.grant_id] = cursor
+            return grants, cursors
+
+    def _iter_rows(
+        self, batch: Sequence[_Step], opened: dict[bytes, OpenedTags | None]
+    ) -> Iterator[tuple[Scope, bytes, AccessRow]]:
+        for grant, pending, reached in batch:
+            if pending is None:
+                continue
+            opening, epoch = opened[pending.access], grant.get_tag_epoch(pending.epoch)
+            if opening is None or epoch is None:
+                continue
+            scope = Scope(grant.grant_id, epoch.period)
+            for group in opening.groups:
+                terms = replace(pending.terms, fields=group.fields)
+                row = AccessRow(_get_line(reached), pending.access, pending.time_ms, terms)
+                for tag in group.tags:
+                    self._builder.throttle()
+                    yield scope, tag, row
+
+
+def count_unindexed_losses(
+    index: Get, grant_id: bytes, used: GrantPeriod, cursor: AccessCursor
+) -> int:
+    """Return how many of a grant's unopened receipts are in the table, but not yet in the index."""
+    if cursor.complete_from_line <= get_progress(index, grant_id, used).line:
+        return 0
+    return max(0, cursor.unopened - count_unopened(index, grant_id, used.epochs))
+
+
+def _take_batch(steps: Iterator[_Step]) -> list[_Step]:
+    batch, subjects = [], 0
+    for step in steps:
+        batch.append(step)
+        subjects += 0 if step.pending is None else step.pending.receipt.subjects
+        if len(batch) == RECEIPTS_MAX or subjects >= SUBJECTS_MAX:
+            break
+    return batch
+
+
+def _advance_cursors(
+    cursors: dict[bytes, AccessCursor],
+    batch: Sequence[_Step],
+    opened: dict[bytes, OpenedTags | None],
+    *,
+    local_only: bool,
+) -> dict[bytes, AccessCursor]:
+    """Return the cursors of a batch's grants after it."""
+    changed = {step.grant.grant_id: cursors[step.grant.grant_id] for step in batch}
+    for grant, pending, reached in batch:
+        cursor, position = changed[grant.grant_id], (reached.line, reached.offset)
+        cursor = cursor._replace(local_position=max(cursor.local_position, position))
+        if not local_only:
+            cursor = cursor._replace(position=position)
+            if pending is not None and pending.receipt.subjects and opened[pending.access] is None:
+                cursor = cursor._replace(
+                    complete_from_line=_get_line(reached) + 1, unopened=cursor.unopened + 1
+                )
+        changed[grant.grant_id] = cursor
+    return changed
+
+
+def _get_line(reached: GrantProgress) -> int:
+    """Return the line of the receipt that precedes a position."""
+    return reached.line if reached.offset else reached.line - 1

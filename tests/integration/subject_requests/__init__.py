@@ -1,1 +1,0 @@
-"""Data subjects' requests, and the notices to the recipients of corrected data."""
