@@ -6,7 +6,7 @@ from contracts import emergencies as contract
 from contracts.catalogue import get_dataset
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.handlers.grants import build_grant_request
+from node.handlers.grants import build_grant_request, catch_up_with_dataset
 from node.handlers.schemas.sharing import DryRunResult, EmergencyBody, WriteResult
 from node.handlers.submit import WriteOptions, write
 
@@ -15,6 +15,7 @@ async def declare_emergency(
     department: DepartmentContext, token: Token, payload: EmergencyBody, options: WriteOptions
 ) -> WriteResult | DryRunResult:
     """Declare an emergency as the consumer."""
+    await catch_up_with_dataset(department, payload)
 
     def body(first_attempt: contract.EmergencyStart | None) -> contract.EmergencyStart:
         request = build_grant_request(

@@ -36,11 +36,15 @@ YEAR_MS = 365 * 86_400_000
 CLOCK_SKEW_MS = 60_000
 """How far a clock may have moved backwards between two attempts of a request."""
 
+CATCH_UP_S = 5.0
+"""Timeout of the read barrier with which a node catches up on an unknown dataset or grant."""
+
 
 async def request_grant(
     department: DepartmentContext, token: Token, payload: GrantRequestBody, options: WriteOptions
 ) -> WriteResult | DryRunResult:
     """Request a grant from a provider."""
+    await catch_up_with_dataset(department, payload)
     body = partial(build_grant_request, department, payload)
     return await write(department, token, options, kind="grant.request", body=body)
 
@@ -53,6 +57,7 @@ async def amend_grant(
     options: WriteOptions,
 ) -> WriteResult | DryRunResult:
     """Request a new version of a grant as its consumer, to change or renew it."""
+    await _catch_up_with_grant(department, grant_id, version=1)
 
     def body(first_attempt: contract.GrantAmend | None) -> contract.GrantAmend:
         first_request = None if first_attempt is None else first_attempt.request
@@ -83,15 +88,34 @@ async def approve_grant(
     Raises:
         Problem: The version is unknown, the ledger refuses the approval, or the wait timed out.
     """
-    grant_state = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
     approved_part = None
     if part is not None:
+        await _catch_up_with_grant(department, grant_id, version=version)
+        grant_state = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
         if grant_state is None or grant_state.versions < version:
             raise Problem("not-found", f"this node has no version {version} of grant {grant_id}")
         request = get_requested_terms(grant_state)
         approved_part = build_partial_approval(department, request, part)
     body = contract.GrantApprove(bytes.fromhex(grant_id), version, approved_part)
     return await write(department, token, options, kind="grant.approve", body=body)
+
+
+async def catch_up_with_dataset(department: DepartmentContext, payload: GrantRequestBody) -> None:
+    """Wait for a read barrier if this node does not know the requested dataset.
+
+    A request's defaults come from this node's state, which may lag behind a write that another node
+    has already confirmed. If no leader answers, the state stays as it is.
+    """
+    if get_dataset(department.node.view(), payload.provider, payload.dataset) is None:
+        await department.node.read_barrier(timeout_s=CATCH_UP_S)
+
+
+async def _catch_up_with_grant(
+    department: DepartmentContext, grant_id: str, *, version: int
+) -> None:
+    grant = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
+    if grant is None or grant.versions < version:
+        await department.node.read_barrier(timeout_s=CATCH_UP_S)
 
 
 def get_requested_terms(grant: contract.Grant) -> contract.GrantRequest:
