@@ -24,9 +24,23 @@ from node.handlers.problems import Problem
 DATASETS_MAX = 200
 """Datasets on one page of the list from which a person chooses."""
 
-_WEB_ADDRESS = r"https?://[\w.~:/?#@!$&*+;=%-]*[\w/=]"
-_EMAIL_ADDRESS = r"[\w.+-]{1,64}@[\w-]+(?:\.[\w-]+)+"
-_ADDRESS = re.compile(f"{_WEB_ADDRESS}|{_EMAIL_ADDRESS}", re.ASCII)
+# Chinese text has no spaces, so its characters and punctuation also separate words.
+_WORD = re.compile(r"[^\s\u2e80-\u9fff\uff00-\uffef]+")
+_PUNCTUATION = ".,;:!?()[]<>\"'“”„‘’«»"
+
+_LABEL = r"[\w-]+:"
+_WEB_ADDRESS = r"https?://[\w.:-]+(?:[/?#]\S*)?"  # without a user name or password
+_EMAIL_ADDRESS = r"[\w.+'-]{1,64}@[\w-]+(?:\.[\w-]+)+"
+_ADDRESS = re.compile(f"(?:{_LABEL})?({_WEB_ADDRESS}|{_EMAIL_ADDRESS})")
+
+
+def find_addresses(text: str) -> list[str]:
+    """Return the words of a description that are web or email addresses.
+
+    Only whole words count, because a part of an address would lead to somebody else.
+    """
+    matches = (_ADDRESS.fullmatch(word.strip(_PUNCTUATION)) for word in _WORD.findall(text))
+    return [match[1] for match in matches if match]
 
 
 async def _show_registers(ctx: PageContext) -> PageResponse:
@@ -67,7 +81,7 @@ async def _show_contact(ctx: PageContext) -> PageResponse:
         subject_session=session,
         publisher=publisher,
         dataset_title=description.title,
-        addresses=_ADDRESS.findall(description.description),
+        addresses=find_addresses(description.description),
         return_to=return_to,
     )
 
