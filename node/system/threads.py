@@ -60,15 +60,21 @@ async def in_thread(
     On cancellation this waits for the function to return, because it may still be using the store.
 
     Args:
-        executor: Pass one for calls that wait for other nodes. The default executor has few
-            threads, and they are needed to serve those nodes.
+        executor: Pass one for users' queries, and for calls that wait for other nodes. The default
+            executor has few threads, and they are needed to serve those nodes. A cancelled call
+            that is still in this executor's queue is dropped. Without one, the function always
+            runs, so it can be used for cleanup.
         on_cancel: Asks a long function to return early, as `CancellationToken.close` does.
     """
     call = partial(copy_context().run, function, *arguments, **keywords)
-    future = asyncio.get_running_loop().run_in_executor(executor, call)
+    job = None if executor is None else executor.submit(call)
+    loop = asyncio.get_running_loop()
+    future = loop.run_in_executor(None, call) if job is None else asyncio.wrap_future(job)
     try:
         return await asyncio.shield(future)
     except asyncio.CancelledError:
+        if job is not None:
+            job.cancel()  # has no effect once the function has started
         if on_cancel is not None:
             on_cancel()
         with CancelScope(shield=True):  # or Starlette would cancel again in every loop iteration

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import event_loop
@@ -59,3 +60,20 @@ def test_function_is_asked_to_stop_before_the_caller_waits_for_it() -> None:
 
     event_loop.run(run())
     assert results == [True]
+
+
+def test_cancelled_call_leaves_the_queue_of_its_executor() -> None:
+    """Otherwise requests that have timed out would keep a busy pool busy."""
+    release, calls = threading.Event(), []
+
+    async def run(executor: ThreadPoolExecutor) -> None:
+        busy = executor.submit(release.wait, 10)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await in_thread(calls.append, "queued", executor=executor)
+        assert not busy.done()
+        release.set()
+
+    with ThreadPoolExecutor(1) as executor:
+        event_loop.run(run(executor))
+    assert calls == []
