@@ -3,11 +3,11 @@
 A governance vote adds, updates or removes an issuer (`contracts.membership`). Data providers fetch
 its signing keys themselves and verify every ID token, so the portal cannot impersonate a person.
 
-1. At most one department is the portal. It moves together with its only issuer.
+1. At most one department is the portal. The portal can change only while there is one issuer.
 2. Each issuer has a numbered registration, and each consent names the one under which it was given.
 3. A registration ends when people may no longer be able to sign in and withdraw those consents: the
    issuer is removed or identifies people by another claim, or the portal moves or is retired.
-4. Numbers are never reused. One write therefore ends all of those consents for good.
+4. Numbers are never reused. One state change therefore ends all of those consents for good.
 """
 
 from collections.abc import Mapping

@@ -4,7 +4,7 @@
     portal ── terms, ID token ──> provider's nodes, then its own    `consent-store` RPC
        └───── consent.give ─────> ledger                            random id, commitment
 
-The provider verifies the ID token itself, so a portal can neither invent a consent nor change its
+The provider verifies the ID token itself, so the portal can neither invent a consent nor change its
 terms. A consent counts only while the ledger has it with the same commitment and registration,
 and has not ended it (`contracts.consents`). The portal keeps its own copy, so a withdrawal does not
 need the provider.

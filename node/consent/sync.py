@@ -6,8 +6,8 @@ Every node of both parties keeps a copy, so one that was offline, restored or ad
    the consents, so a backup never has a position without them.
 2. It requests the missing consents in batches, and retries until each is recovered or lost.
 3. A consent is lost only if every node of both parties has stated that it has no copy. A node that
-   is unreachable, lags behind, or cannot read its vault states nothing.
-4. A list for a person first waits for the missing consents, and reports any that remain.
+   is unreachable, lags behind, or cannot read its vault does not count.
+4. Before a person's consents are shown, the node waits for the missing ones, and reports the rest.
 """
 
 import asyncio

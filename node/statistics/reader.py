@@ -244,8 +244,9 @@ class UsageStatsReader:
         *,
         by: Sequence[Dimension] = (),
     ) -> dict[tuple[str, ...], Totals]:
-        """Return the totals of a period for `ROWS_MAX` groups: each provider's most served.
+        """Return the totals of a period, by group.
 
+        Beyond `ROWS_MAX` groups, those of each provider with the most served requests are kept.
         The bounds are rounded down to the finest resolution that is still retained, so adjacent
         periods do not overlap.
 
@@ -264,6 +265,7 @@ class UsageStatsReader:
         groupings: Sequence[Sequence[Dimension]],
     ) -> list[dict[tuple[str, ...], Totals]]:
         """Return the result of `totals` for each grouping, reading the period only once."""
+        # Requests and decisions are collected in one temporary table, which each grouping sums.
         requests_sql = f"""
             CREATE TEMP TABLE grant_totals AS
             WITH ranges AS ({_RANGES}),

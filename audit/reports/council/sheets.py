@@ -1,4 +1,4 @@
-"""The tables of the workbook, which has more columns than the page, and numbers for its phrases."""
+"""The tables of the workbook. They have more columns than the page, and unformatted numbers."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""The routes through which a portal collects and withdraws consents (`node.consent.messages`)."""
+"""The routes through which the portal collects and withdraws consents (`node.consent.messages`)."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""The route through which a portal shows people their access log (`node.access_logs`)."""
+"""The route through which the portal shows people their access log (`node.access_logs`)."""
 
 from fastapi import APIRouter, Request
 
