@@ -560,6 +560,8 @@ def _summarize_action(action: dict[str, Any]) -> str:
                 if value["nodes"]
                 else value["department"]
             )
+        elif name == "issuer":
+            arguments += [f"{key}={setting}" for key, setting in value.items() if setting]
         elif isinstance(value, bool):
             arguments += [name] if value else []
         elif isinstance(value, list):

@@ -25,6 +25,7 @@ from typing import Literal, get_args
 from cryptography import x509
 
 from contracts.calendars import DAY_MS
+from contracts.issuers import Issuer
 from ledger.errors import LedgerError
 from ledger.timestamps import format_date, format_time
 from node.config import Config
@@ -342,6 +343,28 @@ def check_issuers(issuers: Sequence[IssuerStatus]) -> list[HealthCheck]:
             text = LocalizedText("the signing keys of %(url)s are available", url=url)
             checks.append(HealthCheck("issuers", "ok", text))
     return checks
+
+
+def check_portal_issuer(config: Config, portal_issuers: Sequence[Issuer]) -> list[HealthCheck]:
+    """Return a failed check if the node serves My data, but does not name an approved issuer."""
+    console, urls = config.console, [issuer.url for issuer in portal_issuers]
+    if not (urls and console.enabled and console.public_url) or console.my_data_issuer in urls:
+        return []
+    if console.my_data_issuer:
+        text = LocalizedText(
+            "console.my_data_issuer is %(url)s, which the consortium has not approved",
+            url=console.my_data_issuer,
+        )
+    else:
+        text = LocalizedText(
+            "nobody can sign in to /my-data, because console.my_data_issuer is not set"
+        )
+    remedy = LocalizedText(
+        "Set console.my_data_issuer to an approved issuer, and console.my_data_secret_file to the "
+        "client secret there, if any. Restart the node. The ledger lists: %(urls)s",
+        urls=", ".join(urls),
+    )
+    return [HealthCheck("sign-in", "failed", text, remedy)]
 
 
 def check_trusted_time(reading: ClockReading) -> HealthCheck | None:

@@ -29,6 +29,7 @@ from node.health.checks import (
     check_clocks,
     check_issuers,
     check_peers,
+    check_portal_issuer,
     check_trusted_time,
     is_healthy,
     read_local_stats,
@@ -38,7 +39,7 @@ from node.health.checks import (
 from node.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
 from node.health.lateness import LatenessMonitor, ServedDepartment
 from node.health.missing_consents import check_missing_consents
-from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls
+from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
 from node.peers import DialFailure, PeerUnavailable, RpcError
 from node.peers.dialer import KEY_MISMATCH
 from node.peers.rpc import read_response
@@ -219,7 +220,8 @@ class Health:
     def live_checks(self) -> list[HealthCheck]:
         """Check the latency, ledger, peers, clocks, version, issuers, alarms and late work."""
         peers = self.peers
-        issuers = list_issuer_urls(self._node.config, self._node.view())
+        config, view = self._node.config, self._node.view()
+        issuers = list_issuer_urls(config, view)
         return [
             *self._check_latency(),
             self._check_ledger(),
@@ -227,6 +229,7 @@ class Health:
             check_trusted_time(self._node.clock.read()) or self._check_clocks(peers),
             self._check_version(),
             *check_issuers([self._issuer_keys.get_status(url) for url in issuers]),
+            *check_portal_issuer(config, list_portal_issuers(config, view)),
             *self._check_hsm(),
             *self._check_maintenance(),
             *self._check_alarms(),

@@ -17,7 +17,7 @@ from cachetools import LRUCache
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, OKPKey, RSAKey, import_key
 
-from contracts.issuers import ISSUERS_MAX, get_issuers
+from contracts.issuers import ISSUERS_MAX, Issuer, get_issuers, get_portal
 from contracts.state import View
 from node.config import Config
 from node.oidc.issuer_client import IssuerUnavailable, discover, request_json
@@ -154,6 +154,11 @@ class IssuerKeys:
         if issuer not in self._entries:
             self._entries[issuer] = _Entry()
         return self._entries[issuer]
+
+
+def list_portal_issuers(config: Config, view: View) -> tuple[Issuer, ...]:
+    """Return the approved issuers if the node's department is the portal, and otherwise none."""
+    return get_issuers(view) if get_portal(view).department == config.node.department else ()
 
 
 def list_issuer_urls(config: Config, view: View | None) -> list[str]:

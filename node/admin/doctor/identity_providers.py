@@ -6,14 +6,14 @@ import secrets
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from contracts.issuers import Issuer, get_issuers, get_portal
+from contracts.issuers import Issuer
 from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.errors import ConfigInvalid
-from node.health.checks import HealthCheck, check_issuers
+from node.health.checks import HealthCheck, check_issuers, check_portal_issuer
 from node.oidc.issuer_client import IssuerRefusal, IssuerUnavailable, discover, request_token
-from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls
+from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
 from node.outbound.http import Outgoing
 from node.replica.errors import NodeError
 
@@ -39,8 +39,7 @@ def check_identity_providers(config: Config) -> list[HealthCheck]:
     """
 
     def read(view: View) -> tuple[list[str], tuple[Issuer, ...]]:
-        is_portal = get_portal(view).department == config.node.department
-        return list_issuer_urls(config, view), get_issuers(view) if is_portal else ()
+        return list_issuer_urls(config, view), list_portal_issuers(config, view)
 
     stored = None
     with contextlib.suppress(NodeError):
@@ -49,11 +48,9 @@ def check_identity_providers(config: Config) -> list[HealthCheck]:
     console = config.console
     if not (console.enabled and console.public_url):
         return asyncio.run(_check(config, urls, []))
-    clients, checks = [], []
-    portal_urls = [issuer.url for issuer in portal_issuers]
-    if portal_urls and console.my_data_issuer not in portal_urls:
-        checks.append(_report_wrong_issuer(console.my_data_issuer, portal_urls))
-    else:
+    clients = []
+    checks = check_portal_issuer(config, portal_issuers)
+    if not checks:
         for issuer in portal_issuers:
             has_secret = console.my_data_secret_file and issuer.url == console.my_data_issuer
             setting = "console.my_data_secret_file" if has_secret else None
@@ -62,18 +59,6 @@ def check_identity_providers(config: Config) -> list[HealthCheck]:
         setting = "console.client_secret_file"
         clients.append(_Client(console.issuer, console.client_id, setting, "/console"))
     return [*asyncio.run(_check(config, urls, clients)), *checks]
-
-
-def _report_wrong_issuer(configured: str, approved: list[str]) -> HealthCheck:
-    if configured:
-        text = f"console.my_data_issuer is {configured}, which the consortium has not approved"
-    else:
-        text = "nobody can sign in to /my-data, because console.my_data_issuer is not set"
-    remedy = (
-        "Set console.my_data_issuer to an approved issuer, and console.my_data_secret_file to the "
-        f"client secret there, if any. Restart the node. The ledger lists: {', '.join(approved)}"
-    )
-    return HealthCheck("sign-in", "failed", text, remedy)
 
 
 async def _check(config: Config, urls: list[str], clients: list[_Client]) -> list[HealthCheck]:

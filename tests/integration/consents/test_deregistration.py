@@ -160,8 +160,13 @@ def test_my_data_and_the_proof_say_when_a_consent_ended(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_portal_without_its_issuer_setting_runs_but_refuses_sign_in(tmp_path: Path) -> None:
+def test_portal_without_its_issuer_setting_is_unhealthy_and_refuses_sign_in(tmp_path: Path) -> None:
+    def list_sign_in_states(cluster: RestorableCluster) -> list[str]:
+        checks = cluster[DESK].shared.health.checks
+        return [check.state for check in checks if check.name == "sign-in"]
+
     async def scenario(cluster: RestorableCluster) -> None:
+        assert list_sign_in_states(cluster) == []
         await cluster.stop(DESK)
         path = tmp_path / DESK / "node.toml"
         path.write_text(path.read_text().replace(f'my_data_issuer = "{id_tokens.URL}"', ""))
@@ -169,6 +174,7 @@ def test_portal_without_its_issuer_setting_runs_but_refuses_sign_in(tmp_path: Pa
         async with open_browser(cluster) as browser:
             page = await browser.get("/my-data/sign-in")
         assert page.is_error and "set console.my_data_issuer" in page.text
+        assert list_sign_in_states(cluster) == ["failed"]
 
     run(tmp_path, scenario)
 
@@ -186,8 +192,12 @@ def test_console_warns_voters_that_consents_end(tmp_path: Path) -> None:
             {"proposal": proposal_id.hex(), "approves": "yes"},
         )
         async with console_session(cluster[VOTER], "delegate") as visit:
-            assert warning in (await visit("/console/consortium")).text
-            assert warning in (await visit(path, stop_at_confirmation=True, **ballot)).text
+            listing = await visit("/console/consortium")
+            confirmation = await visit(path, stop_at_confirmation=True, **ballot)
+            for page in (listing, confirmation):
+                assert warning in page.text
+                assert f"<code>{MOVE.issuer.client_id}</code>" in page.text
+                assert f"<code>{MOVE.issuer.person_claim}</code>" in page.text
             assert warning not in (await visit(path, **ballot)).text
 
     run(tmp_path, scenario)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from cli.consortium.proposals import _summarize_action
 from cli.main import main
 
 HEALTH, FISHERIES = "a" * 64, "ab" + "c" * 62
@@ -297,3 +298,11 @@ def test_voter_is_warned_that_consents_end(node: Node, command: tuple[str, ...])
     node.answers[f"/v1/proposals/{PROPOSAL}"] = proposal
     node.answers["/v1/proposals"] = {"items": [proposal], "next": None}
     assert warns_of_consents(node, *command)
+
+
+def test_summary_of_an_issuer_has_every_setting() -> None:
+    issuer = ISSUER | {"person_claim": "email", "represented_claim": ""}
+    action = {"action": "add-issuer", "portal": "health", "issuer": issuer}
+    assert _summarize_action(action) == (
+        "add-issuer health url=https://id.example client_id=my-data person_claim=email"
+    )
