@@ -2,7 +2,7 @@
 
 Unlike her access log, the result includes the latest accesses and those under deferred grants
 (`node.usage_index.unindexed_accesses`). Periods are searched one at a time. A cancelled search
-stops at the end of its current period, and concurrent searches take turns.
+stops at the end of its current period, and concurrent searches alternate between periods.
 """
 
 import asyncio
