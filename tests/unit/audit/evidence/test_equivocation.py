@@ -271,11 +271,11 @@ def test_ledger_and_its_prefix_accuse_nobody(trunk: Branch) -> None:
 def test_forged_and_foreign_statements_are_not_evidence(trunk: Branch) -> None:
     """A10. Forged input makes an auditor accuse an honest node."""
     elsewhere = InMemoryConsortium(settings=(("record-skew-ms", 4_000),))
-    stranger = Branch(elsewhere)
+    other_ledger = Branch(elsewhere)
     for number in range(6):
-        stranger.block(dataset(elsewhere, "housing", f"other-{number}"))
-        stranger.certify(elsewhere.departments)
-    assert accused(trunk, stranger) == ()
+        other_ledger.block(dataset(elsewhere, "housing", f"other-{number}"))
+        other_ledger.certify(elsewhere.departments)
+    assert accused(trunk, other_ledger) == ()
     one, other = forked(trunk)
     certificate = other.certify((*BYZANTINE, "tourism"))
     forged = trunk.copy()

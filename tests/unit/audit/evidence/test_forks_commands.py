@@ -39,9 +39,9 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         write_store(branch, folder / name)
         (folder / f"{name}.note").write_bytes(certificate.to_note().to_bytes())
         (folder / f"{name}.certificate").write_bytes(certificate.to_bytes())
-    stranger = Branch(InMemoryConsortium(settings=(("record-skew-ms", 4_000),)))
-    stranger.block()
-    write_store(stranger, folder / "stranger")
+    other_ledger = Branch(InMemoryConsortium(settings=(("record-skew-ms", 4_000),)))
+    other_ledger.block()
+    write_store(other_ledger, folder / "other_ledger")
     return folder
 
 
@@ -98,7 +98,7 @@ def test_common_prefix_hides_no_fork(folder: Path, names: tuple[str, ...], relat
 
 def test_different_ledgers_and_unreadable_files_are_rejected(folder: Path, tmp_path: Path) -> None:
     (tmp_path / "junk").write_bytes(b"{")
-    for pair in (("one", "stranger"), ("one", "absent"), ("one", str(tmp_path / "junk"))):
+    for pair in (("one", "other_ledger"), ("one", "absent"), ("one", str(tmp_path / "junk"))):
         done = run(folder, "compare", *pair)
         assert done.exit_code == 3 and "what to do" in done.output, done.output
 
