@@ -47,8 +47,8 @@ action read appliesTo {
 """The types and attributes that a policy may use. A limit of 0 means no limit.
 
 `fields` includes the fields in the row filter. Otherwise a policy that withholds `infected` would
-approve the names of all rows where `infected` is true. Of a service, it has the operations and
-their response fields, and `writes` says whether one of these operations is a write.
+approve the names of all rows where `infected` is true. Of a service, it has the operations,
+`modes` is `["call"]`, and `writes` says whether one of the operations is a write.
 """
 
 _PARSED_SCHEMA = cedarpy.Schema.from_str(SCHEMA)

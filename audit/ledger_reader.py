@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import msgspec
 
 from audit.evidence.forks import KeyValueReader
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.exchanges import (
     Acknowledgement,
     Denial,
@@ -141,9 +141,9 @@ class GrantTracker:
         return time_ms < expiry.until_ms if period is None else period <= expiry.period
 
     def limits_subjects(self, grant_id: bytes) -> bool:
-        """Return True if any version of a grant limits data subjects or excludes an access mode."""
+        """Return True if any version of a grant limits data subjects or lacks a mode of tables."""
         return any(
-            version.limits.subjects_max or version.modes != ALL_MODES
+            version.limits.subjects_max or version.modes != TABLE_MODES
             for version in self._versions.get(grant_id, ())
         )
 

@@ -34,7 +34,11 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
 @source_options
 @click.option("--service-url", help="The service's base URL, or its SOAP endpoint.")
 @click.option(
-    "--identifier", multiple=True, help="A name that the service gives to persons' ids; repeatable."
+    "--identifier",
+    multiple=True,
+    metavar="NAME",
+    help="The whole name of a parameter, member or element that holds a person's id, or "
+    "PARENT.NAME; repeatable. Without it, residents see only counts of the calls.",
 )
 @click.option(
     "--normalize",
@@ -47,12 +51,6 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
 @_pattern_option("--omit", "Leave out these operations")
 @_pattern_option("--read", "These operations change nothing, like GET and HEAD")
 @_pattern_option("--close", "These operations refuse undeclared parameters and bodies")
-@click.option(
-    "--field",
-    multiple=True,
-    metavar="PATTERN.NAME=JSONPATH",
-    help="Add a response field that can be granted separately; repeatable.",
-)
 @click.option(
     "--save-review",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -77,6 +75,9 @@ def dataset_add_service(
     and where persons appear, and lets you correct that. Then it adds the source to node.toml,
     reloads the node's sources and publishes the service. The file must stay where it is, because
     the node serves it.
+
+    Each operation is granted whole. To withhold fields, rely on consent or limit the number of
+    persons, publish the API as an HTTP table with `concordat dataset add` instead.
 
     FILE may be a URL, and may refer to other files in its folder or on its server. The node then
     serves a merged copy, which is saved beside node.toml. An interface that is too large for one
@@ -128,7 +129,6 @@ def dataset_add_service(
     )
     plans = [plan.for_part(index) for index in range(len(offers))]
     publications = _complete_offers(plans, offers, published, options, prompter)
-    service_source.check_persons_found(proposal, publications[0].offer)
     publish_offers(client, publications, prompter, output)
     if plan.configured is None and publications[0].offer["delivery"] == "nodes":
         output.note("if the service needs credentials, add them to its source and reload the node")
@@ -142,6 +142,8 @@ def _complete_offers(
     prompter: Prompter,
 ) -> list[Publication]:
     """Add the terms to each part of a service. A new part gets those of the first."""
+    from node.drafting.review import add_subject_field  # imports DuckDB
+
     first = offers[0]
     fill_common_terms(first, options, prompter)
     if published:
@@ -149,6 +151,7 @@ def _complete_offers(
     else:
         first |= {key: ask_class(key, options, prompter) for key in ("classification", "sharing")}
         first["delivery"] = options["delivery"] or "nodes"
+    add_subject_field(first)
     if options["normalize"]:
         first["normalization"] = [step for step in options["normalize"] if step != "none"]
     publications = []

@@ -4,7 +4,7 @@ import click
 
 from cli.client import parse_dataset_name
 from cli.dataset_add import OFFER_TERMS
-from cli.output import CommandError, error_console
+from cli.output import CommandError
 from cli.write_options import Writer, write_command
 
 
@@ -23,9 +23,6 @@ from cli.write_options import Writer, write_command
 @click.option(
     "--request-type", "request_types", multiple=True, help="A body's media type; repeatable."
 )
-@click.option(
-    "--response-header", "response_headers", multiple=True, help="A response header; repeatable."
-)
 @write_command
 def dataset_declare(
     writer: Writer, service: str, patterns: tuple[str, ...], **names: tuple[str, ...]
@@ -33,9 +30,8 @@ def dataset_declare(
     """Declare more of what an operation accepts.
 
     Adds parameters, headers or media types to operations of this department's SERVICE. They apply
-    to existing grants, and stay when a newer file is published. A declared parameter no longer
-    makes a call count as a search. If a parameter or header is named like the service's identifier,
-    the persons in it are tagged.
+    to existing grants, and stay when a newer file is published. Undeclared headers are dropped.
+    Undeclared parameters and bodies are refused if the operation is closed or has co-approvers.
 
     \b
     concordat dataset declare registry/persons --operation 'get_*' \\
@@ -46,7 +42,7 @@ def dataset_declare(
     if not any(names.values()):
         raise CommandError(
             "there is nothing to declare",
-            "Pass --parameter, --header, --request-type or --response-header.",
+            "Pass --parameter, --header or --request-type.",
         )
     department = writer.client.get("/v1/status")["department"]
     publisher, name = parse_dataset_name(service if "/" in service else f"{department}/{service}")
@@ -61,10 +57,5 @@ def dataset_declare(
     published = writer.client.get(f"/v1/datasets/{publisher}/{name}/description")
     with writer.output.previewing():
         description = service_source.add_declaration(published, patterns, names)
-    if current["subject_field"] and (names["parameters"] or names["request_types"]):
-        error_console.print(
-            "note: a declared parameter or request type no longer makes a call count as a search. "
-            "If it can name other persons than those listed, add a locator with `add-service`."
-        )
     offer = {key: current[key] for key in OFFER_TERMS} | description
     writer.post(f"/v1/datasets/{name}", offer, change=True)

@@ -35,10 +35,9 @@ from cli.output import (
 from cli.terms import resolve_term
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.calendars import DAY_MS
 from contracts.row_filters import InvalidRowFilter, parse_row_condition
-from contracts.services import get_operation_name
 from contracts.vocabularies import term_title
 from ledger.timestamps import format_time
 
@@ -72,7 +71,7 @@ def _where_option(summary: str) -> Callable[..., Any]:
 
 
 def _mode_option(help_text: str) -> Callable[..., Any]:
-    modes = click.Choice(ALL_MODES)
+    modes = click.Choice(TABLE_MODES)
     return click.option("--mode", "modes", multiple=True, type=modes, help=help_text)
 
 
@@ -101,8 +100,7 @@ def request_options(
         _mode_option(
             "Access mode; repeatable. A lookup names its data subjects, a search has other "
             "conditions, and an export has none. Default for personal data: lookup. "
-            "For a service: what its operations need. Calls with undeclared parameters are "
-            "searches, so give both lookup and search to allow them."
+            "A service has no modes to choose from."
         ),
         _where_option("Request only the rows that match a condition"),
         click.option(
@@ -184,7 +182,7 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
         console.print(f"version {pending['version']} is not approved yet: {changes}", markup=False)
     elif details["original_request"] is not None:
         console.print(f"less than requested: {', '.join(list_restrictions(details))}", markup=False)
-    is_broad = {"search", "export"} & set(details["modes"])
+    is_broad = {"search", "export", "call"} & set(details["modes"])
     if is_broad and details["allows_exchange"] and not is_amending:
         console.print(f"{details['consumer']} {describe_scope(details)}", markup=False)
     if next_action is not None:
@@ -376,9 +374,7 @@ def grant_widen(
     current = writer.client.get(f"/v1/grants/{grant_id}")
     kept = ["provider", "dataset", "purpose", "description", "legal_basis", "legal_reference"]
     body = {key: current[key] for key in (*kept, "valid_until_ms", "limits", "onward")}
-    # An operation stands for all its response fields only if none of them is listed.
-    fields = [name for name in current["fields"] if get_operation_name(name) not in names]
-    body["fields"] = sorted({*fields, *names})
+    body["fields"] = sorted({*current["fields"], *names})
     body["modes"] = sorted({*current["modes"], *modes})
     _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id)
 

@@ -134,6 +134,8 @@ def _format_row_filter(terms: dict[str, Any]) -> str:
 def describe_scope(terms: dict[str, Any]) -> str:
     """State what the widest access mode allows the consumer to do."""
     rows = "that matches the row filter" if terms["row_filter"] else "in the dataset"
+    if "call" in terms["modes"]:
+        return "can call the operations, and receives whatever they return, about anybody"
     if "export" in terms["modes"]:
         return f"can download everybody and everything {rows}"
     if "search" in terms["modes"]:

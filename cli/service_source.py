@@ -17,7 +17,7 @@ from cli.client import Client
 from cli.file_source import RELOAD_PATH, SourcePlan, command_errors, locate_file
 from cli.output import CommandError, console, error_console, print_table
 from cli.prompts import Prompter
-from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Description
+from contracts.catalogue import Description
 from contracts.services import Operation
 from ledger.translations import to_translations
 from node.config import Config
@@ -177,7 +177,7 @@ def _to_attributes(members: dict[str, Any]) -> SimpleNamespace:
 def add_declaration(
     published: Any, patterns: Sequence[str], names: Mapping[str, Sequence[str]]
 ) -> dict[str, Any]:
-    """Extend the matching operations of a description in JSON form, and list their persons.
+    """Extend the matching operations of a description in JSON form.
 
     Args:
         names: The attributes of a `revisions.Declaration`.
@@ -186,26 +186,11 @@ def add_declaration(
     assert description.service is not None
     operations = {operation.name: operation for operation in description.service.operations}
     labels = {name: list_labels(operation) for name, operation in operations.items()}
-    lines = []
     with command_errors():
         for name in sorted(match_operations(labels, patterns)):
-            operations[name] = revisions.declare(operations[name], declaration, description)
-            locators = ", ".join(map(review.format_locator, operations[name].request_subjects))
-            lines.append(f"persons in the request of {name}: {locators or 'none'}")
-    _print_lines(lines)
+            operations[name] = revisions.declare(operations[name], declaration)
     service = replace(description.service, operations=tuple(operations.values()))
     return dict(to_jsonable(replace(description, service=service)))
-
-
-def check_persons_found(proposal: ServiceProposal, offer: Mapping[str, Any]) -> None:
-    """Raise CommandError if an offer is classified as personal, but locates no person."""
-    if offer["classification"] in PERSONAL_CLASSIFICATIONS and offer["subject_field"] is None:
-        raise CommandError(
-            f"the service is classified as {offer['classification']}, but no persons were found",
-            "Pass --identifier NAME with the parameter or member that identifies a person. "
-            f"Names in the description: {abbreviate(proposal.candidates, 20) or 'none'}. "
-            "If the service is not about individuals, pass --classification internal.",
-        )
 
 
 def load_reviews(
@@ -218,7 +203,6 @@ def load_reviews(
         omit=options["omit"],
         read=options["read"],
         close=options["close"],
-        fields=options["field"],
     )
     with command_errors():
         if file is not None:
@@ -243,11 +227,6 @@ def print_reviews(proposal: ServiceProposal, reviews: Mapping[str, OperationRevi
     _print_operations(proposal, reviews)
     _print_entries("persons in the request", {n: r.request for n, r in published.items()})
     _print_entries("persons in the response", {n: r.response for n, r in published.items()})
-    _print_entries(
-        "paging member (never withheld)", {n: r.paging_members for n, r in published.items()}
-    )
-    _print_entries("document type", {n: r.document_types for n, r in published.items()})
-    _print_entries("added response field", {n: r.fields for n, r in published.items()})
     _print_lines([f"skipped operation {label}: {reason}" for label, reason in proposal.skipped])
     _print_lines([f"warning: {warning}" for warning in proposal.warnings])
     _print_lines(list(_iter_advice(proposal, published)))
@@ -259,11 +238,10 @@ def _print_operations(proposal: ServiceProposal, reviews: Mapping[str, Operation
         decided, is_rest = reviews[operation.name], proposal.service.protocol == "rest"
         request = f"{operation.method} {operation.path}" if is_rest else "SOAP"
         effect = f"{decided.effect}, closed" if decided.closed else decided.effect
-        fields = len(operation.response_fields)
-        rows.append((operation.name, request, effect if decided.publish else "left out", fields))
-    columns = ("operation", "request", "effect", "response fields")
+        rows.append((operation.name, request, effect if decided.publish else "left out"))
+    columns = ("operation", "request", "effect")
     print_table("operations", columns, rows[:LINES_MAX])
-    if hidden := Counter(effect for _, _, effect, _ in rows[LINES_MAX:]):
+    if hidden := Counter(effect for _, _, effect in rows[LINES_MAX:]):
         counts = "; ".join(f"{count} {effect}" for effect, count in hidden.items())
         console.print(f"and {hidden.total()} more ({counts}); --save-review FILE lists them all")
 
@@ -292,20 +270,28 @@ def _iter_advice(
     operations = [each for each in proposal.service.operations if each.name in published]
     if len(proposal.parts) > 1:
         yield f"these operations need {len(proposal.parts)} services, each with its own URL"
+    yield (
+        "note: an operation is granted whole, with whatever the service does with it, such as "
+        "$expand or another route that matches its path. For withheld fields, consent, a limit on "
+        "persons or a complete access log, publish the API as an HTTP table (guide: Services)"
+    )
     if not any(each.request or each.response for each in published.values()):
-        yield "no persons were found; if there are any, name their ids with --identifier"
-    elif proposal.previous is None:
         yield (
-            "note: by default, ids that differ only in case, surrounding spaces or leading zeros "
-            "are one person; --normalize none turns that off"
+            "note: there are no locators, so if the service is about people, residents will see "
+            "only counts of its calls; --identifier NAME adds locators"
         )
+    else:
+        yield (
+            "note: a caller can avoid a person's entry, for example with a pattern in place of "
+            "her id; the call is still counted for everybody"
+        )
+        if proposal.previous is None:
+            yield (
+                "note: by default, ids that differ only in case, surrounding spaces or leading "
+                "zeros are one person; --normalize none turns that off"
+            )
     if any(op.method == "POST" and published[op.name].effect == "write" for op in operations):
         yield "note: only GET and HEAD are assumed to read; mark other reads with --read 'PATTERN'"
-    if proposal.service.protocol == "rest" and not all(each.closed for each in published.values()):
-        yield (
-            "note: an open operation can embed other resources ($expand, _include), so granting it "
-            "grants those; --close 'PATTERN' refuses undeclared parameters"
-        )
     if batches := [each.name for each in operations if is_batch_operation(each)]:
         yield (
             "warning: a batch or query operation can reach other operations' data, even if those "
@@ -349,8 +335,6 @@ def _ask_review(operation: Operation, old: OperationReview, prompter: Prompter) 
         request=ask_list("Persons in the request", old.request),
         response=ask_list("Persons in the response", old.response),
         closed=prompter.confirm("Refuse undeclared parameters and bodies?", default=old.closed),
-        paging_members=ask_list("Paging members", old.paging_members),
-        document_types=ask_list("Document types", old.document_types),
     )
     review.correct_operation(operation, new)
     return new

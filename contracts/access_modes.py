@@ -11,45 +11,33 @@ who learns of a request:
 
 A dataset without a subject field has nobody to name. There, `=` or `in` on any field is a lookup.
 
-A service call is a lookup if it names persons and cannot name others, or if the service has no
-subject field. Any other call is a search. So is one whose response no locator can read.
+A service has the single mode `call`, because no node can tell whom a call is about. Its receipts
+say `read` or `write`. A call is reported to the persons whom its locators find, and to everybody as
+a count.
 
-The provider, the consumer and auditors all use `classify_query` and `classify_call`. The receipt
-line states the mode, so contracts enforce the grant's modes and count searches and exports.
+The provider, the consumer and auditors all use `classify_query`. The receipt line states the mode,
+so contracts enforce the grant's modes and count searches and exports.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
-from contracts.catalogue import AccessMode, Condition, Dataset, Description, Query
+from contracts.catalogue import AccessMode, Condition, Dataset, Description, Query, ReceiptMode
 from contracts.grants import GrantRequest
 from contracts.refusals import Refusal
-from contracts.services import Call, Operation
 
-ALL_MODES: tuple[AccessMode, ...] = ("export", "lookup", "search")
-"""Every access mode, sorted as in a grant."""
+TABLE_MODES: tuple[AccessMode, ...] = ("export", "lookup", "search")
+"""The access modes of a table, sorted as in a grant."""
 
 _EQUALITY = ("=", "in")
 
 
-def classify_query(query: Query) -> AccessMode:
+def classify_query(query: Query) -> ReceiptMode:
     """Return the access mode of a query that was parsed with the dataset's `published` fields."""
     if query.select_all or not query.conditions:
         return "export"
     if any(field.is_subject for field in query.published):
         return "lookup" if naming_conditions(query) else "search"
     return "lookup" if any(each.operator in _EQUALITY for each in query.conditions) else "search"
-
-
-def classify_call(dataset: Dataset | Description, call: Call) -> AccessMode:
-    """Return the access mode of a service call, as far as its request determines it."""
-    names_all_subjects = bool(call.subjects) and not call.may_name_others
-    return "lookup" if names_all_subjects or dataset.subject_field is None else "search"
-
-
-def list_receipt_modes(dataset: Dataset | Description, call: Call) -> set[AccessMode]:
-    """Return the access modes that a call's receipt may state, depending on its response."""
-    mode = classify_call(dataset, call)
-    return {mode} if dataset.subject_field is None else {mode, "search"}
 
 
 def naming_conditions(query: Query) -> list[Condition]:
@@ -92,9 +80,9 @@ def accessed_fields(
     return {subject_field: frozenset(group) for subject_field, group in grouped.items()}
 
 
-def find_mode_refusal(terms: GrantRequest, mode: AccessMode) -> Refusal | None:
-    """Return a refusal unless a grant version allows the access mode."""
-    if mode in terms.modes:
+def find_mode_refusal(terms: GrantRequest, mode: ReceiptMode) -> Refusal | None:
+    """Return a refusal unless a grant version allows an exchange in this mode."""
+    if ("call" if mode in ("read", "write") else mode) in terms.modes:
         return None
     return Refusal("mode-not-granted", f"the grant allows {' and '.join(terms.modes)}, not {mode}")
 
@@ -120,6 +108,11 @@ def find_query_refusal(terms: GrantRequest, query: Query) -> Refusal | None:
 
 def check_requested_modes(terms: GrantRequest, dataset: Dataset) -> Refusal | None:
     """Return a refusal if a grant version's modes are malformed or contradict its other terms."""
+    if dataset.service is not None and terms.modes != ("call",):
+        detail = "a service is granted whole, so its only mode is call; leave out the modes"
+        return Refusal("invalid-modes", detail)
+    if dataset.service is None and "call" in terms.modes:
+        return Refusal("invalid-modes", "only a service can be called")
     if not terms.modes or list(terms.modes) != sorted(set(terms.modes)):
         return Refusal(
             "invalid-modes", "list at least one mode; the list must be sorted and unique"
@@ -128,42 +121,13 @@ def check_requested_modes(terms: GrantRequest, dataset: Dataset) -> Refusal | No
         return Refusal(
             "invalid-modes", "an export covers everybody, so it excludes a limit on data subjects"
         )
-    if dataset.service is None:
-        return None
-    if "export" in terms.modes:
-        return Refusal("invalid-modes", "a service cannot be exported")
-    for operation in dataset.service.operations:
-        modes = list_call_modes(dataset, operation)
-        if operation.name in terms.fields and set(modes).isdisjoint(terms.modes):
-            detail = f"every call of {operation.name} is a {modes[0]}"
-            return Refusal("invalid-modes", f"{detail}: allow that, or leave out the operation")
     return None
 
 
-def list_call_modes(dataset: Dataset, operation: Operation) -> tuple[AccessMode, ...]:
-    """Return the access modes that calls of an operation can have, the narrowest first.
-
-    Even a call whose path names a person is a search if it has undeclared parameters.
-    """
-    if dataset.subject_field is None:
-        return ("lookup",)
-    # Another gateway needs no locators.
-    if operation.request_subjects or dataset.offer.delivery != "nodes":
-        return ("lookup", "search")
-    return ("search",)
-
-
-def default_modes(
-    dataset: Dataset | None, *, limits_subjects: bool, fields: Collection[str] = ()
-) -> tuple[AccessMode, ...]:
-    """Return the modes for a request that lists none.
-
-    For a table, that is only `lookup` if the data is personal. For a service, it is the narrowest
-    mode of each operation among `fields`.
-    """
+def default_modes(dataset: Dataset | None, *, limits_subjects: bool) -> tuple[AccessMode, ...]:
+    """Return the modes for a request that lists none: only `lookup` for a personal table."""
     if dataset is not None and dataset.service is not None:
-        operations = (op for op in dataset.service.operations if op.name in fields)
-        return tuple(sorted({list_call_modes(dataset, op)[0] for op in operations})) or ("lookup",)
+        return ("call",)
     if dataset is None or dataset.is_personal:
         return ("lookup",)
-    return ("lookup", "search") if limits_subjects else ALL_MODES
+    return ("lookup", "search") if limits_subjects else TABLE_MODES

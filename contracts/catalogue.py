@@ -62,15 +62,20 @@ and one tag (`contracts.subjects`).
 CHANGE_TYPES = ("date", "timestamp", "integer")
 """Allowed types of a change column."""
 
-FieldName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}(\.[a-z][a-z0-9_]{0,62})?\Z")]
-"""The name of a dataset field. Only the response fields of a service have a dot."""
+FieldName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}\Z")]
+"""The name of a dataset field."""
 
 FieldType = Literal["text", "integer", "decimal", "date", "boolean", "timestamp"]
-ServiceFieldType = Literal["operation", "json"]
+ServiceFieldType = Literal["operation"]
 Sharing = Literal["open", "conditional", "closed"]
 Delivery = Literal["nodes", "external"]
-AccessMode = Literal["lookup", "search", "export"]
 FreeText = Annotated[str, Meta(max_length=2000)]
+
+AccessMode = Literal["lookup", "search", "export", "call"]
+"""What a grant allows (`contracts.access_modes`). `call` is the only mode of a service."""
+
+ReceiptMode = Literal["lookup", "search", "export", "read", "write"]
+"""What an exchange was: a query of a table in one of its modes, or a call that reads or writes."""
 
 NormalizationStep = Literal["lowercase", "trim", "unpad", "uppercase"]
 Normalization = Annotated[tuple[NormalizationStep, ...], Meta(max_length=3)]

@@ -203,7 +203,7 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
     if len(set(names)) != len(names):
         return Refusal("invalid-dataset", "a field name occurs twice")
     problem = (
-        find_invalid_service(description, body.delivery)
+        find_invalid_service(description)
         or _find_invalid_subjects(description)
         or _find_invalid_change_field(description)
     )

@@ -41,6 +41,7 @@ from contracts.grants import (
     needs_consent,
 )
 from contracts.refusals import Refusal
+from contracts.services import USE_HTTP_TABLE
 from contracts.state import Context, View, emergencies_key, emergencies_list
 from ledger.codec import Decoder, Format, encode
 from ledger.timestamps import format_time
@@ -211,7 +212,8 @@ def _find_exceeded_limit(context: Context, body: GrantRequest) -> str | None:
         return f"it must expire by {format_time(context.time_ms + validity_max_ms)}"
     dataset = get_dataset(context.state, body.provider, body.dataset)
     if dataset is not None and dataset.subject_field is not None and body.modes != ("lookup",):
-        return "it must allow only lookups, which name their data subjects"
+        detail = "it must allow only lookups, which name their data subjects"
+        return f"{detail}, and a service has none. {USE_HTTP_TABLE}" if dataset.service else detail
     if body.onward:
         return "it cannot allow onward sharing"
     if body.disclosure == "deferred":

@@ -28,7 +28,7 @@ import msgspec
 from msgspec import Meta
 
 from contracts.access_modes import find_mode_refusal
-from contracts.catalogue import FIELDS_MAX, AccessMode, FieldName, FileFormat, get_dataset
+from contracts.catalogue import FIELDS_MAX, FieldName, FileFormat, ReceiptMode, get_dataset
 from contracts.grants import (
     Grant,
     TagEpoch,
@@ -106,7 +106,7 @@ class ReceiptLine(Format, frozen=True):
     size_bytes: Natural
     items_root: Hash
     subjects_epoch: Natural = 0
-    mode: AccessMode = "lookup"
+    mode: ReceiptMode = "lookup"
 
 
 class SummaryLine(Format, frozen=True):

@@ -41,7 +41,7 @@ from contracts.limits import Limits
 from contracts.periods import get_margin_ms, record_deferral
 from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, find_row_filter_error, normalize_row_filter
-from contracts.services import get_operation_name
+from contracts.services import USE_HTTP_TABLE
 from contracts.state import (
     Context,
     View,
@@ -89,7 +89,7 @@ def _pinned_fields(grant: Grant | None, dataset: Dataset) -> set[str]:
         return set()
     versions = (grant.request, grant.latest_request, grant.pending and grant.pending.allowed)
     if dataset.service is not None:
-        return {get_operation_name(name) for terms in versions if terms for name in terms.fields}
+        return {name for terms in versions if terms for name in terms.fields}
     return {condition.field for terms in versions if terms for condition in terms.row_filter}
 
 
@@ -298,11 +298,7 @@ def _intersect_approvals(
             "approvals-disjoint",
             f"it would end before its start at {format_time(intersection.valid_from_ms)}",
         )
-    return (
-        check_requested_modes(intersection, dataset)
-        or _check_operations(intersection)
-        or intersection
-    )
+    return check_requested_modes(intersection, dataset) or intersection
 
 
 def refuse(context: Context, body: GrantReply) -> Refusal | None:
@@ -595,20 +591,11 @@ def _validate_request(
         return Refusal("invalid-limits", problem)
     return (
         check_requested_modes(body, dataset)
-        or _check_operations(body)
         or _check_validity_period(context, body)
         or check_still_shared(context.state, body)
         or _check_disclosure(context, body, dataset, deferred_until_ms)
         or dataset
     )
-
-
-def _check_operations(terms: GrantRequest) -> Refusal | None:
-    """Return a refusal if the terms have a response field without its operation."""
-    for name in terms.fields:
-        if get_operation_name(name) not in terms.fields:
-            return Refusal("unknown-field", f"{name} needs {get_operation_name(name)} as well")
-    return None
 
 
 def check_still_shared(view: View, body: GrantRequest) -> Refusal | None:
@@ -625,6 +612,8 @@ def check_still_shared(view: View, body: GrantRequest) -> Refusal | None:
 
 def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
     """Describe why the limits are invalid for the dataset, or return None."""
+    if limits.subjects_max and dataset.service is not None:
+        return f"the node cannot count the persons in a service's responses. {USE_HTTP_TABLE}"
     if limits.subjects_max and dataset.subject_field is None:
         return f"{dataset.publisher}/{dataset.offer.name} has no subject field"
     return limits.find_error()

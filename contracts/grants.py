@@ -38,6 +38,7 @@ from contracts.consortium import check_department_active, is_retired
 from contracts.limits import Counts, Limits
 from contracts.refusals import Refusal
 from contracts.row_filters import RowFilter
+from contracts.services import USE_HTTP_TABLE
 from contracts.state import Context, View, grant_key, read, setting_key, subjects_key
 from contracts.vocabularies import TermName, is_consent
 from ledger.codec import Decoder, Format
@@ -408,6 +409,16 @@ class Grant(Format, frozen=True):
     margin_ms: Natural = 0
 
     @property
+    def calls(self) -> int:
+        """Number of receipts for service calls. A write can have two (`contracts.writes`)."""
+        return self.exchanges if "call" in self.request.modes else 0
+
+    @property
+    def lookups(self) -> int:
+        """Number of exchanges in the access mode `lookup`."""
+        return self.exchanges - self.searches - self.exports - self.calls
+
+    @property
     def suspensions(self) -> tuple[Suspension, ...]:
         """All active suspensions, oldest first."""
         if self.status != "suspended":
@@ -701,6 +712,9 @@ def check_legal_basis(view: View, request: GrantRequest, dataset: Dataset) -> Re
 
     A partial approval only narrows the terms, and no row filter can use another person's field.
     """
+    if dataset.service is not None and is_consent(view, request.legal_basis):
+        detail = "the node cannot limit a service's responses to the persons who have consented"
+        return Refusal("consent-not-applicable", f"{detail}. {USE_HTTP_TABLE}")
     if not needs_consent(view, request, dataset):
         return None
     others = sorted(set(request.fields) & dict(dataset.about).keys())

@@ -257,13 +257,13 @@ REFUSALS: dict[str, Explanation] = {
         "Choose a term: GET /v1/vocabulary lists them.",
     ),
     "invalid-modes": Explanation(
-        "The access modes are malformed or contradict the limits or the operations.",
+        "The access modes are malformed or contradict the limits or the dataset.",
         "List at least one of export, lookup and search. Drop either export or subjects_max. For a "
-        "service, omit the modes to get those that its operations need.",
+        "service, leave out the modes.",
     ),
     "consent-not-applicable": Explanation(
-        "Consent covers only lookups, through the nodes, of fields about the person who gave it, "
-        "without onward sharing, deferred disclosure or an emergency.",
+        "Consent covers only lookups in a table, through the nodes, of fields about the person who "
+        "gave it, without onward sharing, deferred disclosure or an emergency.",
         "Remove what `detail` names, or use a legal basis that a law provides, such as "
         "dpv:LegalObligation.",
     ),
@@ -489,8 +489,8 @@ REFUSALS: dict[str, Explanation] = {
     "mode-not-granted": Explanation(
         "The grant does not allow this kind of query: a lookup names its data subjects, a search "
         "has other conditions, and an export has none.",
-        "Name the data subjects: in a query with = or in on a subject field, in a service call "
-        "where the catalogue locates persons. Or request the mode in an amendment.",
+        "Name the data subjects with = or in on a subject field, or request the mode in an "
+        "amendment.",
     ),
     "application-not-granted": Explanation(
         "The grant does not name the application that requested the exchange.",

@@ -5,13 +5,14 @@ It commits to the gateway's `Report` in place of a query, and tags the persons w
 ledger proves what was reported. It cannot prove that a report is true, or that none is missing.
 """
 
+from collections.abc import Collection
 from hashlib import sha256
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
-from contracts.catalogue import FIELDS_MAX, AccessMode, Dataset, Description, normalize_identifier
+from contracts.catalogue import FIELDS_MAX, Dataset, Description, ReceiptMode, normalize_identifier
 from ledger.errors import Malformed
 from ledger.types import Identifier
 
@@ -46,7 +47,7 @@ class Report(
     case: _Text = ""
     subjects: tuple[_Text, ...] | dict[str, tuple[_Text, ...]] = ()
     fields: Annotated[tuple[_Text, ...], Meta(max_length=FIELDS_MAX)] = ()
-    mode: AccessMode | None = None
+    mode: ReceiptMode | None = None
     application: Identifier | None = None
     official: _Text | None = None
     time_ms: _Amount | None = None
@@ -89,10 +90,22 @@ def list_subjects(dataset: Dataset | Description, report: Report) -> list[tuple[
     ]
 
 
-def classify_report(dataset: Dataset | Description, report: Report) -> AccessMode:
-    """Return a report's access mode.
+def classify_report(
+    dataset: Dataset | Description, report: Report, granted: Collection[str]
+) -> ReceiptMode:
+    """Return the mode that a report states, or else the default.
 
-    Unless it states one, it is a search if it could list persons and does not, or else a lookup.
+    For a service, that is `write` if any of the report's operations is one, and otherwise `read`.
+    For a table, it is `search` if the report could list persons and does not, or else `lookup`.
+
+    Args:
+        granted: The grant's fields, which apply if the report lists none.
     """
+    if report.mode is not None:
+        return report.mode
+    if dataset.service is not None:
+        names = report.fields or granted
+        effects = {each.effect for each in dataset.service.operations if each.name in names}
+        return "write" if "write" in effects else "read"
     is_search = dataset.subject_field is not None and not list_subjects(dataset, report)
-    return report.mode or ("search" if is_search else "lookup")
+    return "search" if is_search else "lookup"

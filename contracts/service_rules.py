@@ -1,9 +1,8 @@
 """What a valid service is, and how it may change (`contracts.dataset_lifecycle`).
 
 An operation's method, path and discriminator member never change. While a live grant includes it,
-it may be narrowed and its subject locators may be corrected, but its fields keep their meaning. It
-may accept and return more only if the provider alone decides on grants, without co-approvers.
-Decision record 0044 gives the reasons.
+it may be narrowed, and its subject locators can only be added to. It may accept more only if the
+provider alone decides on grants, without co-approvers. Decision record 0044 gives the reasons.
 
 JSONPath and XPath expressions are not parsed here, because the result of a contract must not depend
 on the version of a library. The publisher's node checks them first.
@@ -12,21 +11,21 @@ on the version of a library. The publisher's node checks them first.
 import re
 from collections.abc import Iterator
 
-from contracts.catalogue import Dataset, Delivery, Description
-from contracts.services import Operation, Service, SubjectLocator, get_operation_name
+from contracts.catalogue import Dataset, Description
+from contracts.services import Operation, Service, SubjectLocator
 
 _VARIABLE = re.compile(r"\{([^{}/]+)\}")
 _SOAP_ELEMENT = re.compile(r"(\{[^{}]*\})?[^{}/:\s]+")
 _HEADER = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
 
 
-def find_invalid_service(description: Description, delivery: Delivery) -> str | None:
+def find_invalid_service(description: Description) -> str | None:
     """Describe an error in a service, or a table's use of what only services have. Else None."""
     if description.service is not None:
-        return next(_iter_service_errors(description, description.service, delivery), None)
+        return next(_iter_service_errors(description, description.service), None)
     for field in description.fields:
-        if "." in field.name or field.type in ("operation", "json"):
-            return f"{field.name}: only a service has dotted names and the types operation and json"
+        if field.type == "operation":
+            return f"{field.name}: only a service has fields of the type operation"
     return None
 
 
@@ -35,9 +34,7 @@ def find_invalid_operation(operation: Operation, service: Service) -> str | None
     return next(_iter_operation_errors(operation, service), None)
 
 
-def _iter_service_errors(
-    description: Description, service: Service, delivery: Delivery
-) -> Iterator[str]:
+def _iter_service_errors(description: Description, service: Service) -> Iterator[str]:
     yield from _iter_field_errors(description, service)
     for operation in service.operations:
         for error in _iter_operation_errors(operation, service):
@@ -48,8 +45,6 @@ def _iter_service_errors(
     has_locators = any(op.request_subjects or op.response_subjects for op in service.operations)
     if has_locators and description.subject_field is None:
         yield "subject locators need a subject_field, which names the kind of identifier"
-    if description.subject_field is not None and delivery == "nodes" and not has_locators:
-        yield "a service about people must say where they appear: no operation has a locator"
     parts = 5 if service.protocol == "rest" else 4
     if service.xroad_id and not re.fullmatch("/".join(["[^/]+"] * parts), service.xroad_id):
         yield "xroad_id must be instance/class/member/subsystem, followed by /service for REST"
@@ -57,17 +52,16 @@ def _iter_service_errors(
 
 def _iter_field_errors(description: Description, service: Service) -> Iterator[str]:
     expected = [(operation.name, "operation") for operation in service.operations]
-    expected += [(f.name, "json") for op in service.operations for f in op.response_fields]
     listed = {(field.name, field.type) for field in description.fields}
     if len(set(expected)) < len(expected):
-        yield "the name of an operation or response field occurs twice"
+        yield "the name of an operation occurs twice"
     for name, kind in expected:
         if (name, kind) not in listed:
             yield f"the fields must include {name} with the type {kind}"
     for name, _ in sorted(listed.difference(expected)):
-        yield f"the field {name} is neither an operation nor a response field"
+        yield f"the field {name} is not an operation"
     if any(field.about is not None for field in description.fields):
-        yield "a service has no about: list the fields in a subject locator instead"
+        yield "the operations of a service have subject locators instead of about"
     if any(field.name == description.subject_field for field in description.fields):
         yield "a service's subject_field names the kind of identifier, so it cannot be a field"
 
@@ -76,25 +70,16 @@ def _iter_operation_errors(operation: Operation, service: Service) -> Iterator[s
     if service.protocol == "soap":
         if operation.method != "POST" or not _SOAP_ELEMENT.fullmatch(operation.path):
             yield "SOAP needs the method POST, and the body's element as the path: {namespace}name"
-        if operation.parameters or operation.response_fields or operation.discriminator:
-            yield "SOAP has no query parameters, response fields or discriminator"
+        if operation.parameters or operation.discriminator:
+            yield "SOAP has no query parameters or discriminator"
     elif not is_path_template(operation.path):
         yield "the path must be a template such as /persons/{id}, without a query or dot segments"
     if len({each.name for each in operation.parameters}) < len(operation.parameters):
         yield "a query parameter occurs twice"
-    if not all(map(_HEADER.fullmatch, (*operation.headers, *operation.response_headers))):
+    if not all(map(_HEADER.fullmatch, operation.headers)):
         yield "header names must be valid and in lowercase"
     if operation.discriminator is not None and not operation.request_types:
         yield "a discriminator needs a request body, but request_types is empty"
-    for path in operation.paging_members:
-        if path == "$" or not path.startswith("$"):
-            yield f"the paging member {path!r} must be a part of the response, such as $.next"
-    paths = {field.name: field.path for field in operation.response_fields}
-    for name, path in paths.items():
-        if get_operation_name(name) != operation.name or not path.startswith("$"):
-            yield f"{name} must begin with {operation.name} and a dot, and its path with $"
-    if len(set(paths.values())) < len(paths):
-        yield "two response fields have the same path"
     for is_request, locators in (
         (True, operation.request_subjects),
         (False, operation.response_subjects),
@@ -103,8 +88,6 @@ def _iter_operation_errors(operation: Operation, service: Service) -> Iterator[s
             if not _can_match(locator, operation, service, is_request=is_request):
                 message = "request" if is_request else "response"
                 yield f"its {message} cannot have the {locator.location} {locator.expression!r}"
-            for name in sorted(set(locator.fields) - set(paths)):
-                yield f"a subject locator lists {name}, which is not one of its response fields"
 
 
 def erase_variable_names(path: str) -> str:
@@ -216,24 +199,23 @@ def _iter_unsafe_changes(old: Operation, new: Operation) -> Iterator[str]:
     before, after = old.discriminator, new.discriminator
     if before is not None and after is not None and not set(after.values) <= set(before.values):
         yield "accept other values of its discriminator"
-    if not set(old.response_fields) <= set(new.response_fields):
-        yield "select other data with a response field"
-    if new.response_fields and not old.response_fields:
-        yield "get its first response fields"
-    if old.request_subjects and not new.request_subjects:
-        yield "no longer find persons in its request"
-    if old.response_subjects and not new.response_subjects:
-        yield "no longer find persons in its response"
+    for message, kept, changed in (
+        ("request", old.request_subjects, new.request_subjects),
+        ("response", old.response_subjects, new.response_subjects),
+    ):
+        for locator in kept:
+            if locator not in changed:
+                yield f"no longer find persons at {locator.expression} of its {message}"
+    for parameter in old.parameters:
+        is_located = SubjectLocator("query", parameter.name) in old.request_subjects
+        if is_located and parameter.delimiter and parameter not in new.parameters:
+            yield f"no longer split the persons in {parameter.name}"
 
 
 def _list_allowed(operation: Operation) -> set[str]:
     return {
         *(f"the parameter {each.name}" for each in operation.parameters),
-        *(f"repeating {each.name}" for each in operation.parameters if each.repeatable),
         *(f"the header {name}" for name in operation.headers),
         *(f"the media type {name}" for name in operation.request_types),
-        *(f"the response header {name}" for name in operation.response_headers),
-        *(f"the paging member {path}" for path in operation.paging_members),
-        *(f"the document type {name}" for name in operation.document_types),
         *(() if operation.closed else ("undeclared parameters",)),
     }

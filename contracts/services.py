@@ -1,13 +1,12 @@
 """Services: existing REST and SOAP interfaces that a department shares like a dataset.
 
 A service is a dataset whose description has a `Service`. Its fields are its operations, such as
-`get_person`, and the parts of their JSON responses, such as `get_person.address`. So grants,
-partial approvals, policies, audit queries and access logs need nothing specific to services.
+`get_person`. So grants, partial approvals, policies and audit queries treat it like a table. An
+operation is granted whole: the node cannot know what a response reveals (decision record 0056).
 
 This module defines the formats. It parses no HTTP message: that is the job of `node.protocols`.
 """
 
-from collections.abc import Collection
 from typing import Annotated, Literal
 
 import msgspec
@@ -26,11 +25,11 @@ HEADERS_MAX = 128
 CALL_MEDIA_TYPE = "application/vnd.concordat.response"
 """Media type of a call's result: an encoded `ResponseHead`, then the body in chunks of 1 MiB."""
 
+USE_HTTP_TABLE = "Its provider can publish the API as an HTTP table instead."
+"""The remedy for terms that the node can enforce only where it builds the response itself."""
+
 OperationName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}\Z")]
 """The name of an operation, which is also the name of its field."""
-
-ResponseFieldName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}\.[a-z][a-z0-9_]{0,62}\Z")]
-"""An operation's name, a dot, and a name of the field's own."""
 
 HeaderName = Annotated[str, Meta(pattern=r"\A[a-z0-9!#$%&'*+.^_`|~-]+\Z")]
 Expression = Annotated[str, Meta(max_length=500)]
@@ -47,12 +46,10 @@ class Parameter(Format, frozen=True):
 
     Attributes:
         name: `filter[*]` stands for `filter[a]`, `filter[b]` and so on.
-        repeatable: Whether it may name persons more than once, as in `id=1&id=2`.
         delimiter: What separates several values in one occurrence, as in `id=1,2`. Otherwise empty.
     """
 
     name: HttpName
-    repeatable: bool = False
     delimiter: Literal["", ",", " ", "|"] = ""
 
 
@@ -62,27 +59,11 @@ class SubjectLocator(Format, frozen=True):
     Attributes:
         expression: The name of a path parameter, query parameter or header; a JSONPath query
             (RFC 9535) on a JSON body; or an XPath 1.0 expression on an XML body or SOAP envelope,
-            evaluated without namespaces, such as `//request/personalCode`.
-        fields: The operation's response fields that are about these persons. They are
-            tagged only if one of these fields is granted. If it is empty, they are always tagged,
-            with all granted fields that no other locator lists.
+            evaluated without namespaces, such as `/Envelope/Body/getPerson/personalCode`.
     """
 
     location: Literal["path", "query", "header", "json", "xml"]
     expression: Expression
-    fields: Annotated[tuple[ResponseFieldName, ...], Meta(max_length=256)] = ()
-
-
-class ResponseField(Format, frozen=True):
-    """A part of a JSON response that can be granted separately.
-
-    Attributes:
-        path: A JSONPath query (RFC 9535) that selects the part. `$` stands for everything that the
-            operation's other response fields do not select.
-    """
-
-    name: ResponseFieldName
-    path: Expression
 
 
 class Discriminator(Format, frozen=True):
@@ -109,19 +90,11 @@ class Operation(Format, frozen=True):
         headers: The request headers that are forwarded in addition to the standard ones, in
             lowercase.
         request_types: The declared media types of the request body.
-        response_headers: The declared response headers, in lowercase. They are returned even under
-            a grant that withholds fields.
-        request_subjects: Where a request names persons. A call that names anybody is a lookup.
+        request_subjects: Where a request names persons.
         response_subjects: Where a response has identifiers of persons.
-        response_fields: If there are any, a response keeps only the granted ones.
         soap_action: The operation's SOAP action, which may be empty.
         idempotent: Whether a write may be sent again if its outcome is unknown.
         closed: Whether undeclared parameters and bodies are refused under every grant.
-        paging_members: JSONPath queries for the members of a response that link its pages or count
-            its items, such as `$.next`. They are kept when response fields are withheld.
-        document_types: The media types of responses that no locator can read, such as PDF, and that
-            are only about the persons whom the request names. Any other response that cannot be
-            searched makes the call a search.
     """
 
     name: OperationName
@@ -131,16 +104,12 @@ class Operation(Format, frozen=True):
     parameters: Annotated[tuple[Parameter, ...], Meta(max_length=256)] = ()
     headers: HttpNames = ()
     request_types: HttpNames = ()
-    response_headers: HttpNames = ()
     request_subjects: Annotated[tuple[SubjectLocator, ...], Meta(max_length=64)] = ()
     response_subjects: Annotated[tuple[SubjectLocator, ...], Meta(max_length=64)] = ()
-    response_fields: Annotated[tuple[ResponseField, ...], Meta(max_length=256)] = ()
     discriminator: Discriminator | None = None
     soap_action: Expression = ""
     idempotent: bool = False
     closed: bool = False
-    paging_members: Annotated[tuple[Expression, ...], Meta(max_length=64)] = ()
-    document_types: HttpNames = ()
 
     @property
     def may_resend(self) -> bool:
@@ -149,10 +118,6 @@ class Operation(Format, frozen=True):
         The ledger recognizes a repeated write, but nothing recognizes a repeated read.
         """
         return self.effect == "write" or self.method in SAFE_METHODS
-
-    def select_fields(self, granted: Collection[str]) -> tuple[str, ...]:
-        """Return the fields of a call: the operation's name, then its granted response fields."""
-        return (self.name, *(field.name for field in self.response_fields if field.name in granted))
 
 
 class Service(Format, frozen=True):
@@ -186,9 +151,7 @@ class Call(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         headers: The forwarded headers, with lowercase names, sorted.
         body_sha256: The digest of the request body, in hexadecimal.
         subjects: The normalized identifiers that the request names, sorted. With them, auditors can
-            check the access mode and the tags without the body.
-        may_name_others: Whether the request could name further persons, as an undeclared parameter
-            can. In a service about people, such a call is a search.
+            check the tags without the body.
         base_url: The URL at which the caller reached the service. It replaces the service's own in
             the response. Empty for SOAP.
     """
@@ -201,7 +164,6 @@ class Call(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     body_sha256: str
     body_bytes: Natural
     subjects: tuple[str, ...]
-    may_name_others: bool = False
     base_url: str = ""
 
 
@@ -211,7 +173,7 @@ class ResponseHead(Format, frozen=True):
     Attributes:
         status: The service's HTTP status code.
         headers: The returned headers, including `content-type`, with lowercase names.
-        withheld: What was removed from the response: `fields`, `body`, and the names of headers.
+        withheld: The names of the response's headers that were removed.
         dropped: The names of the call's headers that did not reach the service.
     """
 
@@ -226,27 +188,6 @@ class ResponseHead(Format, frozen=True):
         return dict(self.headers).get("content-type", "")
 
 
-def get_operation_name(field: str) -> str:
-    """Return the name of the operation that a field of a service belongs to."""
-    return field.partition(".")[0]
-
-
-def expand_fields(service: Service, names: Collection[str]) -> tuple[str, ...]:
-    """Complete the fields that somebody listed for a grant, and sort them.
-
-    An operation without any of its response fields stands for all of them. A response field implies
-    its operation. Unknown names are kept, for the contract to refuse.
-    """
-    fields = set(names)
-    for operation in service.operations:
-        parts = {field.name for field in operation.response_fields}
-        if parts & fields:
-            fields.add(operation.name)
-        elif operation.name in fields:
-            fields |= parts
-    return tuple(sorted(fields))
-
-
 def encode_call(call: Call) -> bytes:
     """Encode a call as the query of an exchange request."""
     return msgspec.json.encode(call)
@@ -254,7 +195,7 @@ def encode_call(call: Call) -> bytes:
 
 def encode_write(call: Call) -> bytes:
     """Encode a call without what may differ when it is retried later, or at another node."""
-    return encode_call(msgspec.structs.replace(call, may_name_others=False, base_url=""))
+    return encode_call(msgspec.structs.replace(call, base_url=""))
 
 
 def parse_call(query: bytes) -> Call:

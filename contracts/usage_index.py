@@ -39,7 +39,7 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta
 from msgspec.structs import replace
 
-from contracts.catalogue import ACCESS_LOG_DATASET, FIELDS_MAX, AccessMode, FieldName
+from contracts.catalogue import ACCESS_LOG_DATASET, FIELDS_MAX, FieldName, ReceiptMode
 from contracts.consortium import (
     get_active_departments,
     get_member,
@@ -209,7 +209,7 @@ class AccessTerms(Format, frozen=True):
     version: Natural
     purpose: TermName
     legal_basis: TermName
-    mode: AccessMode
+    mode: ReceiptMode
     fields: Annotated[tuple[FieldName, ...], Meta(max_length=FIELDS_MAX)] = ()
 
     @property

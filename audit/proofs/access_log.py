@@ -6,7 +6,7 @@ This module performs no I/O. `client/concordat_client/browser/access-log.js` der
 |-----------------------------------------|-----------------------------------------------------|
 | time, purpose, mode and fields          | the person's items in the provider's usage index    |
 | consumer, dataset and purpose in words  | the state of the grant under which they are listed  |
-| searches, exports and row filter        | the state of every grant that the index covers      |
+| searches, exports, calls and row filter | the state of every grant that the index covers      |
 | which periods exist, and what expired   | every provider's periods in the state               |
 | completeness                            | the state of the indexes and their recounts         |
 """
@@ -72,17 +72,20 @@ def describe_access_log(statement: AccessLogStatement, certified: CertifiedView)
         for each in providers
     )
     is_confirmed = all(each["is_newest"] and each["confirmed"] for each in providers)
+    has_all_lookups = bool(providers) and is_whole and is_confirmed
+    noticed = list_noticed_grants(certified, logs.values())
     facts: _Facts = {
         "identifiers": list(identifiers),
         "period": covered[0].number if len(covered) == 1 else statement.period,
         "periods": [each._asdict() for each in periods.summarize()],
         "providers": providers,
         "accesses": sorted(accesses, key=lambda entry: -entry["time_ms"]),
-        "notices": list(map(_describe_notice, list_noticed_grants(certified, logs.values()))),
+        "notices": list(map(_describe_notice, noticed)),
         "from_ms": periods.from_ms,
         "until_ms": _find_end_ms(providers),
         "is_whole": is_whole,
-        "is_complete": bool(providers) and is_whole and is_confirmed,
+        "has_all_lookups": has_all_lookups,
+        "is_complete": has_all_lookups and not any(grant.calls for grant in noticed),
     }
     return tuple(_to_sentences(facts)), facts
 
@@ -122,13 +125,13 @@ def _find_end_ms(providers: Sequence[_Facts]) -> int:
 
 
 def list_noticed_grants(view: View, logs: Iterable[VerifiableAccessLog]) -> list[Grant]:
-    """Return the grants in verified logs that were used for searches or exports, sorted by id.
+    """Return the grants in verified logs with searches, exports or service calls, sorted by id.
 
     No index covers a deferred grant, so none is returned before its deferral has ended.
     """
     grant_ids = sorted({grant_id for log in logs for grant_id in log.grant_ids})
     grants = (_require_grant(view, grant_id) for grant_id in grant_ids)
-    return [grant for grant in grants if grant.searches or grant.exports]
+    return [grant for grant in grants if grant.searches or grant.exports or grant.calls]
 
 
 def _require_grant(view: View, grant_id: bytes) -> Grant:
@@ -199,6 +202,7 @@ def _describe_notice(grant: Grant) -> _Facts:
         "searches": grant.searches,
         "exports": grant.exports,
         "exported_ms": grant.exported_ms,
+        "calls": grant.calls,
         "fields": list(request.fields),
         "row_filter": [
             {"field": each.field, "operator": each.operator, "values": list(each.values)}
@@ -214,8 +218,12 @@ def _to_sentences(facts: _Facts) -> Iterator[str]:
     if facts["identifiers"]:
         yield f"This is the access log of the person with ID number {facts['identifiers'][0]}."
     yield from _format_periods(facts)
+    until = format_time(facts["until_ms"])
     if facts["is_complete"]:
-        yield f"For these departments, the log is complete up to {format_time(facts['until_ms'])}."
+        yield f"For these departments, the log is complete up to {until}."
+    elif facts["has_all_lookups"]:
+        yield f"For these departments, the log has every lookup in a table up to {until}."
+        yield "A service call may have concerned this person without having an entry."
     else:
         yield "The log is not proven to be complete."
     if facts["from_ms"]:
@@ -264,8 +272,11 @@ def _format_access(entry: _Facts) -> str:
     when = format_time(entry["time_ms"]) + (f" ({count} times that day)" if count > 1 else "")
     if entry["dataset"] == ACCESS_LOG_DATASET:
         return f"{when}: the log of {entry['provider']} was viewed through {entry['consumer']}."
+    mode = (
+        f"service call ({entry['mode']})" if entry["mode"] in ("read", "write") else entry["mode"]
+    )
     return (
-        f"{when}: {entry['mode']} by {entry['consumer']} in {entry['provider']}/{entry['dataset']} "
+        f"{when}: {mode} by {entry['consumer']} in {entry['provider']}/{entry['dataset']} "
         f"for {entry['description'] or term_title(entry['purpose'])}. "
         f"Fields: {', '.join(entry['fields']) or 'none'}."
     )
@@ -276,10 +287,14 @@ def _format_notice(notice: _Facts) -> str:
     rows = f"rows where {format_row_filter(conditions)}" if notice["row_filter"] else "all rows"
     latest = f", the latest at {format_time(notice['exported_ms'])}" if notice["exports"] else ""
     amended = " The grant was amended, so earlier terms may differ." if notice["amended"] else ""
+    fields = ", ".join(notice["fields"])
+    if notice["calls"]:
+        scope, counts = f"call {fields}", f"Calls: {notice['calls']}."
+    else:
+        scope = f"read {fields} in {rows}"
+        counts = f"Searches: {notice['searches']}. Exports: {notice['exports']}{latest}."
     return (
-        f"{notice['consumer']} may read {', '.join(notice['fields'])} in {rows} of "
-        f"{notice['provider']}/{notice['dataset']} for "
+        f"{notice['consumer']} may {scope} of {notice['provider']}/{notice['dataset']} for "
         f"{notice['description'] or term_title(notice['purpose'])}. "
-        f"Searches: {notice['searches']}. "
-        f"Exports: {notice['exports']}{latest}. These are totals for all periods.{amended}"
+        f"{counts} These are totals for all periods.{amended}"
     )

@@ -57,13 +57,14 @@ _EVIDENCE = """CASE WHEN opened IS NULL THEN 'no openings' WHEN verified THEN 'r
 _OPENINGS_CAVEAT = (
     "Requested fields come from the provider's openings (`concordat audit openings`). Unless "
     "evidence is `receipts`, they are only the provider's statement. Nothing is known about the "
-    "exchanges in without_opening. A service call requests all granted fields of its response."
+    "exchanges in without_opening. The fields of a service are its operations."
 )
 
 _BY_MODE = """coalesce(sum(l.exchanges), 0)::BIGINT AS exchanges,
               coalesce(sum(l.exchanges) FILTER (mode = 'lookup'), 0)::BIGINT AS lookups,
               coalesce(sum(l.exchanges) FILTER (mode = 'search'), 0)::BIGINT AS searches,
-              coalesce(sum(l.exchanges) FILTER (mode = 'export'), 0)::BIGINT AS exports"""
+              coalesce(sum(l.exchanges) FILTER (mode = 'export'), 0)::BIGINT AS exports,
+              coalesce(sum(l.exchanges) FILTER (mode IN ('read', 'write')), 0)::BIGINT AS calls"""
 """The exchanges in the receipt lines `l`, in total and by access mode."""
 
 _DATA_LINES = f"""(

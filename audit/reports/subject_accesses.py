@@ -7,7 +7,7 @@ from the mirror, including the list of its periods. Each row states its evidence
 |-------------|-------------------------------------------------------------------------------|
 | `proven`    | The provider's usage index lists the receipt under the person's verified tag. |
 | `stated`    | No index covers the receipt yet, so only the provider links it to the person. |
-| `everybody` | An export, or a count of untagged exchanges, which can concern anybody.       |
+| `everybody` | An export, or a count of searches or service calls. Each can concern anybody. |
 """
 
 from collections.abc import Iterator, Sequence
@@ -332,9 +332,9 @@ class SubjectAudit:
 
     def _iter_counts(self, grant: Grant) -> Iterator[Access]:
         dataset = self._datasets[grant.request.dataset_name]
-        counts = {"search": grant.searches}
+        counts = {"search": grant.searches, "call": grant.calls}
         if not dataset.needs_tags:  # it has no subject field, or a gateway reports its exchanges
-            counts["lookup"] = grant.exchanges - grant.searches - grant.exports
+            counts["lookup"] = grant.lookups
         for mode in filter(counts.get, counts):
             row = self._describe(grant, grant.version, mode, grant.request.fields, "everybody")
             amended = grant.version > 1 and "earlier terms may differ"
@@ -346,9 +346,7 @@ class SubjectAudit:
         name, grant_id = grant.request.dataset_name, grant.grant_id.hex()
         dataset = self._datasets[name]
         purpose, description, legal_basis, reference, row_filter = self._terms[grant_id, version]
-        operations = () if dataset.service is None else dataset.service.operations
         remark = _join(
-            any(each.effect == "write" and each.name in fields for each in operations) and "write",
             evidence == "everybody" and row_filter and f"rows where {row_filter}",
             dataset.subject_field is None and "the dataset has no subject field",
             dataset.offer.delivery == "external" and "reported by a gateway",

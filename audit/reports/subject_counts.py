@@ -29,18 +29,15 @@ from audit.reports.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
 from audit.reports.requested_fields import Selection
 from contracts.access_modes import (
     accessed_fields,
-    classify_call,
     classify_query,
-    find_mode_refusal,
     find_query_refusal,
-    list_receipt_modes,
     named_subjects,
 )
 from contracts.catalogue import (
-    AccessMode,
     DatasetOffer,
     Description,
     QueryRefused,
+    ReceiptMode,
     parse_description,
     parse_query,
     source_fields,
@@ -363,7 +360,7 @@ def _check_opening(
         return
     counts.opened += 1
     # A refused lookup also tags the further persons in its rows, who may be beyond the limit.
-    is_uncounted = entry.is_unreleased and _has_further_persons(entry.description)
+    is_uncounted = entry.is_unreleased and bool(entry.description and entry.description.about)
     entry.has_no_subjects = is_uncounted or not tags
     distinct = set(tags)
     if len(tags) != len(distinct) or receipt.subjects != expected_count:
@@ -382,13 +379,6 @@ def _check_opening(
         _check_named_subjects(result, counts, entry, opening.request, entry.description, distinct)
 
 
-def _has_further_persons(description: Description | None) -> bool:
-    """Return whether a dataset's lookups can tag persons whom they do not name."""
-    if description is None or description.service is None:
-        return bool(description and description.about)
-    return True  # The error of any operation can quote them.
-
-
 class _Access(NamedTuple):
     """What an opened request asked for.
 
@@ -397,7 +387,7 @@ class _Access(NamedTuple):
         has_further_persons: Whether the response may be about others too.
     """
 
-    modes: set[AccessMode]
+    mode: ReceiptMode
     named: frozenset[str]
     has_further_persons: bool
 
@@ -410,7 +400,7 @@ def _read_query(request: RequestOpening, description: Description, terms: GrantR
     if refusal is not None:
         raise QueryRefused(refusal.detail)
     persons = accessed_fields(description, terms, request.fields, query)
-    return _Access({classify_query(query)}, named_subjects(query), len(persons) > 1)
+    return _Access(classify_query(query), named_subjects(query), len(persons) > 1)
 
 
 def _read_call(request: RequestOpening, description: Description, terms: GrantRequest) -> _Access:
@@ -420,21 +410,15 @@ def _read_call(request: RequestOpening, description: Description, terms: GrantRe
     operation = description.service.get_operation(call.operation)
     if operation is None or operation.name not in terms.fields:
         raise QueryRefused("the grant does not include the operation")
-    refusal = find_mode_refusal(terms, classify_call(description, call))
-    if refusal is not None:
-        raise QueryRefused(refusal.detail)
-    # An opening does not show whether the response was an error, which can quote anybody.
-    may_release_errors = all(each.name in request.fields for each in operation.response_fields)
-    has_further_persons = bool(operation.response_subjects) or may_release_errors
-    modes = list_receipt_modes(description, call)
-    return _Access(modes, frozenset(call.subjects), has_further_persons)
+    return _Access(operation.effect, frozenset(call.subjects), bool(operation.response_subjects))
 
 
-def _read_report(request: RequestOpening, description: Description, _: GrantRequest) -> _Access:
+def _read_report(request: RequestOpening, description: Description, terms: GrantRequest) -> _Access:
     """Read a gateway's report. Raises Malformed if it is invalid."""
     report = parse_report(request.query.encode())
     named = frozenset(identifier for _, identifier in list_subjects(description, report))
-    return _Access({classify_report(description, report)}, named, has_further_persons=False)
+    mode = classify_report(description, report, terms.fields)
+    return _Access(mode, named, has_further_persons=False)
 
 
 def _check_named_subjects(
@@ -450,12 +434,12 @@ def _check_named_subjects(
     if not entry.has_external_delivery:
         read = _read_query if description.service is None else _read_call
     try:
-        modes, named, has_further_persons = read(request, description, entry.terms)
+        mode, named, has_further_persons = read(request, description, entry.terms)
     except (QueryRefused, Malformed) as error:
         _report(result, counts, entry, "query-not-allowed", str(error))
         return
-    if entry.line.mode not in modes:
-        detail = f"{' or '.join(sorted(modes))}, reported as {entry.line.mode}"
+    if entry.line.mode != mode:
+        detail = f"{mode}, reported as {entry.line.mode}"
         _report(result, counts, entry, "mode-misreported", detail)
     if not named:
         return

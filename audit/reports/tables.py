@@ -157,7 +157,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("exchanges", _INT, "receipts in the line"),
         ("rows_at_most", _INT, "rows released, rounded up"),
         ("size_bytes_at_most", _INT, "bytes of content, rounded up"),
-        ("mode", _TEXT, "access mode: lookup, search or export"),
+        ("mode", _TEXT, "lookup, search or export; for a service, read or write"),
     ),
     "receipts": (
         ("exchange_id", _ID, "exchange id"),
@@ -205,7 +205,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("title", _TEXT, "title"),
         ("classification", _TEXT, "sensitivity level"),
         ("sharing", _TEXT, "open, conditional or closed"),
-        ("fields", _TEXT, "fields, or a service's operations and response fields, comma-separated"),
+        ("fields", _TEXT, "fields, or a service's operations, comma-separated"),
         ("status", _TEXT, "offered or withdrawn"),
         ("version", _INT, "starts at 1 and increases with each change"),
         ("authoritative", _BOOL, "whether it is the authoritative source"),

@@ -98,7 +98,7 @@ def check(
     The keys of former voters can forge both, so FILE must be confirmed by every trust anchor at
     hand: --voters or --ledger, and the checkpoint that `audit verify` saved. Without any, the
     anchor is the genesis. Exits with 0 if FILE is confirmed, 4 if it is unconfirmed, and 1 if it is
-    invalid or its content does not match. An access log that is not proven complete is unconfirmed.
+    invalid or its content does not match. An access log that may lack a lookup is unconfirmed.
 
     \b
     concordat audit check record.json --genesis genesis.json \\
@@ -141,7 +141,7 @@ def check(
     output.result(_as_json(file, verified), partial(_print_proof, file, verified))
     if status == "does-not-match":
         raise SystemExit(ExitCode.FINDING)
-    if verified.kind == "access-log" and not verified.facts["is_complete"]:
+    if verified.kind == "access-log" and not verified.facts["has_all_lookups"]:
         raise SystemExit(ExitCode.UNCONFIRMED)
 
 

@@ -22,6 +22,11 @@ from cli.output import (
 )
 from ledger.timestamps import format_time
 
+COMPLETE = "The list is complete for these periods."
+LOOKUPS_ONLY = (
+    "The list has every lookup in a table for these periods. "
+    "A service call may have concerned the person without being listed."
+)
 INCOMPLETE = "The list may be INCOMPLETE."
 
 LEGEND = (
@@ -64,10 +69,10 @@ def subject(
     the shell's history. Each provider logs the reason, but not the person, on the ledger before it
     responds. Its response reveals nobody else and is verified against the mirror, so sync first.
 
-    Each provider gets one request per retained period. The list is proven complete up to its newest
-    usage index. Later accesses, and those under deferred grants, are only the provider's word.
-    Exports, searches and reported exchanges can concern anybody: each export is listed, and the
-    others are counted per grant.
+    Each provider gets one request per retained period. Lookups in its tables are proven complete up
+    to its newest usage index. Later accesses, and those under deferred grants, are only its word.
+    Exports, searches, service calls and reported exchanges can concern anybody: each export is
+    listed, and the others are counted per grant.
 
     Exits with 4 if a provider is missing or its part is not proven, and with 1 if its response is
     false or its index is disputed.
@@ -91,13 +96,15 @@ def subject(
         for url, provider_responses in responses:
             audit.add(provider_responses, url)
         rows, coverage, status = audit.list_accesses(), audit.list_coverage(), mirror.status
-    is_complete = not failures and not any(each.gaps for each in coverage)
-    verdict = "The list is complete for these periods." if is_complete else INCOMPLETE
-    if output.is_table and not is_complete:
+    has_all_lookups = not failures and not any(each.gaps for each in coverage)
+    is_complete = has_all_lookups and not any(row.mode == "call" for row in rows)
+    verdict = COMPLETE if is_complete else LOOKUPS_ONLY if has_all_lookups else INCOMPLETE
+    if output.is_table and not has_all_lookups:
         output.note(f"{verdict} The reasons follow the list.")
     lines = (verdict, *failures, *map(_describe, coverage), *LEGEND, describe_status(status))
     notes = [collapse_whitespace(line) for line in lines]
     extra = {
+        "has_all_lookups": has_all_lookups,
         "is_complete": is_complete,
         "providers": [asdict(each) for each in coverage],
         "failures": failures,
@@ -106,7 +113,7 @@ def subject(
     output.rows("Accesses to one person's data", Access._fields, rows, notes=notes, extra=extra)
     if any(each.is_finding for each in coverage):
         raise SystemExit(ExitCode.FINDING)
-    if not is_complete:
+    if not has_all_lookups:
         raise SystemExit(ExitCode.UNCONFIRMED)
 
 
@@ -160,7 +167,9 @@ def _describe(coverage: Coverage) -> str:
         return f"{coverage.provider}: NOT asked, or did not answer{unused}."
     text = "; ".join(coverage.gaps)
     if coverage.proven_until_ms is not None:
-        extent = f"indexed, but not proven complete ({text})," if text else "proven complete"
+        extent = (
+            f"indexed, but not proven complete ({text})," if text else "lookups proven complete"
+        )
         until = format_time(coverage.proven_until_ms)
         text = f"{extent} up to {until}; anything later is only its word"
     if coverage.expired_until_ms:

@@ -113,7 +113,8 @@ LIMITS = fields(
     subjects_max=natural,
 )
 NORMALIZATION = array(literal("lowercase", "trim", "unpad", "uppercase"), maximum=3)
-_MODE = literal("export", "lookup", "search")
+_ACCESS_MODE = literal("call", "export", "lookup", "search")
+_RECEIPT_MODE = literal("export", "lookup", "read", "search", "write")
 REQUEST = fields(
     provider=NAME,
     dataset=NAME,
@@ -128,7 +129,7 @@ REQUEST = fields(
     onward=boolean,
     disclosure=literal("open", "folded", "deferred"),
     deferred_until_ms=natural,
-    modes=array(_MODE),
+    modes=array(_ACCESS_MODE),
     row_filter=array(
         fields(
             field=FIELD_NAME,
@@ -148,7 +149,7 @@ _RECEIPT_LINE = fields(
     size_bytes=natural,
     items_root=HASH,
     subjects_epoch=natural,
-    mode=_MODE,
+    mode=_RECEIPT_MODE,
 )
 RECEIPTS = fields(lines=array(_RECEIPT_LINE, minimum=1, maximum=16))
 RECEIPT = fields(

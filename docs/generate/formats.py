@@ -353,7 +353,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.calendars",
         "contracts.vocabularies:Vocabulary Term ApplicationTitle",
         "contracts.catalogue:DatasetOffer Description Field DatasetWithdraw",
-        "contracts.services:Service Operation Parameter SubjectLocator ResponseField Discriminator",
+        "contracts.services:Service Operation Parameter SubjectLocator Discriminator",
         "contracts.grants:GrantRequest GrantAmend GrantAccept GrantApprove PartialApproval "
         "GrantReply GrantDecision GrantDefer",
         "contracts.row_filters:RowCondition",

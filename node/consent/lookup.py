@@ -31,8 +31,7 @@ class ConsentLookup:
             RpcError: The node cannot tell until it has recovered further consents.
             Unavailable: The vault cannot be read.
         """
-        view = self._node.executed_view()
-        values = {index_by_grant(view, grant, identifier) for identifier in named}
+        values = {index_by_grant(grant, identifier) for identifier in named}
         active = await self._read_active(grant, values)
         if len(active) < len(values):  # this node may have missed some, or lag
             has_all = await self._sync.sync_now() and not self._lacks_consent_to(grant)

@@ -6,7 +6,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from contracts.catalogue import get_dataset, normalize_identifier
+from contracts.catalogue import normalize_identifier
 from contracts.consents import Consent, get_consent, get_deregistered_ms
 from contracts.consortium import may_act_for
 from contracts.grants import Grant, get_grant
@@ -196,7 +196,7 @@ class ConsentStore:
         assert grant is not None, "the consent was compared with its grant or its record"
         index: list[str] = []
         if department == grant.request.provider:
-            index += (index_by_grant(view, grant, each) for each in stored.identifiers)
+            index += (index_by_grant(grant, each) for each in stored.identifiers)
         if department == stored.signed.portal:
             index += map(index_by_person, stored.identifiers)
         # One lock per consent, so that a batch shares its disk syncs.
@@ -239,7 +239,7 @@ def list_related_consents(view: View, vault: Vault, state: Consent) -> list[Cons
     assert grant is not None, "grants are never deleted"
     related = []
     for identifier in STORED_CONSENT.decode(content).identifiers:
-        value = index_by_grant(view, grant, identifier)
+        value = index_by_grant(grant, identifier)
         for document in vault.find_documents(DOCUMENT_KIND, value):
             other = get_consent(view, STORED_CONSENT.decode(document).signed.terms.consent_id)
             if other is not None:
@@ -269,16 +269,9 @@ def _rank(state: Consent) -> tuple[int, bool, bytes]:
     return state.given.height, False, state.consent_id
 
 
-def index_by_grant(view: View, grant: Grant, identifier: str) -> str:
-    """Return the index value under which a provider finds a person's consents to a grant.
-
-    The node compares a table's rows by their normalized identifiers. A service gets the identifier
-    as it is written, and may have another person under another spelling.
-    """
-    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
-    assert dataset is not None, "the dataset of a grant exists"
-    normalization = grant.normalization if dataset.service is None else ()
-    return f"{grant.grant_id.hex()} {normalize_identifier(identifier, normalization)}"
+def index_by_grant(grant: Grant, identifier: str) -> str:
+    """Return the index value under which a provider finds a person's consents to a grant."""
+    return f"{grant.grant_id.hex()} {normalize_identifier(identifier, grant.normalization)}"
 
 
 def index_by_person(identifier: str) -> str:

@@ -25,12 +25,10 @@ from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
 from contracts.consortium import get_node
-from contracts.services import get_operation_name
 from contracts.vocabularies import get_current_terms
 from ledger.checkpoints import Certificate
 from node.console import csrf, login, navigation, post_redirect, tables
 from node.console.confirmation import ConfirmationRequired
-from node.console.field_labels import describe_modes
 from node.console.grant_cache import GrantCache
 from node.console.i18n import (
     LANGUAGES,
@@ -364,7 +362,6 @@ class Console:
             "application_titles": lambda department, names: ctx.translator.format_applications(
                 department, names, get_current_terms(view)
             ),
-            "access_modes": partial(describe_modes, view, ctx.translator),
             "consortium": ctx.translator.localize(local_node.genesis.genesis),
             "certificate": local_node.certificate,
             "signatures": partial(self._signatures, view),
@@ -426,7 +423,6 @@ class Console:
             month=translator.format_month,
             nest_quotes=nest_quotes,
             number=translator.format_number,
-            operation_name=get_operation_name,
             quoted=translator.quote,
             remedy=_problem_remedy,
             term=lambda name: translator.format_term(

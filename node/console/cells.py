@@ -6,7 +6,6 @@ from functools import cache, partial
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_member
 from contracts.grants import Grant
-from contracts.services import get_operation_name
 from contracts.vocabularies import get_current_terms
 from node.console.field_labels import load_description
 from node.console.page_context import PageContext
@@ -65,10 +64,7 @@ class CellBuilder:
     def fields(self, dataset_id: str, names: Collection[str]) -> Cell:
         """Return the titles of a dataset's fields. Of a service, only the operations are named."""
         known = self._load_description(*dataset_id.split("/")).fields_by_name
-        titles = [
-            (name in known and known[name].title) or name.replace("_", " ")
-            for name in dict.fromkeys(map(get_operation_name, names))
-        ]
+        titles = [(name in known and known[name].title) or name.replace("_", " ") for name in names]
         join, hidden = self._ctx._(", ").join, len(titles) - FIELDS_SHOWN_MAX
         more = f" {self._ctx._('and %(count)s more', count=hidden)}" if hidden > 0 else ""
         return Cell(join(titles), join(titles[:FIELDS_SHOWN_MAX]) + more)

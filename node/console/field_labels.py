@@ -1,12 +1,11 @@
 """Names a dataset's fields in words that a data subject understands."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from common.i18n import Language
 from contracts.catalogue import Description, Field, get_dataset, parse_description
-from contracts.services import Service
 from ledger.store_keys import read_document
 from node.console.i18n import Translator
 from node.handlers.grant_descriptions import get_field_title
@@ -37,19 +36,15 @@ def load_description(
     )
 
 
-def describe_modes(view: StateView, translator: Translator, modes: Iterable[str], of: str) -> str:
-    """Describe access modes in the words that suit the dataset or service "publisher/name"."""
-    publisher, _, name = of.partition("/")
-    return translator.format_modes(modes, get_dataset(view, publisher, name) if name else None)
-
-
 def list_meanings(description: Description, names: Sequence[str], language: Language) -> list[str]:
     """Return the meanings of fields, in the dataset's order. Removed fields keep their names.
 
     A title in the reader's language is preferred to a meaning that has no translation.
     """
     if description.service is not None:
-        return _list_operations(description, description.service, names, language)
+        return [
+            get_short_label(each, language) for each in description.fields if each.name in names
+        ]
     known = {each.name: _get_meaning(each, language) for each in description.fields}
     removed = [name for name in names if name not in known]
     return [meaning for name, meaning in known.items() if name in names] + removed
@@ -62,7 +57,7 @@ def get_short_label(field: Field, language: Language) -> str:
         or language.select(field.meaning_translations, "")
         or field.title
         or field.meaning
-        or field.name.rpartition(".")[2].replace("_", " ")
+        or field.name.replace("_", " ")
     )
 
 
@@ -74,20 +69,3 @@ def _get_meaning(field: Field, language: Language) -> str:
         or field.title
         or field.name
     )
-
-
-def _list_operations(
-    description: Description, service: Service, names: Sequence[str], _: Language
-) -> list[str]:
-    """Return the titles of operations, each followed by those of its response fields in `names`."""
-    titles = {each.name: get_short_label(each, _) for each in description.fields}
-    labels = []
-    for operation in service.operations:
-        title = titles[operation.name]
-        parts = [titles[each.name] for each in operation.response_fields if each.name in names]
-        if parts:
-            fields = _(", ").join(parts)
-            labels.append(_("%(operation)s (%(fields)s)", operation=title, fields=fields))
-        elif operation.name in names:
-            labels.append(title)
-    return labels

@@ -13,7 +13,6 @@ from babel.numbers import format_decimal
 from markupsafe import Markup
 
 from common.i18n import LOCALES, N_, Language
-from contracts.catalogue import Dataset
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
 from contracts.row_filters import RowFilter
@@ -182,15 +181,10 @@ class Translator(Language):
             for condition in row_filter
         )
 
-    def format_modes(self, modes: Iterable[str], dataset: Dataset | None = None) -> str:
-        """Describe access modes, from the narrowest to the widest. A service's calls may write."""
-        allowed, labels = set(modes), dict(MODE_LABELS)
-        if dataset is not None and dataset.service is not None:
-            labels["lookup"] = (
-                N_("call for a named person") if dataset.subject_field else N_("call operations")
-            )
-            labels["search"] = N_("call without naming anybody, or with undeclared parameters")
-        return self(", ").join(self(text) for mode, text in labels.items() if mode in allowed)
+    def format_modes(self, modes: Iterable[str]) -> str:
+        """Describe access modes, from the narrowest to the widest."""
+        allowed = set(modes)
+        return self(", ").join(self(text) for mode, text in MODE_LABELS.items() if mode in allowed)
 
     def format_hours(self, hours: Hours) -> str:
         """Describe the hours of the day in which a grant may be used."""
@@ -288,6 +282,7 @@ MODE_LABELS = {
     "lookup": N_("look up by identifier"),
     "search": N_("search by conditions"),
     "export": N_("download in full"),
+    "call": N_("call operations"),
 }
 """What each access mode allows, from the narrowest to the widest."""
 

@@ -19,7 +19,7 @@ Code that serves data never imports this package, as the import layers enforce.
 |                                                   | `wsdl`          |
 | merge a description's files, or download them     | `bundles`       |
 | divide a large interface into several services    | `service_parts` |
-| recognize personal identifiers by name            | `identifiers`   |
+| find the identifiers that a steward has named     | `identifiers`   |
 | apply a steward's corrections to such a proposal  | `review`        |
 | select operations by pattern                      | `patterns`      |
 | extend a published operation                      | `revisions`     |

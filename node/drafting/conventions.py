@@ -1,12 +1,11 @@
 """Adds what OData and FHIR services accept, but usually leave out of their descriptions."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from msgspec.structs import replace
 
 from contracts.services import Operation, Parameter, SubjectLocator
-from node.drafting.envelopes import FHIR_BUNDLE_MEMBERS
 from node.drafting.json_schemas import append_member
 
 _ODATA_OPTIONS = {"$filter", "$top", "$skip", "$orderby", "$count", "$inlinecount"}
@@ -15,7 +14,6 @@ _ODATA_PAGING = ("$skip", "$skiptoken")
 _FHIR_SEARCH = re.compile("(.*)/[A-Z][A-Za-z]+(/_search)?")
 _FHIR_OPTIONS = ("_count", "_elements", "_format", "_offset", "_sort", "_summary", "_total")
 _HAPI_PAGING = ("_bundletype", "_getpages", "_getpagesoffset", "_pretty")
-_BUNDLE_PATHS = tuple(append_member("$", name) for name in FHIR_BUNDLE_MEMBERS)
 
 
 def add_odata_paging(operation: Operation) -> Operation:
@@ -35,19 +33,21 @@ def build_odata_metadata(operations: Sequence[Operation]) -> Operation | None:
     return _declare(Operation("get metadata", "read", "GET", f"{root}/$metadata"), ["$format"])
 
 
-def find_fhir_base(operation: Operation, response_types: Iterable[str]) -> str | None:
+def find_fhir_base(
+    operation: Operation, response_types: Iterable[str], response_members: Collection[str]
+) -> str | None:
     """Return the path of the FHIR server if the operation is a FHIR search, or else None."""
     match = _FHIR_SEARCH.fullmatch(operation.path)
     if match is None or not (operation.method == "GET" or match[2]):
         return None
-    returns_bundle = set(_BUNDLE_PATHS) <= set(operation.paging_members)
+    returns_bundle = "entry" in response_members and "resourceType" in response_members
     is_fhir = returns_bundle or any("fhir" in each for each in response_types)
     return (match[1] or "/") if is_fhir else None
 
 
 def complete_fhir_search(operation: Operation) -> Operation:
     """Declare the result parameters, and the form in which a POST can have its criteria."""
-    operation = replace(_declare(operation, _FHIR_OPTIONS), paging_members=_BUNDLE_PATHS)
+    operation = _declare(operation, _FHIR_OPTIONS)
     if operation.method != "POST":
         return operation
     in_form = [

@@ -43,8 +43,6 @@ class OperationDraft(NamedTuple):
     """An operation as a reader found it.
 
     Attributes:
-        operation: With its own and its response fields' names as in the file. The fields have no
-            operation prefix yet, and the catch-all field `other` has not been added.
         original_name: The name in the file, once the operation has been renamed.
     """
 

@@ -126,7 +126,6 @@ class Shape:
         items: The schemas of an array's items.
         values: The schemas of the members of an object that is used as a map.
         types: The declared types, and `file` for binary content.
-        type_names: The names of the schemas to which it refers.
         is_open: Whether it may contain members that no schema names.
     """
 
@@ -135,7 +134,6 @@ class Shape:
     items: list[Any] = field(default_factory=list)
     values: list[Any] = field(default_factory=list)
     types: set[str] = field(default_factory=set)
-    type_names: set[str] = field(default_factory=set)
     is_open: bool = False
 
     @property
@@ -223,7 +221,6 @@ class SchemaReader:
             if node.get("format") == "binary":
                 shape.types.add("file")
             if reference := as_text(node.get("$ref")):
-                shape.type_names.add(reference.rpartition("/")[2])
                 shape.is_open |= not self._look_up(reference)
             shape.is_open |= as_text(additional).lower() != "false"
         if not (shape.members or shape.items):
@@ -262,8 +259,3 @@ class SchemaReader:
                 queue.extend((each, False) for each in self._subtypes.get(id(node), ()))
             for keyword in ("oneOf", "anyOf"):
                 queue.extend((each, False) for each in as_list(node.get(keyword)))
-
-
-def is_within(path: str, ancestor: str) -> bool:
-    """Return whether a JSONPath query selects the same nodes as another, or nodes below them."""
-    return path == ancestor or path.startswith((f"{ancestor}.", f"{ancestor}["))

@@ -11,13 +11,10 @@ from contracts.services import (
     Method,
     Operation,
     Parameter,
-    ResponseField,
     SubjectLocator,
 )
 from node.drafting import conventions, swagger
-from node.drafting.body_locators import BodyLocators, Content, select_schemas
-from node.drafting.envelopes import find_layout
-from node.drafting.identifiers import IdentifierMatcher
+from node.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
 from node.drafting.interfaces import (
     Interface,
     InvalidDescription,
@@ -31,57 +28,37 @@ from node.drafting.json_schemas import (
     as_list,
     as_node,
     as_text,
-    is_within,
     parse_document,
 )
-from node.drafting.schema_search import SchemaSearch
+from node.drafting.schema_search import Content, SchemaSearch, select_schemas
 from node.protocols.bodies import get_media_type
 
 _METHODS = ("get", "head", "post", "put", "patch", "delete", "options", "trace", "query")
 _DELIMITERS: dict[str, Literal[" ", "|"]] = {"spaceDelimited": " ", "pipeDelimited": "|"}
 _UNDECLARED_HEADERS = frozenset(
-    {"accept", "authorization", "content-length", "content-type", "cookie", "host", "set-cookie"}
+    {"accept", "authorization", "content-length", "content-type", "cookie", "host"}
 )
 _HEADER_NAME = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
 
 
-def read_openapi(data: bytes, matcher: IdentifierMatcher, names: Sequence[str] = ()) -> Interface:
-    """Read a description in JSON or YAML. Raises InvalidDescription.
-
-    Args:
-        names: The steward's names for identifiers, which are also sought where schemas are missing.
-    """
+def read_openapi(data: bytes, matcher: IdentifierMatcher) -> Interface:
+    """Read a description in JSON or YAML. Raises InvalidDescription."""
     document = as_node(parse_document(data))
     if not re.match(r"[23]\b", as_text(document.get("openapi") or document.get("swagger"))):
         raise InvalidDescription(
             "the file is not an OpenAPI 3, Swagger 2.0 or WSDL 1.1 description",
             "Ask the service's developers for one of these.",
         )
-    interface = _OpenApiReader(document, matcher, names, undeclared=()).read()
-    if undeclared := [name for name in names if not matcher.has_matched(name)]:
-        interface = _OpenApiReader(document, matcher, names, undeclared).read()
-        interface.warnings += [
-            f"the file declares no value named {name}, so it is sought in every response; "
-            "check its spelling and case"
-            for name in undeclared
-        ]
-    return interface
+    return _OpenApiReader(document, matcher).read()
 
 
 class _OpenApiReader:
-    def __init__(
-        self,
-        document: Node,
-        matcher: IdentifierMatcher,
-        names: Sequence[str],
-        undeclared: Sequence[str],
-    ) -> None:
+    def __init__(self, document: Node, matcher: IdentifierMatcher) -> None:
         self._document = document
         self._is_swagger = not as_text(document.get("openapi")).startswith("3")
         self._matcher = matcher
         self._schemas = SchemaReader(document)
         self._search = SchemaSearch(self._schemas, matcher)
-        self._locators = BodyLocators(self._search, names, undeclared, self._schemas.warnings)
         self._fhir_results: dict[str, Content] = {}  # by the server's path
         components = as_node(document.get("components"))
         schemes = self._schemas.resolve(
@@ -123,7 +100,7 @@ class _OpenApiReader:
             interface.operations.append(OperationDraft(operation, "Further pages of a search"))
             interface.warnings.append(
                 f"GET {base} was added for the next links of HAPI FHIR. It returns pages of any "
-                "search, so withhold the same fields from it; leave it out for other servers"
+                "search; leave it out for other servers"
             )
 
     def _read_operation(self, method: str, path: str, item: Node) -> Iterator[OperationDraft]:
@@ -144,16 +121,12 @@ class _OpenApiReader:
         successes = [response for status, response in responses.items() if status[:1] == "2"]
         request = self._read_content([self._schemas.resolve(node.get("requestBody"))])
         response = self._read_content(successes or [responses.get("default", {})])
-        headers = [
-            h for each in responses.values() for h in self._schemas.resolve(each.get("headers"))
-        ]
         operation = Operation(
             name=name or f"{method.lower()} {path}",
             effect="read" if method in ("GET", "HEAD") else "write",
             method=cast("Method", method),
             path=path,
             request_types=tuple(sorted({media_type for media_type, _ in request})),
-            response_headers=self._select_headers(headers),
             idempotent=method in ("PUT", "DELETE"),
         )
         operation = self._add_parameters(operation, node["parameters"])
@@ -163,7 +136,8 @@ class _OpenApiReader:
             yield OperationDraft(completed, summary or as_text(node.get("description")))
 
     def _complete_fhir_search(self, operation: Operation, response: Content) -> Operation:
-        base = conventions.find_fhir_base(operation, dict(response))
+        members = self._schemas.get_shape(select_schemas(response, "json")).members
+        base = conventions.find_fhir_base(operation, dict(response), members)
         if base is None:
             return operation
         if "{" not in base:  # `/Patient/{id}/Observation` is a search within a compartment.
@@ -223,24 +197,16 @@ class _OpenApiReader:
         is_free_form = style == "deepObject" and (shape.is_open or shape.is_array)
         if is_free_form or (shape.members and (is_exploded or style == "deepObject")):
             members = shape.members | ({"*": []} if is_free_form else {})
-            return [
-                Parameter(
-                    f"{name}[{member}]" if style == "deepObject" else member,
-                    repeatable=bool(self._schemas.get_shape(schemas).items),
-                )
-                for member, schemas in members.items()
-            ]
-        if not shape.is_array:
+            return [Parameter(f"{name}[{m}]" if style == "deepObject" else m) for m in members]
+        if is_exploded or not shape.is_array:
             return [Parameter(name)]
-        if is_exploded:
-            return [Parameter(name, repeatable=True)]
         return [Parameter(name, delimiter=_DELIMITERS.get(style, ","))]
 
     def _split(self, operation: Operation, request: Content, response: Content) -> list[Operation]:
         """Complete an operation. Make it two if only some kinds of its requests name a person."""
         schemas = select_schemas(request, "json")
         member, variants = self._schemas.get_variants(schemas[0] if schemas else None)
-        lookups = {v for v, s in variants.items() if self._search.search([s]).identifiers}
+        lookups = {v for v, s in variants.items() if self._search.search([s])}
         if not member or operation.request_subjects or lookups in (set(), set(variants)):
             return [self._add_bodies(operation, request, response)]
         operations = []
@@ -263,27 +229,14 @@ class _OpenApiReader:
         return narrowed
 
     def _add_bodies(self, operation: Operation, request: Content, response: Content) -> Operation:
-        """Add the persons in both bodies, and the structure of the response."""
-        request_subjects = self._locators.locate_in_request(operation, request)
-        operation = replace(operation, request_subjects=tuple(request_subjects))
-        if operation.method == "HEAD":
-            return operation
-        layout = find_layout(self._schemas, select_schemas(response, "json"))
-        fields = [ResponseField(name, path) for name, path in layout.fields.items()]
-        subjects = self._locators.locate_in_response(response)
-        own = [each for each in subjects if _get_member(each) in layout.fields.values()]
-        if own or (request_subjects and not layout.is_list):
-            subjects = [each if each in own else _limit_to_field(each, fields) for each in subjects]
-        operation = replace(
+        """Add the locators for both bodies."""
+        in_request = [*operation.request_subjects, *self._search.locate(request)]
+        in_response = [] if operation.method == "HEAD" else self._search.locate(response)
+        return replace(
             operation,
-            response_subjects=tuple(subjects),
-            response_fields=tuple(fields),
-            paging_members=tuple(layout.paging_members),
+            request_subjects=tuple(in_request[:LOCATORS_MAX]),
+            response_subjects=tuple(in_response[:LOCATORS_MAX]),
         )
-        if layout.is_list and subjects:
-            return operation
-        document_types = self._locators.list_document_types(operation, response)
-        return replace(operation, document_types=document_types)
 
 
 def _normalize_path(path: str) -> str:
@@ -294,18 +247,3 @@ def _normalize_path(path: str) -> str:
     if all(each.endswith("}") for each in query.split("&") if each):
         path = start
     return path if path.startswith("/") else f"/{path}"
-
-
-def _get_member(subject: SubjectLocator) -> str:
-    """Return the query for the member that is an identifier, or has it as its `value`."""
-    return re.sub(r"(\[\*\])?\.value\Z", "", subject.expression)
-
-
-def _limit_to_field(subject: SubjectLocator, fields: Sequence[ResponseField]) -> SubjectLocator:
-    """Limit a person who appears inside a member of the main object to that member's field."""
-    around = (
-        field.name
-        for field in fields
-        if subject.expression != field.path and is_within(subject.expression, field.path)
-    )
-    return replace(subject, fields=tuple(around))

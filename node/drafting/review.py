@@ -1,47 +1,39 @@
 """A steward's review of proposed operations, in the same notation in files, prompts and forms.
 
-A subject locator is written as its location and its expression, optionally followed by an arrow
-and the response fields that are about those persons:
+A subject locator is written as its location and its expression:
 
     query bsn
-    json $.persons[*].parents[*].bsn -> parents
+    json $.persons[*].parents[*].bsn
 """
 
 import re
 import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 import tomlkit
 from msgspec.structs import replace
 
-from contracts.catalogue import FIELDS_MAX, Description
+from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Description
 from contracts.refusals import escape_control_characters
-from contracts.services import Operation, ResponseField, SubjectLocator, get_operation_name
+from contracts.services import Operation, SubjectLocator
 from node.drafting.interfaces import InvalidDescription, to_title
 from node.drafting.patterns import match_operations
 from node.drafting.reachability import block_unpublished_paths, is_batch_operation
-from node.drafting.services import ServiceProposal, describe_service
+from node.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, describe_service
 from node.protocols.json import InvalidJson, find_values
 from node.protocols.xml import InvalidXml, XmlDocument
 
 _NOTATION = (
     "Write path, query, header, json or xml, then a name, JSONPath or XPath, "
-    "such as: json $.parents[*].id -> parents"
+    "such as: json $.parents[*].id"
 )
-_FIELD = r"(?P<name>[a-z][a-z0-9_]{0,62}) *= *(?P<path>\$.+)"
-_EXACT_PATH = re.compile(r"""\$(\.[^.*]|\[['"0-9])""")
-_MEDIA_TYPE = re.compile(r"[\w.+*-]+/[\w.+*-]+")
 _FILE_COMMENTS = (
-    "request, response: where persons appear.",
+    "request, response: where persons appear. They get an entry in their access log.",
     f"  {_NOTATION}",
-    "closed: whether undeclared parameters and bodies are refused. An open operation can",
-    "  embed other resources ($expand, _include), so granting it grants those.",
-    "paging_members: returned even if fields are withheld, such as $.next",
-    "document_types: responses that are only about the named persons, such as application/pdf",
-    "fields: response fields to add, such as address=$.data[*].address",
+    "closed: whether undeclared parameters and bodies are refused.",
 )
 
 
@@ -50,8 +42,7 @@ class OperationReview(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         request, response: Where persons appear, one locator each.
-        closed, paging_members, document_types: As in `Operation`.
-        fields: Response fields to add, each as `name=JSONPATH`.
+        closed: As in `Operation`.
     """
 
     publish: bool
@@ -60,24 +51,16 @@ class OperationReview(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     request: tuple[str, ...]
     response: tuple[str, ...]
     closed: bool = False
-    paging_members: tuple[str, ...] = ()
-    document_types: tuple[str, ...] = ()
-    fields: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class BulkCorrections:
-    """Patterns for the operations to publish, leave out, mark as reads, and close.
-
-    Attributes:
-        fields: Response fields to add, each as `PATTERN.name=JSONPATH`.
-    """
+    """Patterns for the operations to publish, leave out, mark as reads, and close."""
 
     publish: Sequence[str] = ()
     omit: Sequence[str] = ()
     read: Sequence[str] = ()
     close: Sequence[str] = ()
-    fields: Sequence[str] = ()
 
 
 def start_review(proposal: ServiceProposal) -> dict[str, OperationReview]:
@@ -94,8 +77,6 @@ def start_review(proposal: ServiceProposal) -> dict[str, OperationReview]:
             request=tuple(map(format_locator, operation.request_subjects)),
             response=tuple(map(format_locator, operation.response_subjects)),
             closed=operation.closed,
-            paging_members=operation.paging_members,
-            document_types=operation.document_types,
         )
         for operation in proposal.service.operations
     }
@@ -118,16 +99,6 @@ def correct_in_bulk(
         corrected[name] = replace(corrected[name], effect="read")
     for name in select(bulk.close):
         corrected[name] = replace(corrected[name], closed=True)
-    for text in bulk.fields:
-        match = re.fullmatch(rf"(?P<pattern>.+?)\.(?P<field>{_FIELD})", text)
-        if match is None:
-            raise InvalidDescription(
-                f"{text!r} is not a response field",
-                "Write PATTERN.name=JSONPATH with a lowercase name, such as 'get_*.age=$.data.age'",
-            )
-        for name in select([match["pattern"]]):
-            fields = (*corrected[name].fields, match["field"])
-            corrected[name] = replace(corrected[name], fields=fields)
     return corrected
 
 
@@ -155,6 +126,16 @@ def apply_review(proposal: ServiceProposal, reviews: Mapping[str, OperationRevie
     return described
 
 
+def add_subject_field(offer: dict[str, Any]) -> None:
+    """Give a personal service without locators a subject field, so that its calls are counted.
+
+    Args:
+        offer: The JSON form of a `Description`, with its `classification`.
+    """
+    if offer["classification"] in PERSONAL_CLASSIFICATIONS and offer["subject_field"] is None:
+        offer |= {"subject_field": "person_id", "normalization": list(DEFAULT_NORMALIZATION)}
+
+
 def _check_publishable(proposal: ServiceProposal, described: Description) -> None:
     """Explain the corrections that the ledger would refuse."""
     previous, names = proposal.previous, {field.name for field in described.fields}
@@ -168,12 +149,6 @@ def _check_publishable(proposal: ServiceProposal, described: Description) -> Non
             "the published service is not about people, so it cannot get subject locators",
             "Publish the file under another name, and withdraw this service.",
         )
-    for part in proposal.parts:
-        if sum(get_operation_name(name) in part for name in names) > FIELDS_MAX:
-            raise InvalidDescription(
-                f"a service can have at most {FIELDS_MAX} operations and response fields",
-                "Add fewer fields, or publish fewer operations.",
-            )
 
 
 def check_names(proposal: ServiceProposal, names: Iterable[str]) -> None:
@@ -191,11 +166,6 @@ def correct_operation(operation: Operation, review: OperationReview) -> Operatio
         effect=review.effect,
         idempotent=review.idempotent,
         closed=review.closed,
-        paging_members=review.paging_members,
-        document_types=tuple(
-            _parse_media_type(text, operation.name) for text in review.document_types
-        ),
-        response_fields=_add_fields(operation, review.fields),
         request_subjects=tuple(_parse_locator(text, operation.name) for text in review.request),
         response_subjects=tuple(_parse_locator(text, operation.name) for text in review.response),
     )
@@ -206,16 +176,8 @@ def correct_operation(operation: Operation, review: OperationReview) -> Operatio
 def check_expressions(operation: Operation) -> None:
     """Raise InvalidDescription unless all JSONPath and XPath expressions can be evaluated."""
     locators = (*operation.request_subjects, *operation.response_subjects)
-    expressions = [(each.location, each.expression) for each in locators]
-    expressions += [("json", field.path) for field in operation.response_fields]
-    expressions += [("json", path) for path in operation.paging_members]
-    for path in operation.paging_members:
-        if not _EXACT_PATH.match(path):
-            raise InvalidDescription(
-                f"operation {operation.name}: {path!r} is not a paging member",
-                "Give its exact path, such as $.next, because it is never withheld.",
-            )
-    for location, text in expressions:
+    for locator in locators:
+        location, text = locator.location, locator.expression
         try:
             if location == "json":
                 find_values({}, text)
@@ -234,47 +196,19 @@ def _check_xpath(text: str) -> None:
     has_prefix = re.search("(?<!:):(?!:)", re.sub("'[^']*'|\"[^\"]*\"", "", text))
     if has_prefix or not text.isprintable():
         raise InvalidXml
-    XmlDocument(b"<empty/>").find_identifiers(text, strict=False)
-
-
-def _add_fields(operation: Operation, texts: Sequence[str]) -> tuple[ResponseField, ...]:
-    """Return the response fields with further ones, and with `other` for the rest."""
-    paths = {field.name: field.path for field in operation.response_fields}
-    for text in texts:
-        match = re.fullmatch(_FIELD, text.strip())
-        if match is None or match["name"] == "other":
-            raise InvalidDescription(
-                f"{operation.name}: {text!r} is not a response field",
-                "Write a lowercase name except `other`, and a JSONPath, such as age=$.data.age",
-            )
-        paths[f"{operation.name}.{match['name']}"] = match["path"]
-    if texts and "$" not in paths.values():
-        paths.setdefault(f"{operation.name}.other", "$")
-    fields = (ResponseField(name, path) for name, path in paths.items())
-    return tuple(sorted(fields, key=lambda field: field.path == "$"))
-
-
-def _parse_media_type(text: str, operation: str) -> str:
-    if not _MEDIA_TYPE.fullmatch(text):
-        raise InvalidDescription(
-            f"{operation}: {text!r} is not a media type", "Write one such as application/pdf."
-        )
-    return text.lower()
+    XmlDocument(b"<empty/>").find_values(text)
 
 
 def format_locator(locator: SubjectLocator) -> str:
     """Write a locator in the notation of reviews."""
-    fields = ", ".join(name.partition(".")[2] for name in locator.fields)
-    return f"{locator.location} {locator.expression}" + (f" -> {fields}" if fields else "")
+    return f"{locator.location} {locator.expression}"
 
 
 def _parse_locator(text: str, operation: str) -> SubjectLocator:
-    written, _, fields = text.strip().partition(" -> ")
-    location, _, expression = written.partition(" ")
-    names = sorted({f"{operation}.{name}" for name in fields.replace(",", " ").split()})
+    location, _, expression = text.strip().partition(" ")
     expression = expression.strip().lower() if location == "header" else expression.strip()
     try:
-        return msgspec.convert([location, expression or None, names], SubjectLocator)
+        return msgspec.convert([location, expression or None], SubjectLocator)
     except msgspec.ValidationError:
         raise InvalidDescription(f"{operation}: {text} is not a locator", _NOTATION) from None
 

@@ -1,52 +1,32 @@
-"""Searches the JSON Schemas of a message for personal identifiers."""
+"""Finds the members that a steward named as identifiers in the JSON Schemas of a message."""
 
+import re
 from collections import deque
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import Any
 
-from node.drafting.identifiers import IdentifierMatcher, is_general
-from node.drafting.json_schemas import (
-    SchemaReader,
-    Shape,
-    append_member,
-    as_node,
-    as_text,
-    is_within,
-)
+from contracts.services import SubjectLocator
+from node.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
+from node.drafting.json_schemas import SchemaReader, append_member
+from node.protocols.bodies import get_syntax
 
-WALK_MEMBERS_MAX = 2_000
-"""After this many members of a message, a schema is no longer followed along every path to it."""
+MEMBERS_MAX = 2_000
+"""Maximum number of members that are visited in one message, the outermost first."""
 
-PATHS_MAX = 40
-"""Maximum number of JSONPath queries for one message. More are replaced by descendant queries."""
+Content = list[tuple[str, Any]]
+"""The media types of a message, each with its schema."""
 
-_PATH_LENGTH_MAX = 250
-
-Names = tuple[str, ...]
-"""The name of a member, after that of its parent if it is ambiguous alone."""
+Path = tuple[str | None, ...]
+"""The names of nested members. None stands for all items of an array or a map."""
 
 
-@dataclass(slots=True)
-class Findings:
-    """Where a message has identifiers, or could have some.
-
-    Attributes:
-        identifiers: By JSONPath query.
-        open_paths: The queries for values that have no schema, or may have undeclared members.
-        is_exact: False if the message is so large that identifiers are located by name alone.
-    """
-
-    identifiers: dict[str, Names] = field(default_factory=dict)
-    open_paths: list[str] = field(default_factory=list)
-    is_exact: bool = True
-
-
-class _Member(NamedTuple):
-    path: str
-    names: tuple[str, str, str]  # its grandparent's, its parent's and its own
-    schemas: Sequence[Any]
-    ancestors: dict[frozenset[int], str]
+def select_schemas(content: Content, syntax: str) -> list[Any]:
+    """Return the schemas of the media types whose syntax is `json`, `xml` or `form`."""
+    return [
+        schema
+        for media_type, schema in content
+        if syntax == ("json" if media_type in ("*/*", "application/*") else get_syntax(media_type))
+    ]
 
 
 class SchemaSearch:
@@ -55,86 +35,74 @@ class SchemaSearch:
     def __init__(self, reader: SchemaReader, matcher: IdentifierMatcher) -> None:
         self._reader = reader
         self._matcher = matcher
-        self._results: dict[frozenset[int], Findings] = {}
+        self._results: dict[frozenset[int], list[Path]] = {}
 
-    def search(self, schemas: Sequence[Any]) -> Findings:
-        """Search a message. Below a schema that contains itself, one query covers every depth."""
-        if not schemas:
-            return Findings()
+    def locate(self, content: Content) -> list[SubjectLocator]:
+        """Return a locator with the exact path of each identifier in a message."""
+        paths = {
+            syntax: self.search(select_schemas(content, syntax))
+            for syntax in ("json", "form", "xml")
+        }
+        locators = [SubjectLocator("json", _to_json_path(path)) for path in paths["json"]]
+        # A repeatable field of a form is no array if it occurs once. Its name alone reads both.
+        locators += [
+            SubjectLocator("json", _to_json_path(path[:1]))
+            for path in paths["form"]
+            if not any(path[1:])
+        ]
+        locators += [
+            SubjectLocator("xml", xpath) for xpath in map(_to_xpath, paths["xml"]) if xpath
+        ]
+        return list(dict.fromkeys(locators))
+
+    def search(self, schemas: Sequence[Any]) -> list[Path]:
+        """Return the paths of the identifiers. A schema that contains itself is entered twice."""
+        if not schemas or not self._matcher.names:
+            return []
         key = self._reader.get_shape(schemas).key
         if key not in self._results:
             self._results[key] = self._walk(schemas)
         return self._results[key]
 
-    def _walk(self, schemas: Sequence[Any]) -> Findings:
-        found = Findings()
-        cycles: list[tuple[str, str]] = []
-        visited = set()
-        queue, count = deque([_Member("$", ("", "", ""), schemas, {})]), 0
-        while queue:
-            member, count = queue.popleft(), count + 1
-            shape = self._reader.get_shape(member.schemas)
-            if names := self._match(member, shape):
-                found.identifiers[member.path] = names
-            elif shape.is_open:
-                found.open_paths.append(member.path)
-            if count > WALK_MEMBERS_MAX or len(member.path) > _PATH_LENGTH_MAX:
-                found.is_exact = False
-            visit = shape.key, member.names[-1]
-            if not found.is_exact:
-                member = member._replace(path=str(count), ancestors={})  # Only names matter now.
-            if shape.key in member.ancestors:
-                cycles.append((member.ancestors[shape.key], member.path))
-            elif found.is_exact or visit not in visited:
-                visited.add(visit)
+    def _walk(self, schemas: Sequence[Any]) -> list[Path]:
+        found: list[Path] = []
+        queue: deque[tuple[Path, Sequence[Any], tuple[frozenset[int], ...]]]
+        queue = deque([((), schemas, ())])
+        for _ in range(MEMBERS_MAX):
+            if not queue or len(found) == LOCATORS_MAX // 2:
+                break
+            path, member_schemas, ancestors = queue.popleft()
+            shape = self._reader.get_shape(member_schemas)
+            parent, name = ("", "", *filter(None, path))[-2:]
+            if shape.may_be_identifier and self._matcher.matches(name, parent):
+                found.append(path)
+            if ancestors.count(shape.key) < 2:
                 self._reader.budget.spend(len(shape.members))
-                queue.extend(_list_children(member, shape))
-        if found.is_exact and len(found.identifiers) <= PATHS_MAX:
-            _cover_cycles(found, cycles)
-        if found.is_exact and len(found.identifiers) <= PATHS_MAX:
-            return found
-        by_name = {append_descendant("$", names): names for names in found.identifiers.values()}
-        return Findings(by_name, ["$"] if found.open_paths else [], is_exact=False)
-
-    def _match(self, member: _Member, shape: Shape) -> Names:
-        """Return a member's names if it, or a type to which it refers, is an identifier."""
-        grandparent, parent, name = member.names
-        matches = self._matcher.matches
-        if not shape.may_be_identifier:
-            return ()
-        if matches(name):
-            return (name,)
-        if name == "value" and matches(parent, grandparent):  # as in FHIR's Identifier
-            return parent, name
-        if matches(name, parent) or any(matches(n) for n in shape.type_names if not is_general(n)):
-            return (parent, name) if parent and is_general(name) else (name,)
-        descriptions = (as_text(as_node(each).get("description")) for each in member.schemas)
-        if is_general(name) and any(map(self._matcher.matches_description, descriptions)):
-            return (parent, name) if parent else (name,)
-        return ()
+                children: dict[str | None, list[Any]] = {None: shape.items + shape.values}
+                children.update(shape.members.items())
+                queue.extend(
+                    ((*path, step), below, (*ancestors, shape.key))
+                    for step, below in children.items()
+                    if below
+                )
+        if queue:
+            self._reader.warnings.append(
+                "a message is too large to find all its identifiers; check the locators"
+            )
+        return found
 
 
-def _list_children(member: _Member, shape: Shape) -> Iterable[_Member]:
-    ancestors = member.ancestors | {shape.key: member.path}
-    for name, schemas in shape.members.items():
-        names = (*member.names[1:], name)
-        yield _Member(append_member(member.path, name), names, schemas, ancestors)
-    if shape.items or shape.values:
-        yield _Member(f"{member.path}[*]", member.names, shape.items + shape.values, ancestors)
+def _to_json_path(path: Path) -> str:
+    query = "$"
+    for step in path:
+        query = f"{query}[*]" if step is None else append_member(query, step)
+    return query
 
 
-def _cover_cycles(found: Findings, cycles: Sequence[tuple[str, str]]) -> None:
-    """Repeat what was found below a schema's first occurrence at any depth below its second."""
-    identifiers, open_paths = dict(found.identifiers), list(found.open_paths)
-    for first, repeated in cycles:
-        for path, names in identifiers.items():
-            if path != first and is_within(path, first):
-                relative = path.removeprefix(first).removeprefix(".")
-                found.identifiers[f"{repeated}..{relative}"] = names
-        if len(open_paths) > PATHS_MAX or any(is_within(path, first) for path in open_paths):
-            found.open_paths.append(repeated)
-
-
-def append_descendant(path: str, names: Names) -> str:
-    """Extend a JSONPath query to select a member at any depth."""
-    return path + "".join(".." + append_member("", name).removeprefix(".") for name in names)
+def _to_xpath(path: Path) -> str | None:
+    """Apply OpenAPI's default mapping, in which only an array at the root is wrapped."""
+    *parents, name = filter(None, path)
+    if not all(re.fullmatch(r"[^\W\d][\w.-]*", each) for each in (*parents, name)):
+        return None
+    start = "/".join(["/*/*" if path[0] is None else "/*", *parents])
+    return f"{start}/{name} | {start}/@{name}"

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from contracts.catalogue import FIELDS_MAX, Description
-from contracts.services import Operation, Service, SubjectLocator, get_operation_name
 from ledger.codec import encode
 from ledger.records import DOCUMENT_BYTES_MAX
 from node.drafting.interfaces import OperationDraft, to_title
@@ -43,7 +42,7 @@ class Size:
         for draft in drafts:
             operation = draft.operation
             document_bytes += len(encode(operation)) + len(to_title(draft.summary).encode())
-            for name in (operation.name, *(field.name for field in operation.response_fields)):
+            for name in (operation.name,):
                 fields += 1
                 names_bytes += len(name) + 3
                 document_bytes += len(name) + _FIELD_BYTES
@@ -110,22 +109,8 @@ def split_description(whole: Description, parts: Sequence[Collection[str]]) -> l
         operations = [each for each in whole.service.operations if each.name in names]
         if not operations:
             continue
-        if whole.subject_field is not None:
-            _ensure_locator(operations, whole.service, whole.subject_field)
         service = replace(whole.service, operations=tuple(operations))
         service = block_unpublished_paths(service, paths, whole.service)
-        fields = tuple(each for each in whole.fields if get_operation_name(each.name) in names)
+        fields = tuple(each for each in whole.fields if each.name in names)
         descriptions.append(replace(whole, fields=fields, service=service))
     return descriptions
-
-
-def _ensure_locator(operations: list[Operation], whole: Service, identifier: str) -> None:
-    """Keep a part without persons a service about people, for which the ledger needs a locator.
-
-    A locator in a response can only add entries to access logs. Calls still count as searches.
-    """
-    if not any(each.request_subjects or each.response_subjects for each in operations):
-        locator = SubjectLocator("json", f"$.{identifier}")
-        if whole.protocol == "soap":
-            locator = SubjectLocator("xml", f"//{identifier}")
-        operations[0] = replace(operations[0], response_subjects=(locator,))

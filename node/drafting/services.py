@@ -11,9 +11,9 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from contracts.catalogue import FIELDS_MAX, Description, Field, Normalization
+from contracts.catalogue import Description, Field, Normalization
 from contracts.service_rules import find_invalid_operation
-from contracts.services import Operation, ResponseField, Service
+from contracts.services import Operation, Service
 from ledger.codec import Decoder, encode
 from ledger.errors import Malformed
 from ledger.records import DOCUMENT_BYTES_MAX
@@ -28,10 +28,10 @@ from node.drafting.interfaces import (
     to_title,
 )
 from node.drafting.openapi import read_openapi
-from node.drafting.patterns import Labels, list_labels, match_operations
+from node.drafting.patterns import Labels, abbreviate, list_labels, match_operations
 from node.drafting.reachability import block_unpublished_paths, list_paths
-from node.drafting.revisions import list_identifier_names, merge_operation
-from node.drafting.service_parts import Size, assign_parts
+from node.drafting.revisions import merge_operation
+from node.drafting.service_parts import assign_parts
 from node.drafting.wsdl import read_wsdl
 from node.sources.service import DESCRIPTION_BYTES_MAX
 
@@ -54,7 +54,6 @@ class ServiceProposal:
         labels: For all operations of the file, including those that are not proposed.
         parts: The names of the operations of each service into which `description` is divided.
         paths: All path templates of the file.
-        candidates: The names in the file that could be identifiers, the most likely first.
     """
 
     description: Description
@@ -65,7 +64,6 @@ class ServiceProposal:
     labels: Labels
     parts: tuple[frozenset[str], ...]
     paths: tuple[str, ...]
-    candidates: tuple[str, ...]
 
     @property
     def service(self) -> Service:
@@ -87,29 +85,24 @@ def propose_service(
 
     Args:
         data: OpenAPI 3 or Swagger 2.0 in JSON or YAML, or WSDL 1.1.
-        identifiers: Names of personal identifiers, in addition to the well-known ones.
+        identifiers: Names of personal identifiers (`IdentifierMatcher`). Only these get locators.
         operations: Patterns for the operations to propose, or empty for all.
         previous: The published description. Its operations are only extended (`revisions`).
         parts: The names of the operations in each published part (`service_parts`), if the
             proposal may need several services. With None, what does not fit into one is skipped.
 
     Raises:
-        InvalidDescription: The file cannot be read, or has no operation that can be published.
+        InvalidDescription: The file cannot be read, has no operation that can be published, or
+            lacks one of the `identifiers`.
     """
-    matcher = IdentifierMatcher(identifiers)
-    if previous and previous.subject_field:
-        matcher = IdentifierMatcher([*identifiers, *list_identifier_names(previous)])
-    interface = _read_interface(data, matcher, identifiers)
-    if matcher.kind is None:
-        matcher = IdentifierMatcher(accepts_keys=True)
-        interface = _read_interface(data, matcher)
+    interface = _read_interface(data, IdentifierMatcher(identifiers))
     if previous and (previous.service is None or previous.service.protocol != interface.protocol):
         raise InvalidDescription(
             f"the published dataset is not a {interface.protocol.upper()} service",
             "Publish the file under another name.",
         )
     old = previous.service.operations if previous and previous.service else ()
-    drafts = _name_operations(interface, previous, identifiers)
+    drafts = _name_operations(interface, previous)
     labels = {d.operation.name: list_labels(d.operation, d.original_name) for d in drafts}
     drafts = _select(interface, drafts, match_operations(labels, operations), old)
     divided = _divide(interface, drafts, old, parts)
@@ -121,8 +114,9 @@ def propose_service(
     paths = list_paths(interface)
     service = block_unpublished_paths(service, paths, base.service)
     fields = (*_list_fields(proposed, summaries), *base.fields)
+    identifier = base.subject_field or next(iter(identifiers), None)
     return ServiceProposal(
-        describe_service(replace(base, fields=fields), service, base.subject_field or matcher.kind),
+        describe_service(replace(base, fields=fields), service, identifier),
         tuple(dict.fromkeys(interface.skipped)),
         tuple(dict.fromkeys(interface.warnings)),
         interface.url,
@@ -130,7 +124,6 @@ def propose_service(
         labels,
         tuple(frozenset(operation.name for operation in part) for part in divided),
         paths,
-        matcher.list_candidates(),
     )
 
 
@@ -139,11 +132,11 @@ def describe_service(base: Description, service: Service, identifier: str | None
 
     Args:
         base: Supplies the other attributes, and the texts of the fields.
-        identifier: The kind of identifier, if it is known.
+        identifier: The kind of identifier, if the service is known to be about people.
     """
     known = {field.name: field for field in base.fields}
     fields = {f.name: known.get(f.name, f) for f in _list_fields(service.operations, {})}
-    has_persons = any(
+    has_persons = identifier is not None or any(
         each.request_subjects or each.response_subjects for each in service.operations
     )
     subject = _choose_name(identifier or "", "person_id", fields) if has_persons else None
@@ -157,46 +150,48 @@ def describe_service(base: Description, service: Service, identifier: str | None
     )
 
 
-def _read_interface(
-    data: bytes, matcher: IdentifierMatcher, names: Sequence[str] = ()
-) -> Interface:
+def _read_interface(data: bytes, matcher: IdentifierMatcher) -> Interface:
     if len(data) > DESCRIPTION_BYTES_MAX:
         raise InvalidDescription(
             f"the description is larger than {DESCRIPTION_BYTES_MAX // 2**20} MiB",
             "Publish a file with fewer operations.",
         )
     read = read_wsdl if is_xml(data) else read_openapi
-    interface = read(data, matcher, names)
+    interface = read(data, matcher)
     if len(interface.operations) > FILE_OPERATIONS_MAX:
         raise InvalidDescription(
             f"the description has more than {FILE_OPERATIONS_MAX} operations",
             "Publish a file with fewer operations.",
         )
+    if unmatched := matcher.list_unmatched():
+        raise InvalidDescription(
+            f"the description has no parameter, member or element named {unmatched[0]}",
+            f"It has these names: {abbreviate(matcher.list_candidates(), 30) or 'none'}. If it "
+            "does not describe the identifier, leave out the name and add locators in the review.",
+        )
     return interface
 
 
-def _name_operations(
-    interface: Interface, previous: Description | None, identifiers: Sequence[str]
-) -> list[OperationDraft]:
+def _name_operations(interface: Interface, previous: Description | None) -> list[OperationDraft]:
     """Name the operations that fit the ledger's format. The published ones come first."""
     old = previous.service.operations if previous and previous.service else ()
     drafts = {operation.name: OperationDraft(operation, "") for operation in old}
     found: dict[tuple[str, str], list[Operation]] = {}
+    names: set[str] = set()
     for raw, summary, _ in interface.operations:
         same_route = found.setdefault(_get_route(raw), [])
-        published = next((each for each in old if _overlaps(each, raw)), None)
-        name = published.name if published else _choose_name(raw.name, "operation", drafts)
-        operation = _name_fields(replace(raw, name=name), published)
+        published = [each for each in old if _overlaps(each, raw)]
+        name = published[0].name if published else _choose_name(raw.name, "operation", drafts)
+        operation = replace(raw, name=name)
         reason = _find_skip_reason(operation, same_route, interface.protocol)
         if reason is not None:
             interface.skipped.append(SkippedOperation(raw.name, reason))
             continue
         same_route.append(operation)
-        if previous is not None and published is not None:
-            operation, warnings = merge_operation(published, operation, previous, identifiers)
-            interface.warnings += warnings
-        drafts[name] = OperationDraft(operation, summary, raw.name)
-    names = {operation.name for same_route in found.values() for operation in same_route}
+        merged = [merge_operation(drafts[each.name].operation, operation) for each in published]
+        for each in merged or [operation]:
+            names.add(each.name)
+            drafts[each.name] = OperationDraft(each, summary, raw.name)
     interface.warnings += [
         f"{name} is no longer in the file, but a published operation cannot be removed"
         for name in drafts
@@ -232,31 +227,6 @@ def _find_skip_reason(
     return find_invalid_operation(operation, Service(protocol, bytes(32), (operation,)))
 
 
-def _name_fields(operation: Operation, published: Operation | None) -> Operation:
-    """Give the response fields their full names, and add `other`. Published fields stay."""
-    kept = published.response_fields if published else ()
-    if len(operation.response_fields) >= FIELDS_MAX or (published and not kept):
-        return _set_fields(operation, kept, {})  # existing grants cover the whole response
-    names = {field.path: field.name.partition(".")[2] for field in kept}
-    if operation.response_fields:
-        names.setdefault("$", "other")
-    for field in operation.response_fields:
-        names.setdefault(field.path, _choose_name(field.name, "field", names.values()))
-    fields = [ResponseField(f"{operation.name}.{name}", path) for path, name in names.items()]
-    renamed = {f.name: f"{operation.name}.{names[f.path]}" for f in operation.response_fields}
-    return _set_fields(operation, sorted(fields, key=lambda field: field.path == "$"), renamed)
-
-
-def _set_fields(
-    operation: Operation, fields: Sequence[ResponseField], renamed: Mapping[str, str]
-) -> Operation:
-    subjects = tuple(
-        replace(subject, fields=tuple(sorted(renamed[n] for n in subject.fields if n in renamed)))
-        for subject in operation.response_subjects
-    )
-    return replace(operation, response_fields=tuple(fields), response_subjects=subjects)
-
-
 def _select(
     interface: Interface,
     drafts: list[OperationDraft],
@@ -281,46 +251,19 @@ def _divide(
     old: Sequence[Operation],
     published: Sequence[Collection[str]] | None,
 ) -> list[list[Operation]]:
-    """Return the operations of each part. New response fields only use the capacity left over."""
-    old_fields = {operation.name: operation.response_fields for operation in old}
-    reduced = []
-    for draft in drafts:
-        kept = old_fields.get(draft.operation.name, ())
-        operation = _set_fields(draft.operation, kept, {each.name: each.name for each in kept})
-        reduced.append(draft._replace(operation=operation))
-    parts = assign_parts(reduced, published or [old_fields.keys()])
+    """Return the operations of each part."""
+    parts = assign_parts(drafts, published or [{operation.name for operation in old}])
     if published is None:
         reason = "the service is full; `concordat dataset add-service` publishes further parts"
         for part in parts[1:]:
             interface.skipped += [SkippedOperation(each.operation.name, reason) for each in part]
         del parts[1:]
-    complete = {draft.operation.name: draft for draft in drafts}
-    return [_limit_fields(part, complete, interface.warnings) for part in parts]
-
-
-def _limit_fields(
-    reduced: Sequence[OperationDraft], complete: Mapping[str, OperationDraft], warnings: list[str]
-) -> list[Operation]:
-    """Drop unpublished response fields, the most numerous first, until all fields fit."""
-    fallbacks = {draft.operation.name: draft for draft in reduced}
-    chosen = {name: draft for name, draft in complete.items() if name in fallbacks}
-    dropped = []
-    for name in sorted(chosen, key=lambda name: -len(complete[name].operation.response_fields)):
-        if chosen[name] != fallbacks[name] and not Size().add(chosen.values()).fits:
-            chosen[name] = fallbacks[name]
-            dropped.append(name)
-    if dropped:
-        warnings.append(
-            f"there is no room for the response fields of {', '.join(sorted(dropped))}, "
-            "so they cannot be granted separately; publish fewer operations to make room"
-        )
-    return [draft.operation for draft in chosen.values()]
+    return [[draft.operation for draft in part] for part in parts]
 
 
 def _list_fields(operations: Sequence[Operation], summaries: Mapping[str, str]) -> Iterable[Field]:
     for operation in operations:
         yield Field(operation.name, "operation", summaries.get(operation.name, ""))
-        yield from (Field(field.name, "json", "") for field in operation.response_fields)
 
 
 def _choose_name(text: str, fallback: str, taken: Collection[str]) -> str:

@@ -1,14 +1,13 @@
 """Reads the operations of a WSDL 1.1 description that have a SOAP 1.1 or 1.2 binding."""
 
-import re
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from collections import deque
+from collections.abc import Iterable, Iterator
 
 from lxml import etree
 from lxml.etree import _Element as Element
 
 from contracts.services import Operation, SubjectLocator
-from node.drafting.identifiers import IdentifierMatcher, matches_given
+from node.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
 from node.drafting.interfaces import (
     Interface,
     InvalidDescription,
@@ -23,23 +22,16 @@ WSDL = "{http://schemas.xmlsoap.org/wsdl/}"
 XSD = "{http://www.w3.org/2001/XMLSchema}"
 _SOAP = ("{http://schemas.xmlsoap.org/wsdl/soap/}", "{http://schemas.xmlsoap.org/wsdl/soap12/}")
 _DECLARATIONS = (f"{XSD}element", f"{XSD}attribute", f"{WSDL}part")
-_LOCATORS_MAX = 64
 
-_ITEMS = ("item", "string", "long", "int", "value", "extension")
-"""Names of the values inside an identifier that is a list or a structure."""
+NODES_MAX = 10_000
+"""Maximum number of schema nodes that are visited in one message, the outermost first."""
 
-_SIMPLE_TYPES = ("swaRef", "base64Binary", "hexBinary", "string")
-"""Types of standard schemas that descriptions import, but rarely come with."""
+_Path = tuple[str, ...]
 
 
-def read_wsdl(data: bytes, matcher: IdentifierMatcher, names: Sequence[str] = ()) -> Interface:
-    """Read a WSDL description, without its imports. Raises InvalidDescription.
-
-    Args:
-        names: The steward's names for identifiers. They are also sought in the messages whose
-            content is not fully declared, and in all messages if nothing declares them.
-    """
-    return _WsdlReader(parse_wsdl(data), matcher, names).read()
+def read_wsdl(data: bytes, matcher: IdentifierMatcher) -> Interface:
+    """Read a WSDL description, without its imports. Raises InvalidDescription."""
+    return _WsdlReader(parse_wsdl(data), matcher).read()
 
 
 def create_parser() -> etree.XMLParser:
@@ -81,31 +73,12 @@ def resolve_name(element: Element, name: str) -> tuple[str, str]:
     return element.nsmap.get(prefix or None, ""), local
 
 
-@dataclass(slots=True)
-class _Contents:
-    """What one definition declares, without the definitions that it uses.
-
-    Attributes:
-        paths: The XPath of each identifier.
-        uses: Other definitions, each with the name of the element that contains it.
-        is_open: Whether it allows elements that the description does not declare.
-    """
-
-    paths: set[str] = field(default_factory=set)
-    uses: set[tuple[Element, str]] = field(default_factory=set)
-    is_open: bool = False
-
-
 class _WsdlReader:
-    def __init__(self, root: Element, matcher: IdentifierMatcher, names: Sequence[str]) -> None:
+    def __init__(self, root: Element, matcher: IdentifierMatcher) -> None:
         self._root = root
         self._matcher = matcher
         self._budget = StepBudget()
-        self._contents: dict[tuple[Element, str], _Contents] = {}
-        self._names = [name for name in names if re.fullmatch(r"[^\W\d][\w.-]*", name)]
-        declared = {each.get("name", "") for each in root.iter(*_DECLARATIONS)}
-        self._undeclared = [n for n in self._names if not any(_declares(d, n) for d in declared)]
-        self._headers = {each.get("part") for each in root.iter(*(f"{s}header" for s in _SOAP))}
+        self._warnings: list[str] = []
         # Schemas that are included in others lack a namespace, so local names are more reliable.
         self._definitions: dict[tuple[str, str], list[Element]] = {}
         for parent in (root, *root.iter(f"{XSD}schema")):
@@ -121,14 +94,10 @@ class _WsdlReader:
     def read(self) -> Interface:
         address = next(self._root.iter(*(f"{soap}address" for soap in _SOAP)), None)
         url = "" if address is None else address.get("location", "")
-        interface = Interface("soap", get_title(self._root), url)
+        interface = Interface("soap", get_title(self._root), url, warnings=self._warnings)
         for each in self._root.iter(f"{WSDL}import", f"{XSD}import", f"{XSD}include"):
             if location := each.get("schemaLocation") or each.get("location"):
                 interface.warnings.append(describe_missing_file(location))
-        interface.warnings += [
-            f"the file does not declare {name}, so every message is searched for exactly this name"
-            for name in self._undeclared
-        ]
         drafts: dict[tuple[str, str], OperationDraft] = {}
         for binding in self._root.iterfind(f"{WSDL}binding"):
             if _find_soap(binding, "binding") is None:
@@ -165,13 +134,14 @@ class _WsdlReader:
         for element in (_find_soap(binding, "binding"), _find_soap(bound, "operation")):
             if element is not None:
                 action, style = element.get("soapAction", action), element.get("style", style)
+        is_rpc = style == "rpc"
         operation = Operation(
             name=name,
             effect="write",
             method="POST",
-            path=_name_body_element(bound, request, is_rpc=style == "rpc"),
-            request_subjects=self._locate(request),
-            response_subjects=self._locate(response),
+            path=_name_body_element(bound, request, is_rpc=is_rpc),
+            request_subjects=self._locate(request, bound.find(f"{WSDL}input"), is_rpc=is_rpc),
+            response_subjects=self._locate(response, bound.find(f"{WSDL}output"), is_rpc=is_rpc),
             soap_action=action,
         )
         documentation = declared[0].find(f"{WSDL}documentation")
@@ -186,90 +156,60 @@ class _WsdlReader:
             for part in message.iterfind(f"{WSDL}part")
         ]
 
-    def _locate(self, parts: Iterable[Element]) -> tuple[SubjectLocator, ...]:
-        """Find the identifiers among all elements and attributes that a message can contain."""
-        paths: set[str] = set()
-        names = self._undeclared
-        for part in parts:
-            seen = {(part, "")}
-            pending = list(seen)
-            while pending:
-                contents = self._get_contents(*pending.pop())
-                paths |= contents.paths
-                pending += contents.uses - seen
-                seen |= contents.uses
-                if contents.is_open and part.get("name") not in self._headers:
-                    names = self._names
-            # A cached definition takes a fraction of the time of other steps.
-            self._budget.spend(1 + sum(1 + len(self._contents[each].uses) for each in seen) // 100)
-        for name in names:
-            paths |= {f"//{name}", f"//@{name}", f"//{'/'.join(filter(None, name.split('.')))}"}
-        return _to_locators(paths)
+    def _locate(
+        self, parts: list[Element], message: Element | None, *, is_rpc: bool
+    ) -> tuple[SubjectLocator, ...]:
+        """Return a locator with the exact path of each identifier in a message of a binding."""
+        if message is None or not self._matcher.names:
+            return ()
+        body = ("Body", "*") if is_rpc else ("Body",)
+        headers = {each.get("part") for each in message.iter(*(f"{s}header" for s in _SOAP))}
+        starts = [(part, ("Header",) if part.get("name") in headers else body) for part in parts]
+        paths = dict.fromkeys("/".join(("/Envelope", *path)) for path in self._walk(starts))
+        return tuple(SubjectLocator("xml", path) for path in paths)[:LOCATORS_MAX]
 
-    def _get_contents(self, definition: Element, container: str) -> _Contents:
-        """Read a definition only once, however many messages can reach it."""
-        if contents := self._contents.get((definition, container)):
-            return contents
-        contents = self._contents[definition, container] = _Contents()
-        pending = [(definition, container)]
-        while pending:
-            node, parent = pending.pop()
-            if node.tag == f"{XSD}annotation":
-                continue
-            kind, name = etree.QName(node).localname, node.get("name", "")
-            type_name = node.get("type") or node.get(f"{WSDL}arrayType", "").partition("[")[0]
-            types = self._look_up("complexType", type_name)
-            used = types + (self._look_up("extension", type_name) if types else [])
-            used += self._look_up("complexType", node.get("base"))
-            used += self._look_up("element", node.get("element"))
-            used += self._look_up(kind, node.get("ref"))
-            used += self._look_up("substitute", node.get("ref"))
-            contents.is_open |= not used and self._is_open(node)
-            if node.tag in _DECLARATIONS and name and "element" not in node.attrib:
-                if self._is_value(node, types) and (path := self._find_path(kind, name, parent)):
-                    contents.paths.add(path)
-                parent = name
-            contents.uses.update((each, parent) for each in used)
-            pending += [(each, parent) for each in node.iterchildren(etree.Element)]
-        return contents
+    def _walk(self, starts: Iterable[tuple[Element, _Path]]) -> Iterator[_Path]:
+        """Yield the paths of the identifiers. A type that contains itself is entered twice."""
+        queue: deque[tuple[Element, _Path, tuple[Element, ...]]]
+        queue = deque((node, path, ()) for node, path in starts)
+        for _ in range(NODES_MAX):
+            if not queue:
+                return
+            node, path, ancestors = queue.popleft()
+            name, array_type = node.get("name", ""), node.get(f"{WSDL}arrayType", "")
+            types = self._look_up("complexType", node.get("type") or array_type.partition("[")[0])
+            if array_type:  # SOAP encoding does not name the items of an array.
+                path = (*path, "*")
+            elif node.tag in _DECLARATIONS and name and "element" not in node.attrib:
+                parent = next(each for each in reversed(path) if each != "*")
+                path = (*path, f"@{name}" if node.tag == f"{XSD}attribute" else name)
+                if self._is_value(node, types) and self._matcher.matches(name, parent):
+                    yield path
+            for used in (*types, *self._list_references(node, is_complex=bool(types))):
+                if ancestors.count(used) < 2:
+                    queue.append((used, path, (*ancestors, used)))
+            children = node.iterchildren(etree.Element)
+            queue += (
+                (each, path, ancestors) for each in children if each.tag != f"{XSD}annotation"
+            )
+        self._warnings.append(
+            "a message is too large to find all its identifiers; check the locators"
+        )
 
-    def _find_path(self, kind: str, name: str, parent: str) -> str | None:
-        step = f"@{name}" if kind == "attribute" else name
-        if self._matcher.matches(name, parent):
-            return f"//{step}" if self._matcher.matches(name) else f"//{parent}/{step}"
-        if name.lower() in _ITEMS and self._matcher.matches(parent):
-            return f"//{parent}/{step}"
-        return None
-
-    def _is_open(self, node: Element) -> bool:
-        """Return whether a node that uses no known definition can stand for any elements."""
-        if node.tag == f"{XSD}attribute":
-            return False
-        reference = next(filter(None, map(node.get, ("type", "base", "element", "ref"))), None)
-        if reference is None:
-            has_type = any(child.tag != f"{XSD}annotation" for child in node)
-            return node.tag == f"{XSD}any" or (node.tag == f"{XSD}element" and not has_type)
-        namespace, name = resolve_name(node, reference)
-        if f"{{{namespace}}}" == XSD:
-            return name == "anyType"
-        return name not in _SIMPLE_TYPES and not self._look_up("simpleType", name)
+    def _list_references(self, node: Element, *, is_complex: bool) -> list[Element]:
+        """Return the definitions that a node includes, or that may stand in for it."""
+        return [
+            *(self._look_up("extension", node.get("type")) if is_complex else ()),
+            *self._look_up("complexType", node.get("base")),
+            *self._look_up("element", node.get("element")),
+            *self._look_up(etree.QName(node).localname, node.get("ref")),
+            *self._look_up("substitute", node.get("ref")),
+        ]
 
     def _is_value(self, declaration: Element, types: list[Element]) -> bool:
         definitions = [*types, *declaration.iterfind(f"{XSD}complexType")]
         is_simple = all(each.find(f"{XSD}simpleContent") is not None for each in definitions)
         return is_simple and _strip_prefix(declaration.get("type", "")) != "boolean"
-
-
-def _declares(element: str, given: str) -> bool:
-    return matches_given(given, element, parent=given.rpartition(".")[0])
-
-
-def _to_locators(paths: Iterable[str]) -> tuple[SubjectLocator, ...]:
-    """Return a locator for each path, or for several together if they are too many."""
-    ordered = sorted(paths)
-    size = 1 + max(len(ordered) - 1, 0) // _LOCATORS_MAX
-    groups = (ordered[start : start + size] for start in range(0, len(ordered), size))
-    return tuple(SubjectLocator("xml", " | ".join(group)) for group in groups)
 
 
 def _strip_prefix(name: str) -> str:

@@ -17,7 +17,7 @@ from functools import partial
 
 import structlog
 
-from contracts.catalogue import AccessMode
+from contracts.catalogue import ReceiptMode
 from contracts.exchanges import (
     LINES_MAX,
     Acknowledgements,
@@ -99,7 +99,7 @@ class ReceiptTerms:
     purpose: str
     legal_basis: str
     subjects_epoch: int = 0
-    mode: AccessMode = "lookup"
+    mode: ReceiptMode = "lookup"
 
 
 @dataclass(slots=True)

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from contracts.access_modes import accessed_fields, find_mode_refusal
-from contracts.catalogue import AccessMode, Dataset, Query, get_dataset
+from contracts.catalogue import Dataset, Query, ReceiptMode, get_dataset
 from contracts.exchanges import (
     ExchangeRequest,
     Receipt,
@@ -28,7 +28,6 @@ from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.periods import period_of
 from contracts.reports import Report, classify_report, encode_report, list_subjects
-from contracts.services import expand_fields
 from node.exchange.batcher import ReceiptTerms
 from node.exchange.errors import ExchangeRefused, raise_if_refused
 from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
@@ -49,7 +48,7 @@ class ReportedAccess:
     report: Report
     exchange_id: bytes
     fields: tuple[str, ...]
-    mode: AccessMode
+    mode: ReceiptMode
     subjects: Mapping[str, frozenset[str]]
 
 
@@ -71,10 +70,8 @@ def resolve_report(
         ExchangeRefused: The grant does not cover the report, or it does not fit the dataset.
     """
     terms = grant.request
-    mode = classify_report(dataset, report)
+    mode = classify_report(dataset, report, terms.fields)
     fields = tuple(sorted(set(report.fields))) or terms.fields
-    if report.fields and dataset.service is not None:
-        fields = expand_fields(dataset.service, fields)
     if extra := sorted(set(fields) - set(terms.fields)):
         raise ExchangeRefused("field-not-granted", ", ".join(extra))
     if report.application not in (None, *terms.applications):

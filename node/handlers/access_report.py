@@ -77,10 +77,11 @@ def _iter_untagged(view: StateView, grant: Grant, _: Language) -> Iterator[str]:
     dataset = get_grant_dataset(view, grant)
     if not dataset.is_personal and dataset.subject_field is None:
         return
-    lookups = 0 if dataset.needs_tags else grant.exchanges - grant.searches - grant.exports
+    lookups = 0 if dataset.needs_tags else grant.lookups
     counts = {
         _("Searches that may concern you: %(count)s"): grant.searches,
         _("Copies of the dataset that may include you: %(count)s, last on %(time)s"): grant.exports,
+        _("Service calls that may concern you: %(count)s"): grant.calls,
         _("Lookups that do not record whom they concern: %(count)s"): lookups,
     }
     for text, count in counts.items():

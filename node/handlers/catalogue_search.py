@@ -22,7 +22,7 @@ class Match(NamedTuple):
     """Why a dataset matches a search, other than by its own name or title.
 
     Attributes:
-        fields: The matching fields, or operations and response fields of a service.
+        fields: The matching fields, or operations of a service.
     """
 
     by_department: bool = False

@@ -69,10 +69,7 @@ async def change_dataset(
     has_text_subject = any((f.name, f.type) == (offer.subject_field, "text") for f in offer.fields)
     if current is not None and has_text_subject and "unpad" in current.tag_normalization:
         offer = offer.model_copy(update={"normalization": [*offer.normalization, "unpad"]})
-    result = await _write_dataset(department, token, options, "dataset.change", offer)
-    if current is not None and current.service is not None and offer.service is not None:
-        result.warnings += _locator_warnings(current.service, offer.service)
-    return result
+    return await _write_dataset(department, token, options, "dataset.change", offer)
 
 
 async def _source_warnings(
@@ -139,28 +136,6 @@ def _convert_service(interface: ServiceInterface) -> Service:
     digest = bytes.fromhex(interface.description_digest)
     unpublished_paths = tuple(interface.unpublished_paths)
     return Service(interface.protocol, digest, operations, interface.xroad_id, unpublished_paths)
-
-
-def _locator_warnings(current: Service, changed: ServiceInterface) -> list[str]:
-    """Describe how a change affects who is told of calls, and which mode calls need."""
-    warnings = []
-    for new in changed.operations:
-        old = current.get_operation(new.name)
-        if old is None:
-            continue
-        for message, before, after in (
-            ("request", old.request_subjects, new.request_subjects),
-            ("response", old.response_subjects, new.response_subjects),
-        ):
-            kept = {(each.location, each.expression) for each in after}
-            warnings += [
-                f"{new.name}: persons at {each.expression} of the {message} are no longer tagged"
-                for each in before
-                if (each.location, each.expression) not in kept
-            ]
-        if new.request_subjects and not old.request_subjects:
-            warnings.append(f"{new.name}: calls that name a person now need the mode lookup")
-    return warnings
 
 
 async def _write_dataset(

@@ -22,7 +22,7 @@ async def declare_emergency(
             department, payload, None if first_attempt is None else first_attempt.request
         )
         dataset = get_dataset(department.node.view(), payload.provider, payload.dataset)
-        if payload.modes is None and dataset is not None and dataset.subject_field is not None:
+        if payload.modes is None and dataset and dataset.subject_field and not dataset.service:
             request = msgspec.structs.replace(request, modes=("lookup",))
         return contract.EmergencyStart(request, payload.situation)
 

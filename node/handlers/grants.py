@@ -15,7 +15,6 @@ from contracts.access_modes import default_modes
 from contracts.catalogue import Dataset, get_dataset
 from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import InvalidRowFilter, RowCondition, RowFilter, normalize_row_filter
-from contracts.services import expand_fields
 from contracts.vocabularies import get_current_terms
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
@@ -167,14 +166,11 @@ def build_grant_request(
     if until_ms is None:
         until_ms = min(from_ms + (payload.valid_for_ms or YEAR_MS), 2**63 - 1)
     dataset = get_dataset(department.node.view(), payload.provider, payload.dataset)
-    fields = _convert_fields(payload.fields, dataset)
-    modes = payload.modes or default_modes(
-        dataset, limits_subjects=payload.limits.subjects_max > 0, fields=fields
-    )
+    modes = payload.modes or default_modes(dataset, limits_subjects=payload.limits.subjects_max > 0)
     return contract.GrantRequest(
         provider=payload.provider,
         dataset=payload.dataset,
-        fields=fields,
+        fields=tuple(sorted(payload.fields)),
         purpose=payload.purpose,
         description=payload.description,
         legal_basis=payload.legal_basis,
@@ -189,12 +185,6 @@ def build_grant_request(
         modes=tuple(sorted(set(modes))),
         row_filter=_convert_row_filter(payload.row_filter, dataset),
     )
-
-
-def _convert_fields(names: Sequence[str], dataset: Dataset | None) -> tuple[str, ...]:
-    if dataset is None or dataset.service is None:
-        return tuple(sorted(names))
-    return expand_fields(dataset.service, names)
 
 
 def _convert_row_filter(
@@ -236,11 +226,7 @@ def build_partial_approval(
         limits = msgspec.structs.replace(limits, **overrides)
     until_ms = request.valid_until_ms if part.valid_until_ms is None else part.valid_until_ms
     dataset = get_dataset(department.node.view(), request.provider, request.dataset)
-    fields = request.fields
-    if part.fields is not None:
-        # An operation stands only for those of its response fields that were requested.
-        listed = {*request.fields, *part.fields}
-        fields = tuple(name for name in _convert_fields(part.fields, dataset) if name in listed)
+    fields = request.fields if part.fields is None else tuple(sorted(part.fields))
     return contract.PartialApproval(
         fields=fields,
         valid_until_ms=until_ms,

@@ -701,7 +701,7 @@ def _load_notices(
 
 
 def _build_notices(view: StateView, logs: Iterable[VerifiableAccessLog]) -> list[GrantNotice]:
-    """Report the searches and exports under the grants that the logs cover. Blocks."""
+    """Report the searches, exports and calls under the grants that the logs cover. Blocks."""
     return [
         GrantNotice(
             **_name_parties(view, grant),
@@ -710,6 +710,7 @@ def _build_notices(view: StateView, logs: Iterable[VerifiableAccessLog]) -> list
             searches=grant.searches,
             exports=grant.exports,
             exported_ms=grant.exported_ms or None,
+            calls=grant.calls,
             fields=list(grant.request.fields),
             row_filter=[
                 RowFilterCondition(

@@ -56,7 +56,10 @@ def _describe_activity(
     titles = load_field_titles(view, request.dataset_name, _)
     measures = {
         _("Only the granted fields are released, over TLS, after their receipt is certified."): (
-            dataset.offer.delivery == "nodes"
+            dataset.offer.delivery == "nodes" and dataset.service is None
+        ),
+        _("Only the granted operations can be called. Their responses are not filtered."): (
+            dataset.offer.delivery == "nodes" and dataset.service is not None
         ),
         _("Delivered by another system, which reports the exchanges."): (
             dataset.offer.delivery == "external"

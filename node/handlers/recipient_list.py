@@ -75,10 +75,8 @@ def _iter_possible_releases(
         return
     if grant.exports:
         yield _("Copied the dataset, last on %(time)s.") % {"time": format_time(grant.exported_ms)}
-    # A search of a table tags everybody whom it returns, but that of a service may not.
-    has_service_searches = dataset.service is not None and grant.searches > 0
     has_untagged_queries = not dataset.needs_tags and grant.exchanges > grant.exports
-    if has_service_searches or has_untagged_queries or grant.grant_id in found.unopened:
+    if grant.calls or has_untagged_queries or grant.grant_id in found.unopened:
         yield _("Some accesses cannot be attributed to a person.")
     if grant.grant_id in found.unsearched:
         yield _("Some accesses could not be searched yet. Create the report again later.")

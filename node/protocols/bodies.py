@@ -7,8 +7,8 @@ from itertools import chain
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from node.protocols.json import RequestObject, parse_json
-from node.protocols.messages import CallRefused, InvalidResponse, ResponseTooLarge, invalid_call
+from node.protocols.json import InvalidJson, RequestObject, parse_json
+from node.protocols.messages import CallRefused, invalid_call
 from node.protocols.xml import XmlDocument
 
 _WORD = r"[\w!#$%&'*+.^`|~-]+"
@@ -152,26 +152,18 @@ def peek_body(chunks: Iterator[bytes], size_bytes: int) -> tuple[bytes, Iterator
     return start, chain([start], chunks)
 
 
-def read_whole_body(chunks: Iterator[bytes], bytes_max: int) -> bytes:
-    """Read a response body that must be parsed. Raises ResponseTooLarge."""
-    data, _ = peek_body(chunks, bytes_max)
-    if len(data) > bytes_max:
-        raise ResponseTooLarge(f"the response must be parsed, but exceeds {bytes_max} bytes")
-    return data
-
-
 def parse_json_response(data: bytes, content_type: str) -> Any:
-    """Parse a response body as JSON. Raises InvalidResponse or InvalidJson."""
+    """Parse a response body as JSON. Raises InvalidJson."""
     try:
         media_type = parse_media_type(content_type)
     except CallRefused as error:
-        raise InvalidResponse(error.detail) from None
+        raise InvalidJson(error.detail) from None
     if media_type.charset not in JSON_CHARSETS:
-        raise InvalidResponse("the response's charset is not supported")
+        raise InvalidJson("the response's charset is not supported")
     try:
         text = data.decode(media_type.charset)
     except UnicodeDecodeError:
-        raise InvalidResponse("the response is not in its declared charset") from None
+        raise InvalidJson("the response is not in its declared charset") from None
     return parse_json(text.removeprefix("\ufeff"), is_request=False)
 
 

@@ -1,7 +1,7 @@
 """Selects the headers that pass between a client and a service.
 
 A request keeps its standard and declared headers. The others are dropped, because a service may
-trust them to say who is calling. A response keeps all headers if the operation is granted whole.
+trust them to say who is calling. A response keeps all its headers.
 Reserved headers never pass.
 """
 
@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from contracts.services import HEADERS_MAX, Call, Operation, ResponseHead
 from node.protocols.messages import HttpRequest, InvalidResponse, invalid_call
-from node.protocols.paging import select_paging_value
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -21,17 +20,6 @@ _STANDARD_REQUEST = re.compile(
     r"|content-(crs|disposition|language|md5|range|type)"
     r"|odata-(max)?version|(max)?dataserviceversion"
 )
-_STANDARD_RESPONSE = ("allow", "content-language", "content-type", "odata-version", "retry-after")
-_WHOLE_BODY_HEADERS = (
-    "accept-ranges",
-    "content-disposition",
-    "content-range",
-    "etag",
-    "last-modified",
-    "location",
-)
-# Digests and URLs of the complete body reveal something about the parts that were removed.
-_REVEALING = re.compile(r"|".join((*_WHOLE_BODY_HEADERS, "link|content-.*|.*(digest|signature).*")))
 _DIGEST = re.compile(r"content-md5|.*(digest|signature).*")
 # The lines of a list can be joined without changing its meaning (RFC 9110 §5.3).
 _LISTS = ("accept", "accept-language", "if-match", "if-none-match", "prefer")
@@ -129,29 +117,6 @@ def build_response_head(
     if len(kept) + len(withheld) > HEADERS_MAX or len(media_types) > 1:
         raise InvalidResponse("the response has too many headers, or several media types")
     return ResponseHead(status, tuple(kept), tuple(withheld))
-
-
-def restrict_response_head(
-    operation: Operation, head: ResponseHead, *, is_filtered: bool
-) -> ResponseHead:
-    """Keep only the standard, declared and paging headers.
-
-    Args:
-        is_filtered: Whether parts of the body are removed. The headers that describe the complete
-            body are then withheld too, such as ETag and Location.
-    """
-    allowed = {*_WHOLE_BODY_HEADERS, *operation.response_headers}
-    if is_filtered:
-        allowed = {name for name in allowed if not _REVEALING.fullmatch(name)}
-    allowed.update(_STANDARD_RESPONSE)
-    kept, withheld = [], list(head.withheld)
-    for name, value in head.headers:
-        released = value if name in allowed else select_paging_value(name, value)
-        if released:
-            kept.append((name, released))
-        if released != value:
-            withheld.append(name)
-    return replace(head, headers=tuple(kept), withheld=tuple(withheld))
 
 
 def withhold_headers(head: ResponseHead, is_withheld: Callable[[str], bool]) -> ResponseHead:

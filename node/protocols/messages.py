@@ -9,7 +9,7 @@ from node.protocols.xroad import XRoadHeader
 
 
 class CallRefused(Exception):
-    """A request must not reach the service, or the grant does not allow its response.
+    """A request must not reach the service.
 
     Attributes:
         code: An error code from `node.exchange.error_codes` or `contracts.refusals`.
@@ -28,18 +28,9 @@ def invalid_call(detail: str) -> CallRefused:
 
 
 class InvalidResponse(Exception):
-    """A response cannot be searched for data subjects or filtered. The message has no data."""
+    """A response's status or headers are invalid. The message has no data."""
 
-    public_detail = "the service's response does not match its description"
-
-
-class ResponseTooLarge(InvalidResponse):
-    """A response must be parsed, but exceeds the limit."""
-
-    public_detail = (
-        "the response is too large to search for persons or to filter; request smaller pages, or "
-        "ask the provider's operator to raise limits.result_bytes_max"
-    )
+    public_detail = "the service's response is not valid HTTP"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,15 +81,12 @@ class ParsedRequest:
         call: What is committed to and forwarded. It has only the allowed headers.
         body: The request body, unchanged.
         xroad: The X-Road headers in a SOAP envelope, if it has any.
-        raw_identifiers: `call.subjects` as they are written, before normalization.
     """
 
     operation: Operation
     call: Call
     body: bytes
     xroad: XRoadHeader | None = None
-    raw_identifiers: frozenset[str] = frozenset()
-    undeclared: tuple[Undeclared, ...] = ()
 
 
 class ReleasedResponse(NamedTuple):

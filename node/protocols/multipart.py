@@ -5,7 +5,6 @@ may end in CRLF or LF, but all boundaries and headers of a message must end in t
 """
 
 import re
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
@@ -49,45 +48,12 @@ def parse_root(content_type: str, body: bytes) -> Part:
     return Part(parts[0].headers, parts[0].body, attachments - {""})
 
 
-def stream_root(
-    content_type: str, chunks: Iterator[bytes], *, root_bytes_max: int
-) -> tuple[Part, Iterator[bytes]]:
-    """Read a message up to the end of its root part.
-
-    Returns:
-        The root, and the whole message unchanged. Attachments are never held in memory.
-
-    Raises:
-        InvalidMultipart: Also from the iterator, if the message ends before its closing boundary.
-    """
-    delimiter = _get_delimiter(content_type)
-    buffer = bytearray()
-    offset = boundaries = 0
-    while boundaries < 2:
-        if (found := buffer.find(delimiter, offset)) >= 0:
-            offset, boundaries = found + len(delimiter), boundaries + 1
-        elif len(buffer) <= root_bytes_max and (chunk := next(chunks, None)) is not None:
-            offset = max(offset, len(buffer) - len(delimiter))
-            buffer += chunk
-        else:
-            break
-    if boundaries < 2 or offset > root_bytes_max:
-        raise InvalidMultipart("the root part is incomplete or too large")
-    start = bytes(buffer)
-    preamble, section, _ = start.split(delimiter, 2)
-    (root,) = _parse_parts(content_type, preamble, [section])
-    return root, _stream_until_closed(start, chunks, delimiter + b"--")
-
-
-def _stream_until_closed(start: bytes, chunks: Iterator[bytes], closing: bytes) -> Iterator[bytes]:
-    yield start
-    is_closed, window = closing in start, start
-    for chunk in chunks:
-        window = window[-len(closing) :] + chunk
-        is_closed = is_closed or closing in window
-        yield chunk
-    if not is_closed:
-        raise InvalidMultipart("the message ends before its closing boundary")
+def parse_first_part(content_type: str, start: bytes) -> Part:
+    """Return the root part from the start of a message. Raises InvalidMultipart."""
+    preamble, *sections = start.split(_get_delimiter(content_type), 2)
+    if len(sections) < 2:
+        raise InvalidMultipart("the root part is incomplete")
+    return _parse_parts(content_type, preamble, sections[:1])[0]
 
 
 def _get_delimiter(content_type: str) -> bytes:

@@ -21,8 +21,6 @@ from node.protocols.bodies import (
 )
 from node.protocols.json import (
     InvalidJson,
-    Number,
-    check_shape,
     find_values,
     fold_case,
     fold_name,
@@ -42,7 +40,7 @@ URL_LENGTH_MAX = 16_384
 _URL_CHARACTERS = re.compile(r"[!\"$-~]*")  # Printable ASCII without `#`.
 _ENCODED_ALPHANUMERIC = re.compile(r"%(?:3[0-9]|[46][1-9a-f]|[57][0-9a])", re.IGNORECASE)
 _UNSAFE_SEGMENT = re.compile(r"[\\;?#\x00-\x1f\x7f]|%(?:[0-9a-f]{2}|u)|\A[.\s]+\Z", re.IGNORECASE)
-_FORMAT_SUFFIX = re.compile(r"[^@]*\.(?:[A-Za-z]\w*)?")
+_FORMAT_SUFFIX = re.compile(r"\.(?:json|xml|api|html|csv|yaml|pdf)\Z")
 _TEMPLATE_PARAMETER = re.compile(r"\{([^{}]+)\}")
 _RESERVED_NAMES = ("_method", "_charset")  # As folded by `fold_name`.
 _RESERVED_UNLESS_DECLARED = re.compile(r"_(url|path|route)|restroute|accesstoken|\$httpheaders")
@@ -72,7 +70,7 @@ def match_request(service: Service, request: HttpRequest) -> OperationMatch:
 
     Raises:
         CallRefused, InvalidJson, InvalidXml: The request matches no operation, or the service could
-            read another operation or other persons from it.
+            read another operation from it, or a locator cannot read its body.
     """
     url = request.path + request.query
     if len(url) > URL_LENGTH_MAX or not _URL_CHARACTERS.fullmatch(url) or "%00" in url:
@@ -85,7 +83,7 @@ def match_request(service: Service, request: HttpRequest) -> OperationMatch:
     operation = _discriminate(candidates, body)
     _check_encoded_slashes(service, operation, segments)
     _check_body(operation, body)
-    query = _parse_query(operation, request.query)
+    query = _parse_query(request.query)
     undeclared = _check_parameters(operation, candidates, query)
     media_type = get_media_type(dict(request.headers).get("content-type", ""))
     if request.body and not matches_media_type(media_type, operation.request_types):
@@ -95,7 +93,6 @@ def match_request(service: Service, request: HttpRequest) -> OperationMatch:
     for locator in operation.request_subjects:
         found = _find_values(operation, locator, request.path, query, body)
         values += [(locator.expression, value) for value in found]
-    _check_not_shadowed(operation, body, [value for _, value in values])
     return OperationMatch(operation, values, tuple(undeclared))
 
 
@@ -256,18 +253,10 @@ def _get_member(body: Body, name: str) -> list[object]:
         return []
 
 
-def _parse_query(operation: Operation, text: str) -> dict[str, list[str]]:
+def _parse_query(text: str) -> dict[str, list[str]]:
     """Return the values of each parameter, still encoded."""
-    pairs = split_query(text)
-    subject_parameters = {
-        each.expression for each in operation.request_subjects if each.location == "query"
-    }
-    before_semicolons = len(split_query(text.replace(";", "%3B")))
-    for name, _ in pairs[before_semicolons:]:
-        if name in subject_parameters:
-            raise invalid_call(f"only some services would read {name} after a semicolon; use &")
     query: dict[str, list[str]] = {}
-    for name, value in pairs:
+    for name, value in split_query(text):
         query.setdefault(name, []).append(value)
     return query
 
@@ -275,10 +264,9 @@ def _parse_query(operation: Operation, text: str) -> dict[str, list[str]]:
 def _check_parameters(
     operation: Operation, candidates: Sequence[Operation], query: Mapping[str, Sequence[str]]
 ) -> list[Undeclared]:
-    """Return the undeclared parameters. Refuse those that could override what the node reads."""
+    """Return the undeclared parameters. Refuse those that could select another operation."""
     declared = {parameter.name for parameter in operation.parameters}
     read = [each.discriminator.member for each in candidates if each.discriminator]
-    read += [each.expression for each in operation.request_subjects]
     read_by_folded_name = {fold_parameter(name): name for name in read if "[" not in name}
     undeclared = []
     for name, values in query.items():
@@ -291,9 +279,7 @@ def _check_parameters(
             continue
         if original := read_by_folded_name.get(folded):
             raise invalid_call(f"the parameter {name[:100]!r} could override {original}; remove it")
-        # A free-form parameter could name anybody, so it cannot be a part of a lookup.
-        is_free_form = re.sub(r"\[.*\]\Z", "[*]", name) in declared
-        if not is_free_form or operation.request_subjects:
+        if re.sub(r"\[.*\]\Z", "[*]", name) not in declared:
             undeclared.append(Undeclared("parameter", name))
     return undeclared
 
@@ -305,7 +291,7 @@ def _is_override(folded_name: str, values: Sequence[str]) -> bool:
 
 
 def _check_body(operation: Operation, body: Body) -> None:
-    """Refuse a body that overrides the method, or in which the locators could miss a person."""
+    """Refuse a body that overrides the method, or that the locators cannot read."""
     if any(fold_parameter(name) in _RESERVED_NAMES for name in body.members):
         raise invalid_call("the body has the member _method or _charset; remove it")
     locations = {each.location for each in operation.request_subjects}
@@ -316,21 +302,18 @@ def _check_body(operation: Operation, body: Body) -> None:
             f"the body of {operation.name} names persons, whom the node finds only in "
             f"{' or '.join(sorted(searchable)).upper()}; check Content-Type"
         )
-    if body.syntax == "form" and (searchable or operation.discriminator):
-        _check_form_names(operation, body)
+    if body.syntax == "form" and operation.discriminator:
+        _check_form_names(operation.discriminator.member, body)
 
 
-def _check_form_names(operation: Operation, form: Body) -> None:
-    """Frameworks read `person[id]` and `person.id` as nested members, or the form as JSON."""
-    read = [each.expression for each in operation.request_subjects]
-    read += [operation.discriminator.member] if operation.discriminator else []
-    words = set(map(fold_name, re.findall(r"[\w-]+", " ".join(read))))
+def _check_form_names(member: str, form: Body) -> None:
+    """Frameworks read `type[0]` and `a.type` as nested members, or the whole form as JSON."""
     for name in form.members:
         if re.fullmatch(r"[\w-]+", name):
             continue
         parts = {fold_parameter(name), *map(fold_name, re.findall(r"[\w-]+", name))}
-        if not re.fullmatch(r"\w[\w.\[\]-]*", name) or parts & words:
-            raise invalid_call(f"the form field {name[:100]!r} could name a person; send JSON")
+        if not re.fullmatch(r"\w[\w.\[\]-]*", name) or fold_name(member) in parts:
+            raise invalid_call(f"the form field {name[:100]!r} could override {member}; send JSON")
 
 
 def _find_values(
@@ -340,20 +323,17 @@ def _find_values(
     query: Mapping[str, Sequence[str]],
     body: Body,
 ) -> list[object]:
-    """Return the values that a locator selects. Null and the empty string mean absent."""
-    values: list[object]
-    if locator.location == "path":
-        values = list(_find_in_path(operation, locator.expression, path))
-    elif locator.location == "query":
-        values = list(_find_in_query(operation, locator.expression, query))
-    else:
-        values = list(_find_in_body(locator, body))
-    present = [value for value in values if value not in (None, "")]
-    # Of `id=1&id=`, a service may read only the last value, and return everybody.
-    may_override = locator.location == "query" or body.syntax == "form"
-    if may_override and 0 < len(present) < len(values):
-        raise invalid_call(f"{locator.expression} is given with and without a value; remove one")
-    return present
+    """Return the values that a locator selects."""
+    location, expression = locator.location, locator.expression
+    if location == "path":
+        return list(_find_in_path(operation, expression, path))
+    if location == "query":
+        return list(_find_in_query(operation, expression, query))
+    if location == "xml" and body.syntax == "xml":
+        return list(body.document.find_values(expression))
+    if location == "json" and body.syntax in ("json", "form"):
+        return find_values(body.document, expression)
+    return []
 
 
 def _find_in_path(operation: Operation, name: str, path: str) -> Iterator[str]:
@@ -362,10 +342,7 @@ def _find_in_path(operation: Operation, name: str, path: str) -> Iterator[str]:
         match = segment.exact.fullmatch(percent_decode(text))
         assert match is not None
         if name in segment.names:
-            value = match[segment.names.index(name) + 1]
-            if "+" in text or _FORMAT_SUFFIX.fullmatch(value):
-                raise invalid_call(f"{name} has a plus sign (write %2B) or a suffix such as .json")
-            yield value
+            yield _FORMAT_SUFFIX.sub("", match[segment.names.index(name) + 1])
 
 
 def _find_in_query(
@@ -373,46 +350,9 @@ def _find_in_query(
 ) -> Iterator[str]:
     parameter = next(each for each in operation.parameters if each.name == name)
     delimiter = parameter.delimiter
-    if len(query.get(name, ())) > 1 and not parameter.repeatable:
-        raise invalid_call(f"the parameter {name} names a person and is repeated; give it once")
     for encoded in query.get(name, ()):
-        if "+" in encoded and delimiter != " ":
-            raise invalid_call(f"a plus sign in {name} is ambiguous; write it as %2B")
         value = percent_decode(encoded.replace("+", " "))
         yield from value.split(delimiter) if delimiter else [value]
-
-
-def _find_in_body(locator: SubjectLocator, body: Body) -> Iterator[object]:
-    location, expression = locator.location, locator.expression
-    if location == "xml" and body.syntax == "xml":
-        yield from body.document.find_identifiers(expression, strict=True)
-    elif location == "json" and body.syntax in ("json", "form"):
-        check_shape(body.document, expression)
-        yield from find_values(body.document, expression)
-
-
-def _check_not_shadowed(operation: Operation, body: Body, values: Sequence[object]) -> None:
-    """Refuse a member of the body that contradicts a parameter which names a person.
-
-    Many frameworks merge members and parameters, and prefer the member. Others ignore it.
-    """
-    locations = ("query", "path") if body.syntax == "form" else ("query",)
-    names = {
-        fold_name(each.expression)
-        for each in operation.request_subjects
-        if each.location in locations
-    }
-    named = {_to_text(value) for value in values}
-    for name, value in body.members.items():
-        items = value if isinstance(value, list) else [value]
-        if fold_parameter(name) in names and not named.issuperset(map(_to_text, items)):
-            raise invalid_call(f"{name[:100]!r} in the body contradicts the URL; remove one")
-
-
-def _to_text(value: object) -> str:
-    if isinstance(value, Number):
-        return value.text
-    return value if isinstance(value, str) else ""
 
 
 def fold_parameter(name: str) -> str:

@@ -5,24 +5,20 @@ action or X-Road's service code. A request is accepted only if all of them name 
 """
 
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from typing import Literal
 
 from lxml import etree
 
 from contracts.services import Operation, Service
-from node.protocols.bodies import get_media_type, read_whole_body
+from node.protocols.bodies import get_media_type
 from node.protocols.messages import (
     CallRefused,
     HttpRequest,
-    InvalidResponse,
     OperationMatch,
     invalid_call,
 )
-from node.protocols.multipart import InvalidMultipart, Part, parse_root, stream_root
+from node.protocols.multipart import InvalidMultipart, Part, parse_root
 from node.protocols.xml import (
     Element,
     InvalidXml,
@@ -42,7 +38,6 @@ NAMESPACES: dict[Version, str] = {
 MEDIA_TYPES: dict[Version, str] = {"1.1": "text/xml", "1.2": "application/soap+xml"}
 
 _MULTIPART = "multipart/related"
-_IS_IN_BODY = "ancestor::*[last() - 1][self::Body]"
 _ACTION_PARAMETER = re.compile(
     r"""action[\s*\d]*=\s*(?:\\?"([^"]*?)\\?"|([^;"]*))""", re.IGNORECASE
 )
@@ -106,7 +101,12 @@ def match_request(service: Service, request: HttpRequest) -> OperationMatch:
     """Find a request's operation, and where it names persons. Raises CallRefused or InvalidXml."""
     message = read_request(request)
     operation = _match_operation(service, message)
-    return OperationMatch(operation, _find_subject_values(operation, message), xroad=message.xroad)
+    values: list[tuple[str, object]] = [
+        (locator.expression, value)
+        for locator in operation.request_subjects
+        for value in message.envelope.find_values(locator.expression)
+    ]
+    return OperationMatch(operation, values, xroad=message.xroad)
 
 
 def _match_operation(service: Service, request: SoapRequest) -> Operation:
@@ -136,55 +136,6 @@ def _match_operation(service: Service, request: SoapRequest) -> Operation:
         if _find_by_name(service, url.rstrip("/").rpartition("/")[2]) not in ([], [operation]):
             raise invalid_call("WS-Addressing's To names another operation than the body")
     return operation
-
-
-def _find_subject_values(operation: Operation, request: SoapRequest) -> list[tuple[str, object]]:
-    """Return the values where a request names persons. Raises InvalidXml if one is ambiguous."""
-    values: list[tuple[str, object]] = []
-    find = partial(request.envelope.find_identifiers, strict=True)
-    for expression in (
-        each.expression for each in operation.request_subjects if each.location == "xml"
-    ):
-        found = find(expression)
-        # A service ignores unknown headers, so a decoy there would disguise a search as a lookup.
-        if found and "Header" not in expression and not find(f"({expression})[{_IS_IN_BODY}]"):
-            raise InvalidXml("a person is named in the Header only; name her in the Body")
-        values += [(expression, value) for value in found]
-    return values
-
-
-def read_response(
-    content_type: str, body: Iterator[bytes], *, parse_bytes_max: int
-) -> tuple[XmlDocument | None, Iterator[bytes]]:
-    """Parse the envelope of a response, which may be a fault.
-
-    Args:
-        parse_bytes_max: Maximum size of the envelope. Attachments have no limit here.
-
-    Returns:
-        The envelope, or None for the empty response of a one-way operation; and the unchanged body.
-
-    Raises:
-        InvalidResponse: Also from the iterator, if an attachment is cut short.
-    """
-    with _as_invalid_response():
-        if get_media_type(content_type) == _MULTIPART:
-            root, body = stream_root(content_type, body, root_bytes_max=parse_bytes_max)
-            data, content_type = root.body, f"{content_type};{root.headers.get('content-type', '')}"
-        else:
-            data = read_whole_body(body, parse_bytes_max)
-            if not data:
-                return None, iter(())
-            body = iter([data])
-        envelope = XmlDocument(data, content_type)
-        _split_envelope(envelope.root)
-    return envelope, _stream_response(body)
-
-
-def is_fault(envelope: XmlDocument) -> bool:
-    """Return whether a response is a fault, which some services send with the status 200."""
-    _, payload = _split_envelope(envelope.root)
-    return any(get_local_name(each) == "Fault" for each in payload)
 
 
 def set_wsdl_address(wsdl: bytes, url: str) -> bytes:
@@ -303,16 +254,3 @@ def _find_by_name(service: Service, name: str) -> list[Operation]:
 
 def _fold(name: str) -> str:
     return re.sub(r"[-_.]", "", name).lower()
-
-
-def _stream_response(body: Iterator[bytes]) -> Iterator[bytes]:
-    with _as_invalid_response():
-        yield from body
-
-
-@contextmanager
-def _as_invalid_response() -> Iterator[None]:
-    try:
-        yield
-    except (InvalidXml, InvalidMultipart) as error:
-        raise InvalidResponse(str(error)) from None

@@ -15,30 +15,20 @@ def parse_subrequest(dataset: Dataset, request: HttpRequest, *, has_body: bool) 
         has_body: Whether the original request has a body.
 
     Raises:
-        CallRefused: The request is invalid, or one of the bodies is needed to read it.
+        CallRefused: The request is invalid, or its body is needed to read it.
     """
     if dataset.service is None or dataset.service.protocol != "rest":
         raise CallRefused("not-enforceable", "only calls of a REST service can be read from a URI")
     parsed = parse_request(dataset, request)
     operation = parsed.operation
-    if parsed.call.may_name_others:
-        # The proxy forwards the request as it is, and the node sees nothing of the response.
-        names = ", ".join(repr(each.name[:100]) for each in parsed.undeclared[:10])
+    if _depends_on_body(operation):
         raise CallRefused(
-            "invalid-call",
-            f"{names or 'an identifier'} could name other persons. The provider's steward can "
-            f"allow a parameter with: concordat dataset declare {dataset.offer.name} "
-            f"--operation {operation.name} --parameter NAME",
-        )
-    if _depends_on_bodies(operation):
-        raise CallRefused(
-            "not-enforceable", f"the data subjects of {operation.name} are in a message body"
+            "not-enforceable", f"a locator or the discriminator of {operation.name} reads the body"
         )
     if has_body:
         if _may_be_changed_by_body(dataset.service, operation):
             raise CallRefused(
-                "not-enforceable",
-                f"a body could select another operation or person than {operation.name} names",
+                "not-enforceable", f"a body could select another operation than {operation.name}"
             )
         media_type = get_media_type(dict(request.headers).get("content-type", ""))
         # Many frameworks merge a form's fields into the query parameters.
@@ -49,17 +39,14 @@ def parse_subrequest(dataset: Dataset, request: HttpRequest, *, has_body: bool) 
     return parsed.call
 
 
-def _depends_on_bodies(operation: Operation) -> bool:
-    return (
-        operation.discriminator is not None
-        or bool(operation.response_subjects)
-        or any(locator.location in ("json", "xml") for locator in operation.request_subjects)
-    )
+def _depends_on_body(operation: Operation) -> bool:
+    locations = {locator.location for locator in operation.request_subjects}
+    return operation.discriminator is not None or bool(locations & {"json", "xml"})
 
 
 def _may_be_changed_by_body(service: Service, operation: Operation) -> bool:
-    """Return whether a body could have a discriminator, or replace a query parameter's person."""
-    return any(locator.location == "query" for locator in operation.request_subjects) or any(
+    """Return whether a body could have the discriminator of another operation."""
+    return any(
         each.discriminator is not None and _get_route(each) == _get_route(operation)
         for each in service.operations
     )

@@ -13,9 +13,6 @@ Element = etree._Element
 NESTING_MAX = 256
 """Maximum number of open elements and namespace declarations, and of attributes on one element."""
 
-IDENTIFIERS_MAX = 10_000
-"""Maximum number of nodes that an expression may select in a request."""
-
 _XSI = "{http://www.w3.org/2001/XMLSchema-instance}"
 _XOP_INCLUDE = "{http://www.w3.org/2004/08/xop/include}Include"
 _XINCLUDES = [f"{{http://www.w3.org/{year}/XInclude}}include" for year in (2001, 2003)]
@@ -78,41 +75,18 @@ class XmlDocument:
             if scheme != "cid" or not is_attached:
                 raise InvalidXml("xop:Include must refer to an attachment, as cid:CONTENT-ID")
 
-    def find_identifiers(self, expression: str, *, strict: bool) -> list[str]:
-        """Return the nonempty values that an XPath 1.0 expression selects.
+    def find_values(self, expression: str) -> list[str]:
+        """Return the nonempty values that an XPath 1.0 expression selects, without outer spaces.
 
         Args:
-            expression: Selects elements, attributes or text. Namespaces are ignored.
-            strict: For requests. Also refuses what services are known to read in different ways:
-                comments or CDATA in a value, and a value that may be overridden by an empty one.
-                Only then are outer spaces kept, because a consent needs the exact identifier.
+            expression: Selects elements, attributes or text. Namespaces are ignored, and so are
+                elements that have children.
 
         Raises:
-            InvalidXml: A value is not plain text, or the expression does not select nodes.
+            InvalidXml: The expression does not select nodes, or the document has references.
         """
-        selected = self._select(expression)
-        if strict and len(selected) > IDENTIFIERS_MAX:
-            raise InvalidXml(f"name at most {IDENTIFIERS_MAX} persons in one request")
-        written = [_read_value(each, strict=strict) for each in selected]
-        values = [value.strip() for value in written]
-        if strict and any(values) and not all(values):
-            raise InvalidXml("an identifier is given both with and without a value; remove one")
-        return [value if strict else value.strip() for value in written if value.strip()]
-
-    def iter_members(self) -> Iterator[tuple[str, object]]:
-        """Yield the local name and the own text of each element and attribute.
-
-        An element with children is also yielded with the list of them.
-
-        Raises:
-            InvalidXml: The document has references, which separate values from their names.
-        """
-        for element in self._without_namespaces.iter(etree.Element):
-            texts = [element.text, *(child.tail for child in element)]
-            yield get_local_name(element), "".join(filter(None, texts))
-            yield from element.items()
-            if children := element.findall("*"):
-                yield get_local_name(element), children
+        values = (_read_value(each).strip() for each in self._select(expression))
+        return [value for value in values if value]
 
     def _select(self, expression: str) -> list[object]:
         try:
@@ -140,17 +114,6 @@ class XmlDocument:
         return root
 
 
-def list_selected_nodes(expression: str) -> list[str]:
-    """Return the last name in each path of an XPath, such as `id` for `//person[1]/@id`."""
-    replaced = 1
-    while replaced:  # Predicates can be nested.
-        expression, replaced = re.subn(r"\[[^\[\]]*\]|text\(\)", "", expression)
-    names = []
-    for path in expression.split("|"):
-        names += re.findall(r"\w[\w.-]*", path)[-1:]
-    return names
-
-
 def get_local_name(element: Element) -> str:
     """Return an element's name without its namespace."""
     return str(element.tag).rpartition("}")[2]
@@ -172,22 +135,10 @@ def read_text(element: Element) -> str:
     return element.text or ""
 
 
-def _read_value(selected: object, *, strict: bool) -> str:
-    if isinstance(selected, etree._ElementUnicodeResult):
-        element = selected.getparent()
-        assert element is not None
-        if selected.is_attribute:
-            if strict:
-                _check_not_overridden(element, has_value=True)
-            return str(selected)
-        selected = element.getparent() if selected.is_tail else element
-    if not isinstance(selected, Element):
-        raise InvalidXml("a subject locator selects a namespace; ask the steward")
-    if strict:
-        return read_text(selected)
-    if get_children(selected) or selected.get("href"):
-        raise InvalidXml("an identifier has child elements or is a reference")
-    return str(selected.xpath("string()"))
+def _read_value(selected: object) -> str:
+    if isinstance(selected, Element):
+        return "" if get_children(selected) else str(selected.xpath("string()"))
+    return str(selected) if isinstance(selected, str) else ""
 
 
 def _check_not_overridden(element: Element, *, has_value: bool) -> None:

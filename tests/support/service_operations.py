@@ -9,7 +9,6 @@ from contracts.services import (
     Discriminator,
     Operation,
     Parameter,
-    ResponseField,
     Service,
     SubjectLocator,
 )
@@ -21,8 +20,7 @@ GET = Operation(
     "/persons/{id}",
     parameters=(Parameter("on"),),
     request_subjects=(SubjectLocator("path", "id"),),
-    response_subjects=(SubjectLocator("json", "$.parents[*].id", ("get.parents",)),),
-    response_fields=(ResponseField("get.other", "$"), ResponseField("get.parents", "$.parents")),
+    response_subjects=(SubjectLocator("json", "$.parents[*].id"),),
 )
 FIND = Operation(
     "find",
@@ -39,18 +37,15 @@ MOVE = replace(
     request_subjects=(SubjectLocator("json", "$.id"),),
     discriminator=Discriminator("type", ("move",)),
 )
-GET_FIELDS = ("get", "get.other", "get.parents")
 
 
 def describe(*operations: Operation, **changes: Any) -> Description:
     """Build the description of a REST service about persons. `changes` apply to its `Service`."""
     service = replace(Service("rest", bytes(32), operations), **changes)
-    fields = []
-    for operation in operations:
-        fields.append(
-            Field(operation.name, "operation", "", title=f"{operation.name.title()} a person")
-        )
-        fields += [Field(each.name, "json", "") for each in operation.response_fields]
+    fields = [
+        Field(operation.name, "operation", "", title=f"{operation.name.title()} a person")
+        for operation in operations
+    ]
     return Description("Persons", "", tuple(fields), "id_number", service=service)
 
 

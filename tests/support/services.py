@@ -19,10 +19,8 @@ from contracts.limits import Limits
 from contracts.services import (
     Operation,
     Parameter,
-    ResponseField,
     Service,
     SubjectLocator,
-    expand_fields,
 )
 from ledger.codec import encode
 from node.admin.dev import YEAR_MS, _submit
@@ -65,11 +63,7 @@ OPERATIONS = (
         "GET",
         "/persons/{id}",
         request_subjects=_IN_PATH,
-        response_subjects=(SubjectLocator("json", "$.children[*].id", ("get_person.children",)),),
-        response_fields=(
-            ResponseField("get_person.children", "$.children"),
-            ResponseField("get_person.other", "$"),
-        ),
+        response_subjects=(SubjectLocator("json", "$.children[*].id"),),
     ),
     Operation(
         "post_query",
@@ -86,10 +80,7 @@ SERVICE = Service("rest", sha256(OPENAPI).digest(), OPERATIONS)  # type: ignore[
 
 def describe_service(service: Service) -> Description:
     """Return the description of a service whose persons are identified by `id_number`."""
-    fields = []
-    for operation in service.operations:
-        fields.append(Field(operation.name, "operation", ""))
-        fields += [Field(part.name, "json", "") for part in operation.response_fields]
+    fields = [Field(operation.name, "operation", "") for operation in service.operations]
     return Description("Persons", "Synthetic people.", tuple(fields), "id_number", service=service)
 
 
@@ -211,9 +202,7 @@ async def grant_service(
     dataset: str = DATASET,
     **terms: Any,
 ) -> bytes:
-    """Grant operations or response fields, and return the grant's id once both nodes have it."""
-    published = get_dataset(provider.node.view(), provider.name, dataset)
-    assert published is not None and published.service is not None
+    """Grant operations, and return the grant's id once both nodes have it."""
     now_ms = time.time_ns() // 1_000_000
     defaults: dict[str, Any] = {
         "purpose": PURPOSE,
@@ -225,11 +214,10 @@ async def grant_service(
         "limits": Limits(),
         "onward": False,
         "applications": (APPLICATION,),
-        "modes": ("lookup", "search"),
+        "modes": ("call",),
     }
-    names = expand_fields(published.service, fields)
     request = GrantRequest(
-        provider=provider.name, dataset=dataset, fields=names, **defaults | terms
+        provider=provider.name, dataset=dataset, fields=tuple(sorted(fields)), **defaults | terms
     )
     grant_id = await _submit(consumer, "grant.request", request, None)
     await _submit(provider, "grant.approve", GrantApprove(grant_id, 1), None)

@@ -32,6 +32,7 @@ class Volume:
     lookups: int
     searches: int
     exports: int
+    calls: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,7 @@ class Flow:
     lookups: int
     searches: int
     exports: int
+    calls: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,8 @@ _LABELS = {
     "lookup": N_("Lookup"),
     "search": N_("Search by conditions"),
     "export": N_("Export"),
+    "read": N_("Service call that reads"),
+    "write": N_("Service call that writes"),
     "emergency": N_("Emergency"),
     "denied": N_("Denied"),
     "failed": N_("Failed"),

@@ -56,6 +56,7 @@ def _tabulate_volumes(rows: Sequence[Volume], show: Formatter) -> Table:
         N_("Lookups"): [row.lookups for row in rows],
         N_("Searches"): [row.searches for row in rows],
         N_("Exports"): [row.exports for row in rows],
+        N_("Service calls"): [row.calls for row in rows],
     }
 
 
@@ -66,6 +67,7 @@ def _tabulate_flows(rows: Sequence[Flow], show: Formatter) -> Table:
         N_("Lookups"): [row.lookups for row in rows],
         N_("Searches"): [row.searches for row in rows],
         N_("Exports"): [row.exports for row in rows],
+        N_("Service calls"): [row.calls for row in rows],
         N_("Exchanges"): [row.exchanges for row in rows],
         N_("Datasets"): [row.datasets for row in rows],
     }

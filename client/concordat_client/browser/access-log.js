@@ -7,7 +7,7 @@
 // of each period, and the grants:
 //
 //     root ──> all indexed grants ──> the subject tag under each grant ──> its accesses, or none
-//                     └──> the state of each grant: its consumer, searches and exports
+//                     └──> the state of each grant: its consumer, searches, exports and calls
 //
 // This proves that no indexed access is omitted or altered. That the index itself is correct is
 // confirmed by another department, which recounts it from the receipts.
@@ -163,7 +163,8 @@ function describeNotice(grant) {
   const { purpose, description } = request;
   const row_filter = request.row_filter.map(fields("field operator values"));
   const terms = { purpose, description, fields: request.fields, row_filter, amended: grant.version > 1 };
-  return { ...describeParties(grant), ...terms, searches, exports, exported_ms };
+  const calls = request.modes.includes("call") ? grant.total.exchanges : 0;
+  return { ...describeParties(grant), ...terms, searches, exports, exported_ms, calls };
 }
 
 /** Verifies a usage index and the person's log in it. */
@@ -307,17 +308,20 @@ CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root,
     .map((part) => describePart(part, verified.get(`${part.provider} ${part.number}`), now, medianTime(certificate)));
   const isWhole = providers.every((each) => each.is_whole && each.is_current && !each.differing.length && !each.unopened);
   const isConfirmed = providers.every((each) => each.is_newest && each.confirmed.length);
+  const hasAllLookups = providers.length > 0 && isWhole && isConfirmed;
+  const notices = [...grants.values()].map(describeNotice).filter((each) => each.searches || each.exports || each.calls);
   return {
     identifiers,
     period: statement.period ?? (periods.length === 1 ? periods[0].number : null),
     periods,
     providers,
     accesses: [...verified.values()].flatMap(({ accesses }) => accesses).sort((a, b) => b.time_ms - a.time_ms),
-    notices: [...grants.values()].filter((grant) => grant.searches || grant.exports).map(describeNotice),
+    notices,
     from_ms: expiredUntil,
     until_ms: findLogEnd(providers),
     is_whole: isWhole,
-    is_complete: providers.length > 0 && isWhole && isConfirmed,
+    has_all_lookups: hasAllLookups,
+    is_complete: hasAllLookups && !notices.some((each) => each.calls),
   };
 };
 
@@ -332,11 +336,12 @@ CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root,
  *   or if the signers' clocks had not reached the end of the index.
  *   `is_whole` is false if the log is absent or a tag key was lost.
  * - `accesses`: the person's accesses, newest first. Each has the IDs of its `records`.
- * - `notices`: the lifetime totals of searches and exports under each grant, which are reported to everybody.
+ * - `notices`: the lifetime totals of searches, exports and service calls under each grant, for everybody.
  * - `from_ms`: accesses before this time may have expired. It is 0 if none has.
  * - `is_whole`: whether the log contains everything in these indexes, and all are current.
- * - `is_complete`: whether, in addition, every index is the newest and has been confirmed. If so, no
- *   access in the covered periods from `from_ms` to `until_ms` can be missing.
+ * - `has_all_lookups`: whether, in addition, every index is the newest and has been confirmed. If so, no
+ *   lookup in a table in the covered periods from `from_ms` to `until_ms` can be missing.
+ * - `is_complete`: whether, in addition, no service was called. A call can concern a person without an entry.
  */
 export async function verifyAccessLog(...files) {
   const result = await verify(...files);

@@ -24,7 +24,7 @@ async function fetchText(url) {
   return response.text();
 }
 
-/** Returns whether the page lists the proven periods, receipts, searches and exports, and no others. */
+/** Returns whether the page lists the proven periods, receipts, searches, exports and calls, and no others. */
 function matchesPage({ period, periods, accesses, notices }) {
   const marked = (name) => Array.from(document.querySelectorAll(`[data-${name}]`), (item) => item.dataset[name]);
   const displayed = marked("receipts").flatMap((ids) => ids.trim().split(/\s+/));
@@ -33,7 +33,7 @@ function matchesPage({ period, periods, accesses, notices }) {
   const hasReceipts = "truncated" in status.dataset
     ? displayed.every((id) => provenIds.has(id))
     : displayed.sort().join() === proven.sort().join();
-  const counts = notices.map((each) => `${each.grant_id} ${each.searches} ${each.exports}`);
+  const counts = notices.map((each) => `${each.grant_id} ${each.searches} ${each.exports} ${each.calls}`);
   const bounds = periods.map((each) => `${each.number} ${each.start_ms} ${each.end_ms}`);
   const hasPeriods = status.dataset.shown === `${period}` && marked("period").join() === bounds.join();
   return hasPeriods && hasReceipts && marked("notice").join() === counts.join();
@@ -51,7 +51,7 @@ async function check() {
     if (!matchesPage(facts)) return showState("invalid");
     // The portal also knows of departments that are late with their index, which no proof shows.
     const isPartial = "partial" in status.dataset;
-    document.getElementById("complete").hidden = !facts.is_complete || isPartial;
+    document.getElementById("complete").hidden = !facts.has_all_lookups || isPartial;
     const unopenedCount = facts.providers.reduce((sum, provider) => sum + provider.unopened, 0);
     const unopened = document.getElementById("unopened");
     unopened.hidden = !unopenedCount;

@@ -94,7 +94,7 @@ function listBundleDetails(facts) {
 }
 
 /** Like `summarize`, for an access log. `verifyAccessLog` documents its facts. */
-function summarizeAccessLog({ identifiers, period, periods, providers, accesses, from_ms: fromMs, until_ms: untilMs, is_whole: isWhole, is_complete: isComplete }) {
+function summarizeAccessLog({ identifiers, period, periods, providers, accesses, from_ms: fromMs, until_ms: untilMs, is_whole: isWhole, has_all_lookups: hasAllLookups, is_complete: isComplete }) {
   const titles = (entries) => list(new Set(entries.map(({ provider }) => title(provider))));
   const covered = periods.filter((each) => [null, each.number].includes(period));
   const whole = providers.filter((provider) => provider.is_whole);
@@ -111,7 +111,8 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
     "no-period": !covered.length,
     [isWhole ? "count" : "listed"]: identifiers.length,
     complete: isComplete,
-    ends: until && !isComplete,
+    lookups: hasAllLookups && !isComplete,
+    ends: until && !hasAllLookups,
     expired: fromMs,
     silent,
     pending,
@@ -129,7 +130,7 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
   return [names.map((name) => `uses-${name}`), values];
 }
 
-/** Returns the list of an access log's searches, exports and accesses. */
+/** Returns the list of an access log's searches, exports, service calls and accesses. */
 function listAccessLog({ accesses, notices }) {
   const item = (entry, applies, values) => {
     const text = Object.keys(applies).filter((name) => applies[name]).map(message).join(" ");
@@ -140,13 +141,14 @@ function listAccessLog({ accesses, notices }) {
   const created = element("ul");
   created.className = "plain";
   for (const notice of notices) {
-    const { searches, exports, amended } = notice;
+    const { searches, exports, calls, amended } = notice;
     const rows = notice.row_filter.map(({ field, operator, values }) => formatCondition([field, operator, values]));
-    const applies = { searches, exports, totals: true, permitted: true, "row-filter": rows.length, amended };
-    created.append(item(notice, applies, { searches, exports, day: formatDate(notice.exported_ms), rows: list(rows) }));
+    const applies = { searches, exports, calls, totals: true, permitted: true, "row-filter": rows.length, amended };
+    created.append(item(notice, applies, { searches, exports, calls, day: formatDate(notice.exported_ms), rows: list(rows) }));
   }
   for (const access of accesses) {
-    const mode = access.fields.length ? access.mode : "refused";
+    const kind = ["read", "write"].includes(access.mode) ? "call" : access.mode;
+    const mode = access.fields.length ? kind : "refused";
     const [name, count] = [access.dataset === "access-log" ? "view" : mode, access.records.length];
     const time = (count > 1 ? formatDate : formatDateTime)(access.time_ms);
     created.append(item(access, { [`access-${name}`]: true, "access-folded": count > 1 }, { time, count }));

@@ -9,7 +9,7 @@ from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
 from common.i18n import N_
-from contracts.access_modes import ALL_MODES, default_modes
+from contracts.access_modes import TABLE_MODES, default_modes
 from contracts.catalogue import Dataset, Description, get_dataset
 from contracts.grants import APPLICATIONS_MAX, Applications, Grant, find_grant_usability_refusal
 from contracts.state import View
@@ -146,7 +146,7 @@ async def _submit_request(ctx: PageContext) -> str:
     if not re.fullmatch("[0-9]{1,15}", rows_max):
         field_errors["rows"] = ctx._(N_("Enter a whole number, %(least)s or more."), least=1)
     until_ms = parse_end_date(ctx, field_errors)
-    modes = [mode for mode in ALL_MODES if mode in form.getlist("mode")]
+    modes = [mode for mode in TABLE_MODES if mode in form.getlist("mode")]
     dataset = _get_dataset(ctx, ctx.department.node.view())
     if not modes and dataset.service is None:
         field_errors["mode"] = ctx._(N_("Select at least one kind of access."))
@@ -233,7 +233,7 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         "fields_table": _build_fields_table(ctx, description),
         "terms": terms,
         "selected_modes": ctx.form.getlist("mode")
-        if ctx.submitted or dataset.service is not None
+        if ctx.submitted
         else default_modes(dataset, limits_subjects=False),
         "may_request": ctx.token.role == "steward"
         and own_department != publisher

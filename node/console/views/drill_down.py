@@ -7,7 +7,6 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_member
 from contracts.grants import Grant, find_grant_usability_refusal, serves_my_data
-from contracts.services import get_operation_name
 from contracts.state import View
 from node.console.cells import CellBuilder
 from node.console.dashboard import Period, get_breakdown, get_figures, get_series, get_status
@@ -131,9 +130,7 @@ def _show_dataset(ctx: PageContext) -> PageResponse:
         unused = [
             field
             for field, _type in dataset.fields
-            if field not in used_fields
-            and field != dataset.subject_field
-            and field == get_operation_name(field)
+            if field not in used_fields and field != dataset.subject_field
         ]
         unused_fields = CellBuilder(ctx, view).fields(dataset_id, unused if used_fields else ())
     used = build_usage_table(ctx, "used", _("Who used it"), selection, choice)

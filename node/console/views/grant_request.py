@@ -286,6 +286,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         ]
         is_provider = grant.request.provider == own_department
         published = get_dataset(view, grant.latest_request.provider, grant.latest_request.dataset)
+        service = None if published is None else published.service
         has_subjects = published is not None and published.subject_field is not None
         is_valid = find_grant_status_refusal(grant, time_ms=now_ms) is None
         can_revoke = is_valid and own_department in get_approvers(view, grant)
@@ -302,11 +303,14 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "awaited": awaited,
             "narrowed_terms": _narrowed_terms(grant),
             "limit_fields": limit_fields(
-                grant.latest_request, allowed_terms, ctx.translator, has_subjects=has_subjects
+                grant.latest_request,
+                allowed_terms,
+                ctx.translator,
+                has_subjects=has_subjects and service is None,
             ),
             "has_subjects": has_subjects,
             "needs_consent": published and needs_consent(view, grant.latest_request, published),
-            "service": None if published is None else published.service,
+            "service": service,
             "co_approvers": () if published is None else published.offer.co_approvers,
             "retention": retention_view(view, grant),
             "disclosed_from_ms": grant.disclosed_from_ms,
@@ -358,10 +362,7 @@ def _unsent_comment(ctx: PageContext, *, can_revoke: bool) -> str:
 def _field_rows(
     ctx: PageContext, view: StateView, grant: Grant, active_grants: Sequence[Grant]
 ) -> list[FieldRow]:
-    """Return the dataset's fields, starting with those that are granted or requested.
-
-    Response fields follow their operation, unless that is withheld altogether.
-    """
+    """Return the dataset's fields, starting with those that are granted or requested."""
     request = grant.latest_request
     description = load_description(view, request.provider, request.dataset, ctx.translator)
     readable = {
@@ -389,20 +390,16 @@ def _field_rows(
             operation,
         )
 
-    if description.service is None:
-        return sorted(map(build_row, description.fields), key=lambda row: row.is_withheld)
-    fields, rows = description.fields_by_name, []
-    operations = [(build_row(fields[op.name], op), op) for op in description.service.operations]
-    for row, operation in sorted(operations, key=lambda pair: pair[0].is_withheld):
-        parts = () if row.is_withheld else operation.response_fields
-        rows += [row, *(build_row(fields[part.name]) for part in parts)]
-    return rows
+    operations = description.service.operations if description.service else ()
+    by_name = {operation.name: operation for operation in operations}
+    rows = (build_row(field, by_name.get(field.name)) for field in description.fields)
+    return sorted(rows, key=lambda row: row.is_withheld)
 
 
 def _count_shown_rows(rows: Sequence[FieldRow]) -> int:
-    """Return how many rows to show. Operations that are withheld altogether are only counted."""
+    """Return how many rows to show. Withheld operations are only counted."""
     if any(row.operation for row in rows):
-        return sum(not (row.operation and row.is_withheld) for row in rows)
+        return sum(not row.is_withheld for row in rows)
     return max(FIELD_ROWS_MAX, sum(not row.is_withheld for row in rows))
 
 

@@ -16,7 +16,6 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset
 from contracts.grants import GrantRequest
 from contracts.limits import MINUTES_PER_DAY, Hours
-from contracts.services import get_operation_name
 from node.console.i18n import Translator
 from node.console.page_context import invalid_form, validation_problem
 from node.console.views.row_filter_field import parse_row_filter_field
@@ -52,7 +51,7 @@ def limit_fields(
 
     Args:
         allowed: The terms that all approvals so far allow.
-        has_subjects: Whether the dataset identifies data subjects.
+        has_subjects: Whether the dataset is a table that identifies data subjects.
     """
     limits = requested.limits
     window = translator.format_duration(rate_window_ms(allowed))
@@ -158,20 +157,12 @@ def _get_field(form: FormData, name: str) -> str:
 def _parse_fields(
     form: FormData, requested: GrantRequest, translator: Translator, field_errors: dict[str, str]
 ) -> list[str]:
-    """Return the ticked fields, except the response fields of an operation that is not ticked."""
+    """Return the ticked fields."""
     ticked = set(form.getlist("field"))
-    fields = [name for name in requested.fields if {name, get_operation_name(name)} <= ticked]
+    fields = [name for name in requested.fields if name in ticked]
     if not fields:
         field_errors["field"] = translator(
             N_("No field is selected. To withhold all fields, refuse the request.")
-        )
-    # The API would take an operation without response fields to mean all of them.
-    emptied = {get_operation_name(name) for name in requested.fields if "." in name}
-    emptied -= {get_operation_name(name) for name in fields if "." in name}
-    if names := sorted(emptied & ticked):
-        field_errors["field"] = translator(
-            N_("Select at least one response field of %(name)s, or untick the operation."),
-            name=names[0],
         )
     return fields
 

@@ -13,7 +13,7 @@ from typing import Any
 from starlette.datastructures import FormData
 
 from common.i18n import N_
-from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Dataset, get_dataset, parse_description
+from contracts.catalogue import Dataset, get_dataset, parse_description
 from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.console.views.publish_dataset import build_terms_context, parse_offer, submit_dataset
@@ -22,6 +22,7 @@ from node.drafting.interfaces import InvalidDescription
 from node.drafting.reachability import is_batch_operation
 from node.drafting.review import (
     OperationReview,
+    add_subject_field,
     apply_review,
     correct_operation,
     start_review,
@@ -125,9 +126,6 @@ def _read_reviews(form: FormData, proposal: ServiceProposal) -> dict[str, Operat
             request=read_lines(f"request.{name}"),
             response=read_lines(f"response.{name}"),
             closed=name in form.getlist("closed"),
-            paging_members=read_lines(f"paging_members.{name}"),
-            document_types=read_lines(f"document_types.{name}"),
-            fields=read_lines(f"fields.{name}"),
         )
         for name in start_review(proposal)
     }
@@ -150,15 +148,10 @@ def _parse_service(
         content = {} if field_errors else to_jsonable(apply_review(proposal, reviews))
     except InvalidDescription as error:
         raise invalid_form({"operation": f"{error}. {error.remedy}"}) from None
-    is_personal = ctx.form.get("classification") in PERSONAL_CLASSIFICATIONS
-    if content and is_personal and content["subject_field"] is None:
-        message = N_(
-            "No persons are listed. Enter where they appear, or upload the file again with the "
-            "name of their identifier. The file has these names: %(names)s"
-        )
-        field_errors["operation"] = ctx._(message, names=", ".join(proposal.candidates[:20]) or "-")
     if content:
         content["service"]["xroad_id"] = str(ctx.form.get("xroad_id", "")).strip()
+        content["classification"] = ctx.form.get("classification")
+        add_subject_field(content)
     offer = parse_offer(ctx, name, dataset, content, field_errors)
     return offer if offer.subject_field else offer.model_copy(update={"normalization": []})
 

@@ -613,7 +613,7 @@ class Consumer:
             self._node.executed_view(), grant.request.provider, grant.request.dataset
         )
         if isinstance(data_request, CallRequest):
-            fields = data_request.parsed.operation.select_fields(grant.request.fields)
+            fields: tuple[str, ...] = (data_request.parsed.operation.name,)
             query = _check_size(encode_call(data_request.parsed.call))
             id_token, access_log_period = "", None
         else:

@@ -9,10 +9,9 @@ from typing import NamedTuple
 from contracts.access_modes import (
     accessed_fields,
     classify_query,
-    list_receipt_modes,
     named_subjects,
 )
-from contracts.catalogue import AccessMode, Dataset, QueryRefused, get_dataset
+from contracts.catalogue import Dataset, QueryRefused, ReceiptMode, get_dataset
 from contracts.exchanges import (
     FILE_MEDIA_TYPES,
     ROWS_MEDIA_TYPE,
@@ -25,7 +24,7 @@ from contracts.exchanges import (
     response_commitment,
     subjects_root,
 )
-from contracts.grants import Grant, get_subject_tag_key, needs_consent
+from contracts.grants import Grant, get_subject_tag_key
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.registry import CONTRACTS
 from contracts.services import CALL_MEDIA_TYPE, Operation, ResponseHead, encode_write, parse_call
@@ -39,10 +38,8 @@ from node.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import SpooledResult, find_chunk_error
 from node.exchange.subject_tags import TagVerifier
-from node.protocols import calls
 from node.protocols.headers import build_response_head
 from node.protocols.messages import InvalidResponse, ParsedRequest
-from node.protocols.restrictions import CallRestrictions
 from node.runtime.node import Node
 from node.system import tracing
 
@@ -56,7 +53,7 @@ class _Expected(NamedTuple):
     """
 
     media_type: str
-    modes: set[AccessMode]
+    mode: ReceiptMode
     subjects: Mapping[str, frozenset[str]]
 
 
@@ -119,14 +116,10 @@ class ReceiptVerifier:
         if call is None or head is None:
             expected = _expect_for_query(request, grant, dataset)
         else:
-            by_consent = needs_consent(self._node.executed_view(), terms, dataset)
-            restrictions = CallRestrictions(
-                dataset, call.operation, grant.grant_id, terms, by_consent
-            )
-            expected = _expect_for_call(call, restrictions, header, head)
+            expected = _expect_for_call(call)
         if header.media_type != expected.media_type:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")
-        if line.mode not in expected.modes:
+        if line.mode != expected.mode:
             raise ExchangeRefused("receipt-mismatch", "the receipt states another access mode")
         if expected.subjects and not await self._has_subjects(expected, header, receipt, line):
             detail = "the receipt's data subjects differ from those in the query"
@@ -223,21 +216,17 @@ def _expect_for_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) 
     accessed = list(accessed_fields(dataset, grant.request, request.fields, query).values())
     return _Expected(
         FILE_MEDIA_TYPES[query.file_format] if query.file_format else ROWS_MEDIA_TYPE,
-        {classify_query(query)},
+        classify_query(query),
         dict.fromkeys(named_subjects(query), accessed[0]) if len(accessed) == 1 else {},
     )
 
 
-def _expect_for_call(
-    call: ParsedRequest, restrictions: CallRestrictions, header: ReleaseHeader, head: ResponseHead
-) -> _Expected:
-    dataset, operation = restrictions.dataset, call.operation
-    may_find_others = bool(operation.response_subjects)
-    if operation.effect == "read" and header.subjects is None:
-        # The tags stay closed if an error quotes further persons. A write has a second receipt.
-        may_find_others = restrictions.may_tag_others(head.status)
-    subjects = {} if may_find_others else calls.named_subjects(dataset, call, restrictions.fields)
-    return _Expected(CALL_MEDIA_TYPE, list_receipt_modes(dataset, call.call), subjects)
+def _expect_for_call(call: ParsedRequest) -> _Expected:
+    operation = call.operation
+    named = () if operation.response_subjects else call.call.subjects
+    return _Expected(
+        CALL_MEDIA_TYPE, operation.effect, dict.fromkeys(named, frozenset([operation.name]))
+    )
 
 
 def verify_call(operation: Operation, receipt: Receipt, result: SpooledResult) -> None:

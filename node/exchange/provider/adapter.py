@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 
-from contracts.catalogue import AccessMode
+from contracts.catalogue import ReceiptMode
 from node.exchange.spool import SpooledResult
 
 
@@ -15,7 +15,6 @@ class Adapter(ABC):
     Attributes:
         timeout_s: How long `fetch` may take.
         named: The identifiers that the request names.
-        raw_identifiers: For a service call, the same as written. Each needs its own consent.
         subjects: The accessed fields about each data subject found so far, by identifier.
         may_find_others: Whether a request that names persons can have further data subjects.
         has_data: Whether the source has returned data, after which a failure needs a receipt.
@@ -24,12 +23,11 @@ class Adapter(ABC):
         warnings: What the consumer should know about the content. They are released with it.
     """
 
-    def __init__(self, *, media_type: str, mode: AccessMode, timeout_s: float) -> None:
+    def __init__(self, *, media_type: str, mode: ReceiptMode, timeout_s: float) -> None:
         self.media_type = media_type
-        self.mode: AccessMode = mode
+        self.mode: ReceiptMode = mode
         self.timeout_s = timeout_s
         self.named: frozenset[str] = frozenset()
-        self.raw_identifiers: frozenset[str] = frozenset()
         self.subjects: Mapping[str, frozenset[str]] = {}
         self.may_find_others = False
         self.has_data = False

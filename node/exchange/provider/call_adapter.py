@@ -6,18 +6,18 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from contracts.catalogue import Dataset
 from contracts.exchanges import ExchangeRequest
 from contracts.services import CALL_MEDIA_TYPE
 from ledger.codec import encode
 from node.config import LimitsSection
 from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.provider.adapter import Adapter
-from node.exchange.provider.response_builder import Denied
 from node.exchange.provider.source_failures import describe_node_timeout
 from node.exchange.spool import FileWriter, SpooledResult
-from node.protocols.messages import CallRefused, InvalidResponse, ParsedRequest, ReleasedResponse
-from node.protocols.responses import ResponseReader
-from node.protocols.restrictions import CallRestrictions
+from node.protocols.headers import build_response_head
+from node.protocols.messages import InvalidResponse, ParsedRequest, ReleasedResponse
+from node.protocols.responses import find_subjects
 from node.protocols.urls import UrlRewriter
 from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable
 from node.sources.service import ServiceResponse, ServiceSource
@@ -41,20 +41,21 @@ class CallAdapter(Adapter):
         *,
         request: ExchangeRequest,
         parsed: ParsedRequest,
-        restrictions: CallRestrictions,
+        dataset: Dataset,
         traceparent: str,
         limits: LimitsSection,
         stopping: threading.Event,
     ) -> None:
-        reader = ResponseReader(restrictions, parsed, parse_bytes_max=limits.result_bytes_max)
-        super().__init__(media_type=CALL_MEDIA_TYPE, mode=reader.mode, timeout_s=source.timeout_s)
+        operation = parsed.operation
+        super().__init__(
+            media_type=CALL_MEDIA_TYPE, mode=operation.effect, timeout_s=source.timeout_s
+        )
         self.parsed = parsed
         self.status: int | None = None
         self.may_have_arrived = False
         self._source = source
-        self._reader = reader
-        self._dropped_headers = restrictions.list_dropped_headers(parsed.call)
-        self._dropped_headers.update(source.list_replaced_headers(parsed.call))
+        self._dataset = dataset
+        self._dropped_headers = set(source.list_replaced_headers(parsed.call))
         self._rewriter = None
         if source.link_base and parsed.call.base_url:
             self._rewriter = UrlRewriter(
@@ -70,11 +71,10 @@ class CallAdapter(Adapter):
             "traceparent": traceparent,
         }
         self._context = {name: value for name, value in context.items() if value}
-        self.subjects = reader.subjects
-        self.named = frozenset(reader.subjects)
-        self.may_find_others = bool(parsed.operation.response_subjects)
+        self.named = frozenset(parsed.call.subjects)
+        self.subjects = dict.fromkeys(self.named, frozenset([operation.name]))
+        self.may_find_others = bool(operation.response_subjects)
         self.must_finish = True
-        self.raw_identifiers = parsed.raw_identifiers
 
     @tracing.traced("call service")
     def fetch(self, result: SpooledResult) -> int:
@@ -104,8 +104,6 @@ class CallAdapter(Adapter):
                     result.add(data)
                 for data in response.check_released(released.body):
                     writer.write(data)
-            except CallRefused as error:
-                raise Denied(error.code, error.detail) from None
             except InvalidResponse as error:
                 raise SourceDataError(
                     f"{self._source.name}: {error}", public_detail=error.public_detail
@@ -113,11 +111,17 @@ class CallAdapter(Adapter):
         writer.finish()
 
     def _read(self, response: ServiceResponse) -> ReleasedResponse:
-        body = self._enforce_deadline(_translate_errors(response.body))
-        released = self._reader.read(response.status, response.headers, body)
-        self.mode = self._reader.mode
-        if self.subjects.keys() - self.named:
-            self.may_find_others = True  # An error can quote anybody.
+        operation = self.parsed.operation
+        head = build_response_head(self.parsed.call.method, response.status, response.headers)
+        found, body = find_subjects(
+            self._dataset,
+            operation,
+            head.content_type,
+            self._enforce_deadline(_translate_errors(response.body)),
+            parse_bytes_max=self._limits.result_bytes_max,
+        )
+        self.subjects = dict.fromkeys(self.named | found, frozenset([operation.name]))
+        released = ReleasedResponse(head, body)
         if self._rewriter is not None:
             released = self._rewriter.rewrite_response(released)
         head = replace(released.head, dropped=tuple(sorted(self._dropped_headers)))
@@ -138,7 +142,7 @@ class CallAdapter(Adapter):
 
 
 def _translate_errors(body: Iterator[bytes]) -> Iterator[bytes]:
-    """Treat a body that cannot be decompressed like one that cannot be parsed."""
+    """Treat a body that cannot be decompressed like any other invalid response."""
     try:
         yield from body
     except SourceDataError as error:

@@ -13,7 +13,7 @@ from urllib.parse import unquote_plus
 
 from contracts.catalogue import Dataset, get_dataset
 from contracts.exchanges import ExchangeRequest
-from contracts.grants import Grant, needs_consent
+from contracts.grants import Grant
 from contracts.services import Call, parse_call
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
@@ -26,7 +26,6 @@ from node.protocols.calls import parse_request
 from node.protocols.headers import is_precondition
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 from node.protocols.rest import fold_parameter
-from node.protocols.restrictions import CallRestrictions
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
 from node.sources.service import ServiceSource
@@ -69,7 +68,7 @@ class CallReceiver:
         limits = self._node.config.limits
         dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
         assert dataset is not None, "the dataset of an approved grant exists"
-        call = _check_call(request, grant, dataset, body_bytes_max=limits.call_body_bytes_max)
+        call = _check_call(request, dataset, body_bytes_max=limits.call_body_bytes_max)
         source = self._sources.for_dataset(terms.dataset)
         if not isinstance(source, ServiceSource):
             raise RpcError("no-source", f"{terms.dataset} has no service at this node")
@@ -91,7 +90,7 @@ class CallReceiver:
                     source,
                     request=request,
                     parsed=parsed,
-                    restrictions=self._apply_grant(grant, dataset, parsed),
+                    dataset=dataset,
                     traceparent=envelope.traceparent,
                     limits=limits,
                     stopping=self._stopping,
@@ -99,19 +98,6 @@ class CallReceiver:
         finally:
             if fetched_bytes:
                 self._body_quota.release(request.consumer, fetched_bytes)
-
-    def _apply_grant(
-        self, grant: Grant, dataset: Dataset, parsed: ParsedRequest
-    ) -> CallRestrictions:
-        by_consent = needs_consent(self._node.executed_view(), grant.request, dataset)
-        restrictions = CallRestrictions(
-            dataset, parsed.operation, grant.grant_id, grant.request, by_consent
-        )
-        try:
-            restrictions.check_request(parsed)
-        except CallRefused as error:
-            raise Denied(error.code, error.detail) from None
-        return restrictions
 
     async def _fetch_body(self, sender: bytes, request: ExchangeRequest, size_bytes: int) -> bytes:
         network = self._node.network
@@ -126,9 +112,7 @@ class CallReceiver:
             raise RpcError("release-interrupted", detail) from None
 
 
-def _check_call(
-    request: ExchangeRequest, grant: Grant, dataset: Dataset, *, body_bytes_max: int
-) -> Call:
+def _check_call(request: ExchangeRequest, dataset: Dataset, *, body_bytes_max: int) -> Call:
     """Return the call that a request claims to be, or raise `Denied` if that is not allowed."""
     if dataset.service is None:
         raise Denied("invalid-call", f"{dataset.offer.name} is a table, not a service")
@@ -136,9 +120,8 @@ def _check_call(
         call = parse_call(request.query)
     except Malformed:
         raise Denied("invalid-call", "the query is not a service call") from None
-    operation = dataset.service.get_operation(call.operation)
-    if operation is None or request.fields != operation.select_fields(grant.request.fields):
-        raise Denied("invalid-call", "the fields are not the granted ones of the operation")
+    if request.fields != (call.operation,):
+        raise Denied("invalid-call", "the requested field is not the call's operation")
     if call.body_bytes > body_bytes_max:
         raise Denied(
             "body-too-large",

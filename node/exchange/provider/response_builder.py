@@ -30,7 +30,7 @@ from typing import Protocol
 import structlog
 
 from contracts.access_modes import accessed_fields, find_query_refusal, named_subjects
-from contracts.catalogue import ACCESS_LOG_DATASET, AccessMode, Dataset, QueryRefused, get_dataset
+from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, QueryRefused, ReceiptMode, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet
 from contracts.exchanges import (
     ROWS_MEDIA_TYPE,
@@ -296,18 +296,13 @@ class ResponseBuilder:
             adapter = await self._create_adapter(request, grant, dataset)
         if not needs_consent(self._node.executed_view(), grant.request, dataset):
             return await self._read(request, grant, dataset, adapter)
-        named = adapter.named if dataset.service is None else adapter.raw_identifiers
         try:
-            consents = await self._consents.find_active(grant, named)
+            consents = await self._consents.find_active(grant, adapter.named)
         except Unavailable as error:
             raise _translate_error(error, dataset.offer.name) from None
         if consents is None:
             return await self._read(request, grant, dataset, _MissingConsent(adapter))
         prepared = await self._read(request, grant, dataset, adapter)
-        if prepared.denied is None and adapter.subjects.keys() - adapter.named:
-            # Unlike a table's fields, a service's response shows only now whom it is about.
-            refusal = Refusal("consent-not-applicable", "the response is about further persons")
-            return self.replace_with_refusal(prepared, refusal)
         return replace(prepared, consents=consents)
 
     async def _read(
@@ -382,7 +377,7 @@ class ResponseBuilder:
         self,
         request: ExchangeRequest,
         grant: Grant,
-        mode: AccessMode,
+        mode: ReceiptMode,
         refused_media_type: str,
         denied: Denied,
         subjects: "_Subjects | None",
@@ -558,7 +553,7 @@ class ResponseBuilder:
         self,
         request: ExchangeRequest,
         grant: Grant,
-        mode: AccessMode,
+        mode: ReceiptMode,
         result: SpooledResult,
         media_type: str,
         amount: Counts,

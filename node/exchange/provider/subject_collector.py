@@ -16,7 +16,7 @@ from dataclasses import replace
 from itertools import islice
 
 from contracts.access_modes import named_identifiers, naming_conditions
-from contracts.catalogue import AccessMode, Query, SourceField
+from contracts.catalogue import Query, ReceiptMode, SourceField
 from node.sources.base import Row, SourceDataError, required_fields
 from node.sources.coercion import build_matchers
 
@@ -41,7 +41,7 @@ class SubjectCollector:
         self,
         fields: Sequence[SourceField],
         query: Query,
-        mode: AccessMode,
+        mode: ReceiptMode,
         accessed: Mapping[str, frozenset[str]],
     ) -> None:
         self._accessed = {} if mode == "export" else accessed

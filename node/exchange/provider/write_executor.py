@@ -66,7 +66,6 @@ class _NamedSubjects(Adapter):
     def __init__(self, call: CallAdapter) -> None:
         super().__init__(media_type=call.media_type, mode=call.mode, timeout_s=call.timeout_s)
         self.named = call.named
-        self.raw_identifiers = call.raw_identifiers
         self.subjects = dict(call.subjects)
         self.may_find_others = call.may_find_others
 
@@ -136,7 +135,7 @@ class WriteExecutor:
             response = await self._send(write, prepared, adapter, deadline_ms)
             prepared.blinding = response.blinding
             prepared.denied = response.denied
-            if adapter.subjects != named.subjects or adapter.mode != named.mode:
+            if adapter.subjects != named.subjects:
                 early.second_record = await self._certify_second_receipt(response)
             self._check_still_granted(request)
         except (Denied, RpcError) as error:

@@ -4,7 +4,7 @@ from typing import Literal
 
 from pydantic import BaseModel, Field
 
-from contracts.catalogue import AccessMode
+from contracts.catalogue import ReceiptMode
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import RowCondition, RowFilter
 from node.handlers.schemas.sharing import RequestModel, RowFilterCondition
@@ -115,6 +115,7 @@ class AccessLogEntry(BaseModel):
         kind: `lookup` if the person or a representative viewed the access log.
         consumer: The department that used the data.
         mode: `lookup` if the request named people, or `search` if it selected rows by conditions.
+            `read` or `write` for a call of a service in which a locator found the person.
         reported: The provider's own gateway carried out the exchange and reported it. The time is
             that of the report, and the ledger cannot show that every such exchange was reported.
         fields: The requested fields that are about the person, sorted. For folded accesses, all
@@ -136,7 +137,7 @@ class AccessLogEntry(BaseModel):
     provider_title: str
     dataset: str
     dataset_title: str
-    mode: AccessMode
+    mode: ReceiptMode
     reported: bool
     fields: list[str]
     purpose: str
@@ -152,7 +153,7 @@ class AccessLogEntry(BaseModel):
 
 
 class GrantNotice(BaseModel):
-    """The searches and exports under one grant. They name nobody, so everybody is told of them.
+    """The searches, exports or service calls under one grant, of which everybody is told.
 
     The counts are lifetime totals. A grant is listed in each period in which it was used.
 
@@ -160,7 +161,9 @@ class GrantNotice(BaseModel):
         searches: Number of searches, whether or not they returned the person's record.
         exports: Number of copies of the whole dataset, within the row filter.
         exported_ms: Time of the latest export, or null if there was none.
-        fields: The fields that the grant allows.
+        calls: Number of calls of a service. Any of them may have concerned the person, even if she
+            has no entry for it. A write may be counted twice.
+        fields: The fields or operations that the grant allows.
         row_filter: The conditions that limit the grant to some rows. Empty means all rows.
         amended: The terms have changed, so earlier searches and exports may have had another
             purpose, or covered other fields and rows.
@@ -177,6 +180,7 @@ class GrantNotice(BaseModel):
     searches: int
     exports: int
     exported_ms: int | None
+    calls: int
     fields: list[str]
     row_filter: list[RowFilterCondition]
     amended: bool
@@ -213,7 +217,8 @@ class AccessLogView(BaseModel):
 
     Attributes:
         is_incomplete: Accesses may be missing, for the reasons in `providers`. Show this first, and
-            do not present an empty list as "no accesses".
+            do not present an empty list as "no accesses". Entries for services are never complete:
+            see `calls` in `notices`.
         periods: All periods with unexpired accesses to anybody's data, newest first.
         from_ms: Accesses before this time may have expired. 0 if none has.
         has_more: The period has further entries; request them with `until_ms`.

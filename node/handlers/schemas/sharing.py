@@ -32,9 +32,8 @@ PATTERN_DESCRIPTIONS = {
     r"^[a-z][a-z0-9-]{0,14}:[A-Za-z][A-Za-z0-9-]{0,47}$": (
         "a prefixed term, such as dpv:ServiceProvision; GET /v1/vocabulary lists the current ones"
     ),
-    r"^[a-z][a-z0-9_]{0,62}(?:\.[a-z][a-z0-9_]{0,62})?$": (
-        "a field name: a lower-case letter, then lower-case letters, digits or _, such as "
-        "id_number, or get_person.address in a service"
+    r"^[a-z][a-z0-9_]{0,62}$": (
+        "a field name: a lower-case letter, then lower-case letters, digits or _, such as id_number"
     ),
     r"^[0-9]{4}-[0-9]{2}-[0-9]{2}$": "a date, such as 2027-01-31",
     r"^[+-](?:0[0-9]|1[0-4]):[0-5][0-9]$": "a UTC offset, such as +08:00",
@@ -120,12 +119,10 @@ class ServiceParameter(RequestModel):
     """A query parameter that an operation accepts.
 
     Attributes:
-        repeatable: Whether the name may occur more than once, as in `id=1&id=2`.
         delimiter: What separates several values in one occurrence, as in `id=1,2`.
     """
 
     name: HttpName
-    repeatable: bool = False
     delimiter: str = Field("", max_length=1)
 
 
@@ -135,25 +132,10 @@ class ServiceSubjectLocator(RequestModel):
     Attributes:
         expression: The name of a parameter or header, a JSONPath query (RFC 9535), or an XPath 1.0
             expression without namespaces.
-        fields: The response fields that are about these persons. If there are any, the persons are
-            tagged only when one of them is granted.
     """
 
     location: Literal["path", "query", "header", "json", "xml"]
     expression: Expression
-    fields: list[FieldName] = Field(default_factory=list, max_length=256)
-
-
-class ServiceResponseField(RequestModel):
-    """A part of a JSON response that can be granted separately.
-
-    Attributes:
-        name: Such as `get_person.address`.
-        path: A JSONPath query (RFC 9535). `$` stands for all that no other field selects.
-    """
-
-    name: FieldName
-    path: Expression
 
 
 class ServiceDiscriminator(RequestModel):
@@ -169,14 +151,11 @@ class ServiceOperation(RequestModel):
     Attributes:
         path: For REST, a template such as `/persons/{id}`. For SOAP, the element in the body, as
             `{namespace}name`.
-        headers, response_headers: Those forwarded in addition to the standard ones, in lowercase.
+        headers: Those forwarded in addition to the standard ones, in lowercase.
         request_types: The declared media types of the request body.
         discriminator: Needed if several operations have the same method and path.
         idempotent: Whether a write may be sent again if its outcome is unknown.
         closed: Whether undeclared parameters and bodies are refused under every grant.
-        paging_members: JSONPath queries for the links and counts that survive field filtering.
-        document_types: Response types that no locator can read, such as PDF, and that are only
-            about the persons whom the request names.
     """
 
     name: FieldName
@@ -186,16 +165,12 @@ class ServiceOperation(RequestModel):
     parameters: list[ServiceParameter] = Field(default_factory=list, max_length=256)
     headers: list[HttpName] = Field(default_factory=list, max_length=64)
     request_types: list[HttpName] = Field(default_factory=list, max_length=64)
-    response_headers: list[HttpName] = Field(default_factory=list, max_length=64)
     request_subjects: list[ServiceSubjectLocator] = Field(default_factory=list, max_length=64)
     response_subjects: list[ServiceSubjectLocator] = Field(default_factory=list, max_length=64)
-    response_fields: list[ServiceResponseField] = Field(default_factory=list, max_length=256)
     discriminator: ServiceDiscriminator | None = None
     soap_action: Expression = ""
     idempotent: bool = False
     closed: bool = False
-    paging_members: list[Expression] = Field(default_factory=list, max_length=64)
-    document_types: list[HttpName] = Field(default_factory=list, max_length=64)
 
 
 class ServiceInterface(RequestModel):
@@ -224,9 +199,8 @@ class DatasetBody(RequestModel):
             fields are corrected to text.
         change_field: A date, timestamp or integer field that increases whenever a row is inserted
             or updated. Exports compare it with `since`. Once declared, it cannot be changed.
-        service: Null for a table. The `fields` of a service are its operations (type `operation`)
-            and their response fields (type `json`). Its `subject_field` only names the kind of
-            identifier.
+        service: Null for a table. The `fields` of a service are its operations (type `operation`).
+            Its `subject_field` only names the kind of identifier.
         retention_ms: How long receipts can be linked to people after the end of their retention
             period. The default is three years, and the minimum three times the setting
             `index-interval-ms`. A shorter value applies only to later periods.
@@ -366,8 +340,7 @@ class GrantRequestBody(RequestModel):
     """A request for a grant, or for a new version of one.
 
     Attributes:
-        fields: Of a service, an operation alone stands for all its response fields, and a response
-            field implies its operation.
+        fields: Of a service, the operations. Each is granted whole.
         purpose, legal_basis: Vocabulary terms, which this node validates first.
         description, legal_reference: Free text.
         applications: The department's applications that may use the grant. Without any, only its
@@ -379,8 +352,7 @@ class GrantRequestBody(RequestModel):
             amendment.
         modes: The kinds of query to allow: `lookup` names its data subjects, `search` has other
             conditions, and `export` has none. Null means only `lookup` for personal data, all
-            modes for other data, those that a service's operations need, or unchanged in an
-            amendment.
+            modes for other data, or unchanged in an amendment. A service has only the mode `call`.
         row_filter: Conditions that the provider adds to every query. Null means all rows, or
             unchanged in an amendment.
     """
@@ -418,8 +390,7 @@ class PartialApprovalBody(RequestModel):
     Omitted values stay as requested, including those within `limits`.
 
     Attributes:
-        fields: A subset of the requested fields. An operation alone stands for all its requested
-            response fields.
+        fields: A subset of the requested fields.
         valid_until_ms: No later than the requested end.
         onward: False forbids onward sharing by the consumer.
         modes: A subset of the requested access modes.
@@ -634,7 +605,7 @@ class GrantView(BaseModel):
     """A grant on the ledger: its current version, and any pending one.
 
     Attributes:
-        modes: The kinds of query that the grant allows.
+        modes: The kinds of query that the grant allows, or `call` for a service.
         row_filter: Conditions that the provider adds to every query. Empty means all rows.
         reported: The provider's own gateway carries out the exchanges and reports them. The ledger
             cannot show that it reports all of them.

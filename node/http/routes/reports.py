@@ -171,7 +171,7 @@ async def check_subrequest(
     """Check a call of a REST service for nginx's `auth_request`, which sends no body.
 
     The node finds the operation and its data subjects from the original method, URI and headers.
-    It refuses the call with 403 if that would need a body, or if the response must be filtered.
+    It refuses the call with 403 if that would need a body.
     """
 
     def build_report(dataset: Dataset) -> Report:

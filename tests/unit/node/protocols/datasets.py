@@ -2,11 +2,12 @@
 
 from typing import Any
 
+from node.protocols.restrictions import CallRestrictions
+
 from contracts.catalogue import Dataset, DatasetOffer, Normalization
 from contracts.grants import GrantRequest
 from contracts.limits import Limits
 from contracts.services import Operation, Service
-from node.protocols.restrictions import CallRestrictions
 
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"
 
