@@ -77,7 +77,7 @@ def dataset_add_service(
     the node serves it.
 
     Each operation is granted whole. To withhold fields, rely on consent or limit the number of
-    persons, publish the API as an HTTP table with `concordat dataset add` instead.
+    persons, publish the API as an HTTP table instead (docs/guides/services.md).
 
     FILE may be a URL, and may refer to other files in its folder or on its server. The node then
     serves a merged copy, which is saved beside node.toml. An interface that is too large for one

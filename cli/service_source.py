@@ -273,7 +273,8 @@ def _iter_advice(
     yield (
         "note: an operation is granted whole, with whatever the service does with it, such as "
         "$expand or another route that matches its path. For withheld fields, consent, a limit on "
-        "persons or a complete access log, publish the API as an HTTP table (guide: Services)"
+        "persons or a complete access log, publish the API as an HTTP table: "
+        "see docs/guides/services.md"
     )
     if not any(each.request or each.response for each in published.values()):
         yield (

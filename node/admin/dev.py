@@ -302,7 +302,7 @@ async def _set_up_sample_service(
     document = encode(proposal.description)
     await _submit(registry, "dataset.publish", offer, "residence", document=document)
     fields = tuple(sorted(field.name for field in proposal.description.fields))
-    await _ensure_grant(registry, desk, "residence", fields, ("lookup",))
+    await _ensure_grant(registry, desk, "residence", fields, ("call",))
 
 
 async def _publish_policy_and_companies(

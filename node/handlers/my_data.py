@@ -118,7 +118,7 @@ class AccessList(NamedTuple):
 async def get_access_log(
     department: DepartmentContext, token: Token, payload: AccessLogRequest
 ) -> AccessLogView:
-    """Get one period of the signed-in person's access log, with proofs that it is complete."""
+    """Get one period of the signed-in person's access log, with proofs that it has every lookup."""
     subject = await authenticate_person(department, payload.id_token)
     person = SignedInPerson(token, payload.id_token, subject)
     periods = await in_thread(_load_periods, department, executor=REQUEST_POOL)

@@ -312,7 +312,7 @@ def test_guide_lists_accesses_to_one_person(city: AuditedCity, auditor: Auditor)
     sync, subject = page_section("List the accesses to one person", guide="auditing.md")
     done = auditor.list_accesses(sync, f"{subject} --format json")
     result = json.loads(done.stdout)
-    assert done.exit_code == (0 if result["is_complete"] else 4), done.output
+    assert done.exit_code == (0 if result["has_all_lookups"] else 4), done.output
     assert result["failures"] == [] and all(each["answered"] for each in result["providers"])
     expected = Counter({("health", RESIDENTS): 2})
     for name in city.services:  # each reads to show a form, and again to decide

@@ -34,14 +34,13 @@ from bench.measure import System, measure
 from bench.nginx import HOST, Proxies, run_nginx
 from bench.report import Result, merge_results
 from bench.settings import Settings
-from contracts.services import Operation, ResponseField, Service, SubjectLocator
+from contracts.services import Operation, Service, SubjectLocator
 from node.handlers.serializers import to_jsonable
 
 CONCURRENCY_LEVELS = (1, 16)
 DOCUMENT_BYTES = 100_000_000
 DOCUMENT_PATH, PERSON_PATH = "/document.pdf", "/persons/SYN-0007/record.json"
-FILTERED_PERSON = {"id": "SYN-0007", "events": [{"day": "2001-02-03", "kind": "moved"}] * 50}
-PERSON = FILTERED_PERSON | {"income": 1000}
+PERSON = {"id": "SYN-0007", "events": [{"day": "2001-02-03", "kind": "moved"}] * 50}
 
 GET_PERSON = Operation("get_person", "read", "GET", "/persons/{id}/record.json")
 PLAIN = (Operation("get_document", "read", "GET", DOCUMENT_PATH), GET_PERSON)
@@ -53,10 +52,6 @@ PERSONAL = (
         GET_PERSON.path,
         request_subjects=(SubjectLocator("path", "id"),),
         response_subjects=(SubjectLocator("json", "$.id"),),
-        response_fields=(
-            ResponseField("get_person.income", "$.income"),
-            ResponseField("get_person.other", "$"),
-        ),
     ),
 )
 
@@ -97,7 +92,7 @@ def services(directory: Path, settings: Settings, _primitives: Primitives) -> li
     ):
         cluster, node = running.cluster, running.cluster[CONSUMER]
         _share_service(cluster, "plain", PLAIN, ["get_document", "get_person"])
-        _share_service(cluster, "personal", PERSONAL, ["get_person.other"])
+        _share_service(cluster, "personal", PERSONAL, ["get_person"])
         plain, personal = (
             Route(running, node.host, node.http_port, node.tokens["app"], prefix)
             for prefix in (f"/v1/services/{PROVIDER}/plain", f"/v1/services/{PROVIDER}/personal")
@@ -135,7 +130,7 @@ def _share_service(
         "sharing": "conditional",
     }
     cluster[PROVIDER].client("steward").post("/v1/datasets", description)
-    exchanges.grant_access(cluster, name, granted, "lookup")
+    exchanges.grant_access(cluster, name, granted, "call")
 
 
 def _compare_calls(
@@ -150,7 +145,7 @@ def _compare_calls(
             settings,
             partial(_measure_lookups, running, grant_id, count),
             partial(_measure_calls, "2 kB, nodes", plain, PERSON, count),
-            partial(_measure_calls, "2 kB, personal, filtered", personal, FILTERED_PERSON, count),
+            partial(_measure_calls, "2 kB, personal", personal, PERSON, count),
             partial(_measure_calls, "2 kB, nginx", nginx, PERSON, count),
         )
     ]

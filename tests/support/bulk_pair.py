@@ -9,7 +9,7 @@ from typing import Any
 
 import httpx2
 
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.grants import Grant, get_grant
 from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant
 from node.config import load_config
@@ -108,7 +108,7 @@ def run(
                     services[0],
                     services[1],
                     await _set_up_sample_grant(
-                        services, "external", modes=ALL_MODES, dataset=dataset
+                        services, "external", modes=TABLE_MODES, dataset=dataset
                     ),
                 )
             )

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.calendars import DAY_MS
 from contracts.catalogue import AccessMode, DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.emergencies import EmergencyStart
@@ -109,7 +109,7 @@ class Harness:
             self.sample_request,
             dataset=row.dataset,
             limits=row.limits,
-            modes=row.modes or (("lookup", "search") if row.limits.subjects_max else ALL_MODES),
+            modes=row.modes or (("lookup", "search") if row.limits.subjects_max else TABLE_MODES),
             valid_from_ms=start,
             valid_until_ms=start + YEAR_MS,
         )

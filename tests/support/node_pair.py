@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.exchanges import ExchangeRequest, Item, Receipt, Void, parse_item
 from contracts.governance import Ballot, Propose, get_proposal
 from contracts.grants import GrantApprove, GrantRequest, get_grant
@@ -122,7 +122,7 @@ def run(
                 await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            grant_id = bytes.fromhex(await _set_up_sample_grant(services[:2], modes=ALL_MODES))
+            grant_id = bytes.fromhex(await _set_up_sample_grant(services[:2], modes=TABLE_MODES))
             try:
                 await scenario(Pair(services[0], services[1], grant_id, *services[2:]))
             # Stop while pending records can still be certified, or a failed test would hang.

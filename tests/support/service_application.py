@@ -1,33 +1,29 @@
-"""An application that calls a service through two nodes, under a whole or a restricted grant."""
+"""An application that calls a service through two nodes."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import httpx2
 
 from contracts.grants import get_subject_tag_key
-from contracts.membership import AddIssuer
-from contracts.services import Operation, ResponseField, Service, SubjectLocator
+from contracts.services import Operation, Service, SubjectLocator
 from contracts.subjects import subject_tag
 from ledger.vrf import VrfKey
 from node.exchange.vault import ProviderEntry
-from support import id_tokens, services
-from support.consents import give
+from support import services
 from support.forensics import list_exchanges
-from support.node_pair import Pair, pass_proposal
+from support.node_pair import Pair
 from support.pair_servers import add_token, serve
 from support.service_pair import run_with_service
 from support.services import JSON, RegistryService, Reply
-
-GrantKind = Literal["whole", "partial", "consent"]
 
 NAMED = "SYN-0007"
 
 
 def _build_operation(name: str, effect: Any, method: Any) -> Operation:
-    """Build an operation that declares no headers, and no persons in its response."""
+    """Build an operation that declares no headers."""
     return Operation(
         name,
         effect,
@@ -35,9 +31,9 @@ def _build_operation(name: str, effect: Any, method: Any) -> Operation:
         "/residents/{ssn}",
         request_types=(JSON,) if effect == "write" else (),
         request_subjects=(SubjectLocator("path", "ssn"),),
-        response_fields=(
-            ResponseField(f"{name}.name", "$.name"),
-            ResponseField(f"{name}.other", "$"),
+        response_subjects=(
+            SubjectLocator("json", "$.existing.ssn"),
+            SubjectLocator("xml", "/error/existing/ssn"),
         ),
     )
 
@@ -80,28 +76,15 @@ class Application:
         return count
 
 
-async def _grant(pair: Pair, kind: GrantKind) -> bytes:
-    fields = ("get.name", "put.name") if kind == "partial" else ("get", "put")
-    if kind != "consent":
-        return await services.grant_service(pair.provider, pair.consumer, fields)
-    await pass_proposal(pair, AddIssuer(id_tokens.PORTAL, id_tokens.issuer()))
-    grant_id = await services.grant_service(
-        pair.provider, pair.consumer, fields, legal_basis="dpv:Consent", modes=("lookup",)
-    )
-    await give(pair.consumer, grant_id, NAMED)
-    return grant_id
-
-
 def run_application(
     folder: Path,
-    kind: GrantKind,
     *steps: Callable[[Application], Awaitable[None]],
     settings: str = "",
 ) -> None:
     """Run the steps on one pair of nodes. `settings` are further lines of the source's table."""
 
     async def scenario(pair: Pair, service: RegistryService) -> None:
-        grant_id = await _grant(pair, kind)
+        grant_id = await services.grant_service(pair.provider, pair.consumer, ("get", "put"))
         async with serve(pair, add_token(pair)) as http:
             for step in steps:
                 service.received.clear()

@@ -68,17 +68,16 @@ class Gateway:
         self._request(PROVIDER, "POST", "/v1/sources/reload")
 
     def list_fields(self, service: str) -> list[str]:
-        """Return the names of a service's operations and response fields."""
+        """Return the names of a service's operations."""
         dataset = self._request(CONSUMER, "GET", f"/v1/datasets/{PROVIDER}/{service}")
         return [field["name"] for field in dataset["fields"]]
 
-    def grant(self, service: str, fields: Sequence[str], modes: Sequence[str] = ()) -> str:
-        """Request and approve a grant, by default with the proposed modes, and return its ID."""
+    def grant(self, service: str, fields: Sequence[str]) -> str:
+        """Request and approve a grant, and return its ID."""
         command = ["grant", "request", f"{PROVIDER}/{service}", "--application", "developer-app"]
         command += ["--purpose", "dpv:RequestedServiceProvision"]
         command += ["--legal-basis", "dpv:PublicInterest", "--format", "json"]
         command += [f"--field={field}" for field in fields]
-        command += [f"--mode={mode}" for mode in modes]
         grant_id = json.loads(self.run(CONSUMER, *command))["record_id"]
         self.run(PROVIDER, "grant", "approve", grant_id, "--version", "1")
         return grant_id

@@ -101,7 +101,7 @@ def run_service_pair(
     """Run the steps on one pair of nodes. Each starts with the same grant and a reset service.
 
     Args:
-        fields: The operations or response fields to grant.
+        fields: The operations to grant.
         options: Passed to `run_with_service`.
     """
 

@@ -1,10 +1,21 @@
 """Enables the data subjects' portal on a pair of nodes, and uses it as a person would."""
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any
+
+import httpx2
+import pytest
 
 from contracts.grants import Grant
 from contracts.membership import AddIssuer
 from node.access_logs import portal_grants
+from node.console import subject_sessions
+from node.console.app import Console
+from node.console.oidc import TokenResponse
+from node.console.views import my_data_sign_in
 from node.credentials.tokens import Token
 from node.handlers import my_data
 from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
@@ -39,3 +50,32 @@ def get_portal_grant(pair: Pair) -> Grant:
     found = portal_grants.latest_portal_grant(pair.consumer.node, "service-desk", "registry")
     assert found is not None
     return found
+
+
+class Browsers:
+    """Browser sessions at the portal, with an issuer that authenticates anyone without a prompt."""
+
+    def __init__(self, pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.console = Console(pair.consumer)
+        self.token = ""
+        client = SimpleNamespace(
+            handle_callback=self._callback,
+            state_cookie_header=lambda _: ("X-State", ""),
+            sign_out_url=lambda _: None,
+        )
+        monkeypatch.setattr(my_data_sign_in, "get_client", lambda *_: client)
+
+    async def _callback(self, _: Any) -> TokenResponse:
+        return TokenResponse(
+            {"iss": id_tokens.URL, "name": "Ada Example"}, self.token, subject_sessions.HOME
+        )
+
+    @asynccontextmanager
+    async def sign_in(self, number: str, **claims: Any) -> AsyncIterator[httpx2.AsyncClient]:
+        """Provide a browser in which this person has just signed in."""
+        self.token = id_tokens.token(number, **claims)
+        transport = httpx2.ASGITransport(self.console)
+        async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
+            answer = await browser.get("/my-data/sign-in/callback")
+            assert answer.status_code == 200, answer.text
+            yield browser

@@ -37,12 +37,8 @@ async def reserve_room(reservation: Reservation) -> Confirmation:
     return Confirmation(booking=f"CV-{next(_numbers):05}")
 
 
-FIELD_TITLES = {
-    "reserve_room": "Reserve Room",
-    "reserve_room.booking": "Booking",
-    "reserve_room.other": "Other details",
-}
-"""The title of the operation and of each field of its response in the catalogue."""
+OPERATION_TITLE = "Reserve Room"
+"""The title of the only operation in the catalogue."""
 
 
 def describe(_: Translator) -> Any:

@@ -340,7 +340,14 @@ def required_grants(members: set[str]) -> list[GrantSpec]:
             )
     if HOTEL in members:
         specs.append(
-            GrantSpec(PORTAL, HOTEL_SERVICE, ("reserve_room",), journeys.APPLICATION, contract)
+            GrantSpec(
+                PORTAL,
+                HOTEL_SERVICE,
+                ("reserve_room",),
+                journeys.APPLICATION,
+                contract,
+                mode="call",
+            )
         )
     for name, (application, fields) in BOOKING_SYSTEMS.items():
         if name in members:

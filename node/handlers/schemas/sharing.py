@@ -33,7 +33,8 @@ PATTERN_DESCRIPTIONS = {
         "a prefixed term, such as dpv:ServiceProvision; GET /v1/vocabulary lists the current ones"
     ),
     r"^[a-z][a-z0-9_]{0,62}$": (
-        "a field name: a lower-case letter, then lower-case letters, digits or _, such as id_number"
+        "a field name: a lower-case letter, then lower-case letters, digits or _, such as "
+        "id_number. An operation of a service is granted whole, so it has no parts"
     ),
     r"^[0-9]{4}-[0-9]{2}-[0-9]{2}$": "a date, such as 2027-01-31",
     r"^[+-](?:0[0-9]|1[0-4]):[0-5][0-9]$": "a UTC offset, such as +08:00",

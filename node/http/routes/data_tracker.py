@@ -82,7 +82,7 @@ async def find_usage(
     """List accesses to the signed-in person's data (Data Tracker 2.1.0).
 
     The latest export under each grant is listed for everybody. The interface has no place for the
-    numbers of searches and of earlier exports; `POST /v1/my-data/access-log` reports them.
+    numbers of searches, service calls and earlier exports; `POST /v1/my-data/access-log` has them.
     Each quarter in the range is read separately, so a short range is faster.
     """
     person = await my_data.authenticate_person(department, id_token)

@@ -4,11 +4,8 @@ import asyncio
 import re
 import threading
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from html import unescape
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import httpx2
@@ -19,7 +16,7 @@ from starlette.requests import Request
 from support import id_tokens
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO
-from support.subject_portal import TOKEN, enable_portal
+from support.subject_portal import TOKEN, Browsers, enable_portal
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
@@ -27,45 +24,15 @@ from contracts.catalogue import get_dataset
 from contracts.row_filters import RowCondition
 from ledger.genesis import Setting
 from node.console import subject_sessions
-from node.console.app import ANONYMOUS_THREADS_MAX, Console
+from node.console.app import ANONYMOUS_THREADS_MAX
 from node.console.field_labels import load_description
-from node.console.oidc import TokenResponse
-from node.console.views import my_data, my_data_contacts, my_data_sign_in
+from node.console.views import my_data, my_data_contacts
 from node.exchange.consumer.client import DataRequest
 from node.handlers import my_data as handlers
 from node.http.routes import data_tracker
 from node.oidc.id_token import SIGN_IN_AGE_MS_MAX
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
-
-
-class Browsers:
-    """Browser sessions at the portal, with an issuer that authenticates anyone without a prompt."""
-
-    def __init__(self, pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.console = Console(pair.consumer)
-        self.token = ""
-        client = SimpleNamespace(
-            handle_callback=self._callback,
-            state_cookie_header=lambda _: ("X-State", ""),
-            sign_out_url=lambda _: None,
-        )
-        monkeypatch.setattr(my_data_sign_in, "get_client", lambda *_: client)
-
-    async def _callback(self, _: Any) -> TokenResponse:
-        return TokenResponse(
-            {"iss": id_tokens.URL, "name": "Ada Example"}, self.token, subject_sessions.HOME
-        )
-
-    @asynccontextmanager
-    async def sign_in(self, number: str, **claims: Any) -> AsyncIterator[httpx2.AsyncClient]:
-        """Provide a browser in which this person has just signed in."""
-        self.token = id_tokens.token(number, **claims)
-        transport = httpx2.ASGITransport(self.console)
-        async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
-            answer = await browser.get("/my-data/sign-in/callback")
-            assert answer.status_code == 200, answer.text
-            yield browser
 
 
 async def is_signed_in(browser: httpx2.AsyncClient) -> bool:

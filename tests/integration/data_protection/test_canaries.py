@@ -15,7 +15,7 @@ from support import event_loop
 from support.canaries import find_canaries, iter_stored_data
 from support.ports import free_ports
 
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.grants import get_grant
 from node.admin.dev import _create_consortium, _set_up_sample_grant
 from node.config import load_config
@@ -45,7 +45,9 @@ def test_no_canary_or_its_digest_is_on_disk(tmp_path: Path) -> None:
                 )
                 for name in names
             ]
-            grant_id = bytes.fromhex(await _set_up_sample_grant([registry, desk], modes=ALL_MODES))
+            grant_id = bytes.fromhex(
+                await _set_up_sample_grant([registry, desk], modes=TABLE_MODES)
+            )
 
             async def one(number: int) -> None:
                 wanted = DataRequest(

@@ -14,7 +14,7 @@ from support.node_pair import PURPOSE, Pair, run
 from support.ports import free_ports
 from support.residents import insert_residents
 
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.grants import GrantApprove, get_grant
 from integration.exchanges.large_results import LONG_WINDOW_MS, ONE, set_limits
 from ledger.genesis import Setting
@@ -84,7 +84,7 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
                 )
                 for name in NAMES
             ]
-            plain = bytes.fromhex(await _set_up_sample_grant(services[:2], modes=ALL_MODES))
+            plain = bytes.fromhex(await _set_up_sample_grant(services[:2], modes=TABLE_MODES))
             await scenario(*services, plain)
 
     port = free_ports(4)[0]

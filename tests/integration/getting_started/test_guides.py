@@ -474,11 +474,31 @@ def send_write(terminal: Terminal, commands: list[str]) -> str:
     return responses[-1]
 
 
+def test_existing_api_is_published_as_a_table(dev: DevConsortium, terminal: Terminal) -> None:
+    def request_and_look_up(section: str, *, status: int) -> str:
+        *request, approve, look_up = page_section(section, guide="services.md")
+        [terminal.variables["GRANT"]] = re.findall(r"grant (\w{64}): ", terminal.run(request))
+        terminal.run(approve)
+        return terminal.run(look_up, status=status)
+
+    terminal.replacements[":8406"] = f":{int(dev.url.rpartition(':')[2]) + 6}"
+    [offer] = code_blocks("Publish the API as a table", "json", guide="services.md")
+    (terminal.directory / "entries.json").write_text(offer)
+    [source] = code_blocks("Publish the API as a table", "toml", guide="services.md")
+    terminal.run(f"cat >> /tmp/play/registry/node.toml <<'END'\n{source}END")
+    terminal.run(page_section("Publish the API as a table", guide="services.md"))
+
+    rows = request_and_look_up("Withhold fields of the table", status=0)
+    assert "Ada Example" in rows and "1990-01-31" not in rows
+    refusal = request_and_look_up("Require consent for the table", status=3)
+    assert "consent-required" in refusal and "1990-01-31" not in refusal
+
+
 def test_existing_api_is_published_and_called(dev: DevConsortium, terminal: Terminal) -> None:
     terminal.replacements[":8406"] = f":{int(dev.url.rpartition(':')[2]) + 6}"
     published = terminal.run(page_section("Publish the service", guide="services.md"))
     assert "registry/counter is published" in published
-    grant = page_section("Grant operations and fields", guide="services.md")
+    grant = page_section("Grant operations", guide="services.md")
     [terminal.variables["GRANT"]] = re.findall(r"grant (\w{64}): ", terminal.run(grant[:3]))
     terminal.run(grant[3:])
 

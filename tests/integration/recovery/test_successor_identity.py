@@ -30,7 +30,7 @@ from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
 from audit.proofs.verify import check_proof
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.membership import AddIssuer, RemoveIssuer
 from node.access_logs import portal_grants
 from node.admin import disaster_recovery
@@ -66,7 +66,7 @@ class RestartablePair:
                 for each in nodes:
                     while not await each.node.certified_barrier(timeout_s=1):
                         await asyncio.sleep(0.01)
-                grant_id = await _set_up_sample_grant(nodes, modes=ALL_MODES)
+                grant_id = await _set_up_sample_grant(nodes, modes=TABLE_MODES)
                 try:
                     await step(Pair(nodes[0], nodes[1], bytes.fromhex(grant_id)))
                 finally:  # while pending records can still be certified

@@ -36,7 +36,7 @@ from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantDecision, get_grant
 from contracts.limits import Hours, Limits, Rate
 from contracts.reports import reported_exchange_id
-from contracts.services import Operation, ResponseField, Service, SubjectLocator
+from contracts.services import Operation, Service, SubjectLocator
 from ledger.codec import encode
 from node.admin.dev import _set_up_sample_grant, _submit
 from node.exchange.openings import export_openings
@@ -50,8 +50,8 @@ CALLER = "CN=rent-allowance,O=Housing Bureau"
 IN_PATH = (SubjectLocator("path", "id"),)
 JSON = ("application/json",)
 OPERATIONS = (
-    Operation("add_note", "write", "POST", "/notes/{id}", (), (), JSON, (), IN_PATH),
-    Operation("find", "read", "POST", "/find", (), (), JSON, (), (SubjectLocator("json", "$.id"),)),
+    Operation("add_note", "write", "POST", "/notes/{id}", (), (), JSON, IN_PATH),
+    Operation("find", "read", "POST", "/find", (), (), JSON, (SubjectLocator("json", "$.id"),)),
     Operation(
         "get_family",
         "read",
@@ -62,25 +62,13 @@ OPERATIONS = (
     ),
     Operation("get_income", "read", "GET", "/incomes/{id}", request_subjects=IN_PATH),
     Operation("get_person", "read", "GET", "/persons/{id}", request_subjects=IN_PATH),
-    Operation(
-        "get_tax",
-        "read",
-        "GET",
-        "/taxes/{id}",
-        request_subjects=IN_PATH,
-        response_fields=(
-            ResponseField("get_tax.debt", "$.debt"),
-            ResponseField("get_tax.other", "$"),
-        ),
-    ),
 )
-GRANTED = ("add_note", "find", "get_family", "get_person", "get_tax", "get_tax.other")
+GRANTED = ("add_note", "find", "get_family", "get_person")
 
 
 async def grant_service(pair: Pair) -> bytes:
     """Publish a REST service with external delivery, and grant some of its operations."""
     fields = [Field(each.name, "operation", "") for each in OPERATIONS]
-    fields += [Field(part.name, "json", "") for each in OPERATIONS for part in each.response_fields]
     description = Description(
         title="People",
         description="An existing API.",
@@ -91,7 +79,7 @@ async def grant_service(pair: Pair) -> bytes:
     offer = DatasetOffer("people", "personal", "conditional", True, delivery="external")
     await _submit(pair.provider, "dataset.publish", offer, None, document=encode(description))
     return await create_grant(
-        pair, dataset="people", fields=GRANTED, modes=("lookup",), applications=("rent-allowance",)
+        pair, dataset="people", fields=GRANTED, modes=("call",), applications=("rent-allowance",)
     )
 
 
@@ -181,13 +169,11 @@ async def check_refusals(caller: httpx2.AsyncClient, other_grant: str) -> None:
     for method, path, headers, body, code in (
         ("GET", f"/api/incomes/{BEN}", {}, b"", "field-not-granted"),
         ("GET", f"/api/incomes/{BEN}", forged, b"", "field-not-granted"),
-        ("GET", f"/api/taxes/{BEN}", {}, b"", "field-not-granted"),
-        ("GET", f"/api/families/{BEN}", {}, b"", "not-enforceable"),
         ("POST", "/api/find", {"Content-Type": JSON[0]}, b'{"id": "1"}', "not-enforceable"),
         ("POST", f"/api/notes/{ADA}", form, f"id={BEN}".encode(), "not-enforceable"),
         ("GET", f"/api/persons/{ADA}", forged, b"id=1", "not-enforceable"),
         ("DELETE", f"/api/persons/{BEN}", {}, b"", "unknown-operation"),
-        ("GET", f"/api/persons/{ADA}?id={BEN}", {}, b"", "invalid-call"),
+        ("GET", f"/api/persons/{ADA}?_method=PUT", {}, b"", "invalid-call"),
         ("GET", f"/api/persons/..%2Fincomes%2F{BEN}", {}, b"", "invalid-call"),
         ("GET", f"/api/persons/{BEN}", override, b"", "invalid-call"),
         ("GET", f"/admin/persons/{BEN}", forged, b"", None),
@@ -206,9 +192,7 @@ def test_nginx_passes_only_granted_calls_and_each_is_in_the_access_log(tmp_path:
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
         grant_id = await grant_service(pair)
-        wider = await create_grant(
-            pair, dataset="people", fields=("get_income",), modes=("lookup",)
-        )
+        wider = await create_grant(pair, dataset="people", fields=("get_income",), modes=("call",))
         token = BulkPair._client(pair.provider).headers["Authorization"]
         async with AsyncExitStack() as stack:
             node_port = await stack.enter_async_context(serve_node(pair))

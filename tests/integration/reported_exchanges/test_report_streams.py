@@ -17,7 +17,7 @@ from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
 from cli.xroad import MonitoringRecord, convert_records, iter_records, parse_record
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.exchanges import TOTAL_MAX
 from contracts.grants import GrantDecision
 from contracts.reports import reported_exchange_id
@@ -83,7 +83,7 @@ def test_stream_can_be_resent_to_another_node_of_department(
                 await stack.enter_async_context(run_node(load_config(each.folder / "node.toml")))
                 for each in map(cluster.__getitem__, titles)
             ]
-            grant_id = await _set_up_sample_grant([one, desk], "external", modes=ALL_MODES)
+            grant_id = await _set_up_sample_grant([one, desk], "external", modes=TABLE_MODES)
             first, second = (BulkPair(each, desk, grant_id) for each in (one, other))
             submit_all = one.node.submit_all
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from support.service_application import Application, GrantKind, run_application
+from support.service_application import Application, run_application
 from support.services import Received, Reply
 
 pytestmark = pytest.mark.slow
@@ -50,18 +50,12 @@ async def reads_keep_their_preconditions(app: Application) -> None:
     assert (await app.call("GET", ("If-Match", STALE))).status_code == 412
 
 
-async def reads_are_unconditional(app: Application) -> None:
-    assert (await app.call("GET", *PRECONDITIONS.items())).status_code == 200
-    assert not PRECONDITIONS.keys() & app.service.received[-1].headers.keys()
-
-
-@pytest.mark.parametrize("kind", ["whole", "partial", "consent"])
-def test_preconditions_are_forwarded_except_on_restricted_reads(
-    tmp_path: Path, kind: GrantKind
-) -> None:
-    reads = reads_keep_their_preconditions if kind == "whole" else reads_are_unconditional
+def test_preconditions_are_forwarded(tmp_path: Path) -> None:
     run_application(
-        tmp_path, kind, writes_keep_their_preconditions, repeated_lines_are_joined_or_refused, reads
+        tmp_path,
+        writes_keep_their_preconditions,
+        repeated_lines_are_joined_or_refused,
+        reads_keep_their_preconditions,
     )
 
 
@@ -71,4 +65,4 @@ def test_write_is_refused_if_the_source_would_replace_its_precondition(tmp_path:
         assert response.headers["concordat-error"] == "invalid-call"
         assert not app.service.received
 
-    run_application(tmp_path, "whole", write, settings='headers = { If-Match = "*" }')
+    run_application(tmp_path, write, settings='headers = { If-Match = "*" }')

@@ -56,6 +56,8 @@ The description lists the allowed values of Content-Type, and so allows no multi
 operation succeeds with its other media type.
 """
 
+IDENTIFIERS = {"nl-brp-personen": ["burgerservicenummer"], "nl-brk": ["burgerservicenummer"]}
+
 SECRET = "the-providers-secret"
 CREDENTIALS = {"Authorization": f"Bearer {SECRET}", "X-Api-Key": SECRET}
 CHILD, MOTHER, STRANGER = "999990019", "999990020", "999990032"
@@ -98,7 +100,6 @@ def build_grant(name: str, proposal: ServiceProposal) -> dict[str, Any]:
         "provider": "registry",
         "dataset": name,
         "fields": [operation.name for operation in proposal.service.operations],
-        "modes": ["lookup", "search"] if proposal.description.subject_field else ["lookup"],
         "applications": ["demo-app"],
         "purpose": PURPOSE,
         "legal_basis": "dpv:PublicInterest",
@@ -144,7 +145,7 @@ def test_client_gets_same_responses_directly_and_through_nodes(
     cluster: Cluster, shared: Path, name: str, tmp_path: Path
 ) -> None:
     description = locate_description(shared, name)
-    proposal = propose_service(description.read_bytes())
+    proposal = propose_service(description.read_bytes(), identifiers=IDENTIFIERS.get(name, ()))
     assert proposal.skipped == ()
     samples = list(Sampler(yaml.safe_load(description.read_bytes())).iter_requests())
     operations = {sample.operation_id for sample in samples}
@@ -185,7 +186,7 @@ def test_parent_returned_by_population_register_sees_the_access(
 ) -> None:
     name = "nl-brp-personen"
     description = locate_description(shared, name)
-    proposal = propose_service(description.read_bytes())
+    proposal = propose_service(description.read_bytes(), identifiers=["burgerservicenummer"])
     reviews = correct_in_bulk(proposal, start_review(proposal), BulkCorrections(read=["Personen"]))
     proposal = replace(proposal, description=apply_review(proposal, reviews))
     # The file has no example of a response, so the mock's copy of it gets one.
@@ -220,9 +221,9 @@ def test_parent_returned_by_population_register_sees_the_access(
         await publish_index(pair)
         [mother] = (await fetch_access_log(pair, id_tokens.token(MOTHER))).entries
         # The consumer tells the case only to persons whom its request named.
-        assert (mother.consumer_title, mother.mode, mother.case) == ("Service Desk", "lookup", None)
+        assert (mother.consumer_title, mother.mode, mother.case) == ("Service Desk", "read", None)
         assert mother.dataset_title == proposal.description.title
-        assert mother.fields == ["personen_lookup.ouders"]
+        assert mother.fields == ["personen_lookup"]
         [child] = (await fetch_access_log(pair, id_tokens.token(CHILD))).entries
         assert child.case == "A-17"
         assert child.receipts[0].exchange_id == mother.receipts[0].exchange_id

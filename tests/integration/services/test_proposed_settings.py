@@ -6,6 +6,7 @@ marked `interop` only to save time in CI.
 
 import json
 import re
+import tomllib
 import uuid
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -14,7 +15,8 @@ from typing import Any
 
 import httpx2
 import pytest
-from support.service_gateway import APPLICATION_TOKEN, CONSUMER, PROVIDER, Gateway, run_gateway
+import tomlkit
+from support.service_gateway import APPLICATION_TOKEN, PROVIDER, Gateway, run_gateway
 from support.services import PDF, Received, RegistryService, Reply, registry_service
 
 from integration.services import sample_servers
@@ -49,10 +51,9 @@ class Api:
         file.write_text(json.dumps({"openapi": "3.1.0", "info": info, "paths": paths}))
         self.gateway.publish(self.name, file, self.server.url, *options)
 
-    def grant(self, *, without: tuple[str, ...] = ()) -> None:
-        """Use a new grant of all fields whose names do not end in one of these suffixes."""
-        fields = [f for f in self.gateway.list_fields(self.name) if not f.endswith(without)]
-        self.grant_id = self.gateway.grant(self.name, fields)
+    def grant(self) -> None:
+        """Use a new grant of all operations."""
+        self.grant_id = self.gateway.grant(self.name, self.gateway.list_fields(self.name))
         self.relayed.headers["Concordat-Grant"] = self.grant_id
 
     def assert_same(self, method: str, target: str, **options: Any) -> None:
@@ -111,7 +112,9 @@ def test_pdf_that_is_declared_beside_xml_passes_and_is_logged(api: Api) -> None:
     licence |= sample_servers.PDF_CONTENT
     by_path = operation("get_licence", licence, parameter("ssn", "path"))
     by_body = operation("licence", licence, body=record("ssn"))
-    api.publish({"/licences/{ssn}": {"get": by_path}, "/licence": {"post": by_body}})
+    api.publish(
+        {"/licences/{ssn}": {"get": by_path}, "/licence": {"post": by_body}}, "--identifier=ssn"
+    )
     api.grant()
     for media_type in bodies:
         api.assert_same("GET", f"/licences/{ADA}", headers={"Accept": media_type})
@@ -135,17 +138,16 @@ def test_undeclared_link_header_leads_to_the_next_page(api: Api) -> None:
 
 
 @pytest.mark.slow
-def test_hal_link_survives_when_a_field_is_withheld(api: Api) -> None:
+def test_hal_link_leads_to_the_next_page(api: Api) -> None:
     def find_next(page: httpx2.Response) -> str | None:
         return page.json().get("_links", {}).get("next", {}).get("href")
 
     api.server.respond = sample_servers.respond_like_hal
     api.publish(sample_servers.HAL_PATHS)
-    api.grant(without=(".value", ".other"))
+    api.grant()
     pages = api.list_pages("/houses", find_next)
     houses = [house for page in pages for house in page["_embedded"]["houses"]]
     assert [house["ssn"] for house in houses] == [ADA, BEN, CLEO]
-    assert not any("value" in house for house in houses)
 
 
 @pytest.mark.slow
@@ -154,7 +156,9 @@ def test_person_is_found_in_a_schema_beside_the_wsdl(api: Api) -> None:
     api.server.respond = lambda _: Reply(sample_servers.SOAP_RESPONSE, headers=headers)
     (api.directory / "town.xsd").write_text(sample_servers.XSD)
     (api.directory / "town.wsdl").write_text(sample_servers.WSDL)
-    api.gateway.publish(api.name, api.directory / "town.wsdl", api.server.url)
+    api.gateway.publish(
+        api.name, api.directory / "town.wsdl", api.server.url, "--identifier=codiceFiscale"
+    )
     api.grant()
     action = {"SOAPAction": '"getResident"'}
     got = api.relayed.post(api.url, content=sample_servers.SOAP_REQUEST, headers=headers | action)
@@ -173,7 +177,8 @@ def test_null_identifier_deep_object_and_encoded_slash_pass(api: Api) -> None:
             "/permits": {"post": operation("create_permit", result, body=permit)},
             "/houses": {"get": operation("list_houses", result, deep)},
             "/cases/{number}": {"get": operation("get_case", result, parameter("number", "path"))},
-        }
+        },
+        "--identifier=bsn",
     )
     api.grant()
     api.assert_same("POST", "/permits", json={"company": "Example Ltd", "bsn": None})
@@ -184,22 +189,20 @@ def test_null_identifier_deep_object_and_encoded_slash_pass(api: Api) -> None:
 @pytest.mark.slow
 def test_parameter_can_be_added_while_a_grant_exists(api: Api) -> None:
     resident = operation("get_resident", content(record("name", "age")), parameter("ssn", "path"))
-    api.publish({"/residents/{ssn}": {"get": resident}})
+    api.publish({"/residents/{ssn}": {"get": resident}}, "--identifier=ssn", "--close=*")
     api.grant()
+    assert api.relayed.get(f"/residents/{ADA}?language=nl").status_code == 400
     resident["parameters"].append(parameter("language"))
     api.publish({"/residents/{ssn}": {"get": resident}})
-    api.assert_same("GET", f"/residents/{ADA}")
-
-    api.grant(without=(".age",))  # this grant allows only declared parameters
-    assert api.relayed.get(f"/residents/{ADA}?language=nl").json() == {"name": "Ada"}
-    assert api.server.received[-1].target.endswith("?language=nl")
+    api.assert_same("GET", f"/residents/{ADA}?language=nl")
+    assert api.count_accesses(ADA) == [1]
 
 
 @pytest.mark.slow
 def test_identifier_in_another_case_is_logged(api: Api) -> None:
     api.server.respond = lambda _: Reply(PDF, headers={"Content-Type": "application/pdf"})
     certificate = operation("get_certificate", sample_servers.PDF_CONTENT, parameter("ssn", "path"))
-    api.publish({"/residents/{ssn}/certificate": {"get": certificate}})
+    api.publish({"/residents/{ssn}/certificate": {"get": certificate}}, "--identifier=ssn")
     api.grant()
     api.assert_same("GET", f"/residents/{ADA.lower()}/certificate")
     assert api.count_accesses(ADA) == [1]
@@ -222,7 +225,7 @@ def test_post_is_not_repeated_when_its_response_is_lost(api: Api) -> None:
 @pytest.fixture
 def odata(api: Api) -> Api:
     api.server.respond = sample_servers.respond_like_odata
-    api.publish(sample_servers.ODATA_PATHS)
+    api.publish(sample_servers.ODATA_PATHS, "--identifier=Ssn")
     return api
 
 
@@ -240,34 +243,42 @@ def test_odata_lookups_and_searches_pass_and_are_logged(odata: Api) -> None:
     assert odata.count_accesses(ADA, BEN, CLEO) == [3, 1, 0]
 
 
-@pytest.mark.parametrize("withheld", [(), (".income", ".other")], ids=["whole", "partial"])
 @pytest.mark.interop
-def test_odata_next_link_leads_through_the_nodes(odata: Api, withheld: tuple[str, ...]) -> None:
-    odata.grant(without=withheld)
+def test_odata_next_link_leads_through_the_nodes(odata: Api) -> None:
+    odata.grant()
     pages = odata.list_pages("/Persons?$filter=District eq 'Old Town'&$count=true", find_next_link)
     assert [[person["Ssn"] for person in page["value"]] for page in pages] == [[ADA, BEN], [CLEO]]
     assert pages[0]["@odata.count"] == 3
-    assert ("Income" in json.dumps(pages)) == (not withheld)
-    assert odata.relayed.get("/Persons?$filter=Income eq 'low'").is_success == (not withheld)
 
 
 @pytest.mark.slow
-def test_refusal_names_a_command_that_adds_the_field_and_keeps_the_others(odata: Api) -> None:
-    odata.grant(without=(".income",))
-    target = "/Persons?$filter=Income eq 'low'&$top=1"
-    [command] = re.findall("concordat (.*)", odata.relayed.get(target).json()["detail"])
-    odata.gateway.run(CONSUMER, *command.split())
-    odata.gateway.run(PROVIDER, "grant", "approve", odata.grant_id, "--version", "2")
-    odata.assert_same("GET", target)
-    assert "Income" not in odata.relayed.get(f"/Persons('{ADA}')").raise_for_status().json()
+def test_refusal_names_the_command_that_declares_a_parameter(api: Api) -> None:
+    permits = operation("list_permits", content(array(record("name"))))
+    api.publish({"/permits": {"get": permits}}, "--close=*")
+    api.grant()
+    [command] = re.findall("concordat (.*)", api.relayed.get("/permits?page=2").json()["detail"])
+    api.gateway.run(PROVIDER, *command.split())
+    api.assert_same("GET", "/permits?page=2")
+
+
+@pytest.mark.interop
+def test_odata_metadata_is_published_although_the_description_lacks_it(odata: Api) -> None:
+    odata.grant()
     odata.server.respond = lambda _: Reply(b"<Edmx/>", headers={"Content-Type": "application/xml"})
     odata.assert_same("GET", "/$metadata")
 
 
 @pytest.fixture
 def fhir(api: Api) -> Api:
+    """The description has no schema for resources, so the steward adds locators by hand."""
     api.server.respond = sample_servers.respond_like_fhir
-    api.publish(sample_servers.FHIR_PATHS, "--identifier", "identifier")
+    file = api.directory / "review.toml"
+    api.publish(sample_servers.FHIR_PATHS, "--identifier=identifier", f"--save-review={file}")
+    review = tomllib.loads(file.read_text())
+    for decisions in review.values():
+        decisions["response"] = ["json $.identifier", "json $.entry[*].resource.identifier"]
+    file.write_text(tomlkit.dumps(review))
+    api.publish(sample_servers.FHIR_PATHS, f"--review={file}")
     api.grant()
     return api
 

@@ -21,7 +21,6 @@ from support.transfers import SkippingClock, after_each_chunk, wait_for_voids, w
 
 from contracts.exchanges import response_commitment
 from contracts.grants import GrantDecision, get_subject_tag_key
-from contracts.limits import Limits
 from contracts.services import CALL_MEDIA_TYPE, ResponseHead, parse_call
 from contracts.subjects import subject_tag
 from ledger.codec import encode
@@ -110,20 +109,10 @@ def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path)
         assert len(harness.service.received) == 4
 
     async def narrow_grant(harness: ServicePair) -> None:
-        await harness.grant(
-            ["find_persons", "get_person.other"], modes=("lookup",), limits=Limits(subjects_max=1)
-        )
-        assert set(json.loads(read_body(await harness.call(f"/persons/{PARENT}")))) == {
-            "id",
-            "name",
-        }
-        assert get_last_tagged(harness) == {PARENT: ("get_person", "get_person.other")}
-        for target, code in [
-            (CERTIFICATE, "field-not-granted"),
-            ("/persons?name=Sample", "mode-not-granted"),
-            (f"/persons/{UNKNOWN}", "subjects-exhausted"),
-        ]:
-            assert (await harness.refusal_of(target)).code == code
+        await harness.grant(["get_person"])
+        assert json.loads(read_body(await harness.call(f"/persons/{PARENT}"))) == PERSON
+        assert get_last_tagged(harness) == dict.fromkeys((PARENT, CHILD), ("get_person",))
+        assert (await harness.refusal_of(CERTIFICATE)).code == "field-not-granted"
         assert len(harness.service.received) == 1
 
     run_service_pair(
@@ -150,7 +139,6 @@ def test_failing_service_releases_nothing_but_named_persons_are_tagged(
             (lambda _: Reply({"next": f"/?key={key}"}), "source-invalid-data"),
             (lambda _: None, "source-interrupted"),
             (lambda _: Reply(b"{}", headers={"Content-Length": "9"}), "source-interrupted"),
-            (lambda _: Reply(b"{secret"), "source-invalid-data"),
             (lambda _: Reply(gzip.compress(b"{}")[:-4], 200, compressed), "source-invalid-data"),
             (lambda _: Reply(b"", 504) if finished.wait(50) else None, "source-timeout"),
         ]
@@ -202,7 +190,7 @@ def test_neither_node_trusts_the_others_account_of_a_call(
     async def dishonest_provider(harness: ServicePair) -> None:
         fetch = CallAdapter.fetch
         lies: list[tuple[str, str, Any, str]] = [
-            ("/persons?name=Sample", "mode", "lookup", "access mode"),
+            ("/persons?name=Sample", "mode", "write", "access mode"),
             (CERTIFICATE, "media_type", "text/csv", "media type"),
             (CERTIFICATE, "subjects", {UNKNOWN: frozenset(["get_certificate"])}, "data subjects"),
         ]

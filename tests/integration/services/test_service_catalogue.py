@@ -5,14 +5,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 from support.api_caller import Caller
 from support.console_client import console_session
 from support.grant_harness import Harness, run
-from support.service_operations import FIND, GET, GET_FIELDS, MOVE, PERSONS, describe, varied
+from support.service_operations import MOVE, PERSONS, varied
 
 from contracts.catalogue import Description
-from contracts.services import ResponseField, SubjectLocator
+from contracts.services import SubjectLocator
 from node.handlers.serializers import to_jsonable
 
 pytestmark = pytest.mark.slow
@@ -33,9 +32,7 @@ async def publish_and_correct(provider: Caller) -> None:
     wrong = varied(MOVE, request_subjects=(SubjectLocator("json", "$.ssn"),))
     assert (await provider.send("POST", "/v1/datasets", json=body(wrong))).status_code == 201
     response = await provider.send("PUT", "/v1/datasets/persons", json=body(PERSONS))
-    assert response.json()["warnings"] == [
-        "move: persons at $.ssn of the request are no longer tagged"
-    ]
+    assert response.is_success, "a locator can be replaced as long as there is no grant"
     assert (await provider.get("/v1/datasets/registry/persons"))["service"] == body(PERSONS)[
         "service"
     ]
@@ -52,20 +49,20 @@ async def request_and_approve_in_console(harness: Harness) -> str:
         assert "service with 3 operations" in (await visit("/console/catalogue")).text
         page = (await visit("/console/catalogue/registry/persons")).text
         assert "GET /persons/{id}" in page and "/v1/services/registry/persons" in page
-        assert 'name="where"' not in page and 'value="export"' not in page
+        assert 'name="where"' not in page and 'name="mode"' not in page
+        assert 'value="dpv:Consent"' not in page
         response = await visit("/console/catalogue/registry/persons", field=["get", "find"], **form)
     path = response.headers.get("location", response.url.path)
     await harness.provider.node.read_barrier(timeout_s=5.0)
     async with console_session(harness.provider, "steward") as visit:
         page = (await visit(path)).text
-        assert "<dt>Fields</dt><dd>Find a person, Get a person</dd>" in page
-        assert 'name="where"' not in page
+        assert "<dt>Operations</dt><dd>Find a person, Get a person</dd>" in page
+        assert 'name="where"' not in page and 'name="subjects_max"' not in page
+        assert "receives whatever these operations return" in page
         assert "1 other operation is withheld." in page
         seen = page.partition('name="seen" value="')[2].partition('"')[0]
         decision = {"decision": "approve", "version": "1", "seen": seen}
-        page = (await visit(path, field=["get"], **decision)).text
-        assert "Select at least one response field of get" in page
-        await visit(path, field=["find", "get.other", "get.parents"], **decision)
+        await visit(path, field=["find"], **decision)
         assert (await visit("/console/publish/persons")).status_code < 500
     return path.rpartition("/")[2]
 
@@ -79,31 +76,22 @@ def test_operations_are_requested_and_approved_like_fields(tmp_path: Path) -> No
         await publish_and_correct(provider)
         await harness.consumer.node.read_barrier(timeout_s=5.0)
         grant = await provider.get(f"/v1/grants/{await request_and_approve_in_console(harness)}")
-        assert grant["original_request"]["fields"] == ["find", *GET_FIELDS]
-        assert (grant["fields"], grant["modes"]) == (["find"], ["lookup", "search"])
+        assert grant["original_request"]["fields"] == ["find", "get"]
+        assert (grant["fields"], grant["modes"]) == (["find"], ["call"])
 
-        request = {**REQUEST, "fields": ["get.other", "move"]}
+        request = {**REQUEST, "fields": ["get", "move"]}
         grant_id = (await consumer.send("POST", "/v1/grants", json=request)).json()["record_id"]
         await harness.provider.node.read_barrier(timeout_s=5.0)
         await provider.send(
             "POST", f"/v1/grants/{grant_id}/approve?version=1", json={"fields": ["get"]}
         )
         grant = await provider.get(f"/v1/grants/{grant_id}")
-        assert (grant["fields"], grant["modes"]) == (["get", "get.other"], ["lookup"])
+        assert (grant["fields"], grant["modes"]) == (["get"], ["call"])
 
         exchange = {"grant_id": grant_id, "purpose": TERMS["purpose"], "case": "1"}
         await harness.consumer.node.read_barrier(timeout_s=5.0)
         for path, extra in (("/v1/exchanges", {}), ("/v1/exports", {"format": "csv"})):
             response = await consumer.send("POST", path, json=exchange | extra)
             assert response.status_code == 422 and "is a service, not a table" in response.text
-
-        parts = tuple(ResponseField(f"all.{'x' * 50}{n}", f"$.x{n}") for n in range(200))
-        large = describe(
-            GET, FIND, MOVE, replace(FIND, name="all", path="/", response_fields=parts)
-        )
-        assert (await provider.send("PUT", "/v1/datasets/persons", json=body(large))).is_success
-        await harness.consumer.node.read_barrier(timeout_s=5.0)
-        response = await consumer.send("POST", "/v1/grants", json={**REQUEST, "fields": ["all"]})
-        assert response.status_code == 422 and "among several grants" in response.text
 
     run(tmp_path, scenario)

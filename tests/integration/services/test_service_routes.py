@@ -81,10 +81,10 @@ async def password_is_accepted_only_for_calls_and_not_from_web_pages(harness: Se
 
 async def grant_is_named_only_if_several_are_valid(harness: ServicePair) -> None:
     pair, url = harness.pair, BASE + PERSON_PATH
-    second = await services.grant_service(pair.provider, pair.consumer, ["get_person.children"])
+    second = await services.grant_service(pair.provider, pair.consumer, ["get_person"])
     assert second.hex()[:16] in (await harness.http.get(url)).json()["detail"]
     named = {"Concordat-Grant": second.hex()[:16]}
-    assert (await harness.http.get(url, headers=named)).json() == {"children": PERSON["children"]}
+    assert (await harness.http.get(url, headers=named)).json() == PERSON
     await harness.revoke(second)
     assert (await harness.http.get(url)).json() == PERSON
     assert error_of(await harness.http.get(url, headers=named)) == (403, "grant-revoked")

@@ -112,8 +112,7 @@ def test_soap_calls_pass_unchanged_and_refusals_are_faults(tmp_path: Path) -> No
                 assert '"case-1"' in exchange.text and '"EE1"' in exchange.text
             service.respond = lambda _: Reply(b"<html>1235</html>", 200)
             response = await client.post(URL, content=XROAD_REQUEST, headers=XML)
-            assert read_fault(response)[2] == "soap:Server.source-invalid-data"
-            assert b"1235" not in response.content
+            assert (response.status_code, response.content) == (200, b"<html>1235</html>")
 
     def configure(folder: Path) -> None:
         service.configure(folder / "registry", settings=CLIENTS)
@@ -157,7 +156,8 @@ def test_zeep_gets_the_same_responses_directly_and_through_two_nodes(
 ) -> None:
     interfaces = shared / "data" / "service-interfaces"
     wsdl = interfaces / "ee-registers" / "liiklusregister.wsdl"
-    description = propose_service(wsdl.read_bytes(), xroad_id=PROVIDER).description
+    proposal = propose_service(wsdl.read_bytes(), identifiers=["isikukood"], xroad_id=PROVIDER)
+    description = proposal.description
     transport = OfflineTransport(interfaces / "xroad-schemas")
     client: Any = zeep.Client(str(wsdl), transport=transport)  # type: ignore[no-untyped-call]
     (binding,) = client.wsdl.bindings.values()

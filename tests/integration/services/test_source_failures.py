@@ -70,7 +70,6 @@ async def table_times_out(app: Application) -> None:
 def test_each_failure_is_reported_as_what_it_is(tmp_path: Path) -> None:
     run_application(
         tmp_path,
-        "whole",
         service_times_out,
         service_hangs_up,
         service_refuses_the_connection,

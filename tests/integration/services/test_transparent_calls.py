@@ -1,18 +1,12 @@
-"""What the nodes cannot read is counted as a search, and what they change is reported."""
+"""What the nodes cannot read passes and is counted, and what they change is reported."""
 
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
-from support import services
-from support.service_application import NAMED, SERVICE, Application, run_application
+from support.service_application import NAMED, Application, run_application
 from support.services import PDF, Reply
 
-from contracts.catalogue import DatasetOffer
 from contracts.grants import get_grant
-from contracts.services import SubjectLocator
-from ledger.codec import encode
-from node.admin.dev import _submit
 
 pytestmark = pytest.mark.slow
 
@@ -25,16 +19,16 @@ api_key_parameter = "key"
 """
 
 
-def count_searches(app: Application) -> int:
+def count_calls(app: Application) -> int:
     grant = get_grant(app.pair.provider.node.view(), app.grant_id)
     assert grant is not None
-    return grant.searches
+    return grant.calls
 
 
-async def undeclared_parameter_is_a_search_that_keeps_its_person(app: Application) -> None:
+async def undeclared_parameter_passes_and_keeps_its_person(app: Application) -> None:
     app.set_reply(Reply({"name": "Ada"}))
     assert (await app.http.get(f"{URL}?expand=parents")).json() == {"name": "Ada"}
-    assert (count_searches(app), app.count_accesses(NAMED)) == (1, 1)
+    assert (count_calls(app), app.count_accesses(NAMED)) == (1, 1)
     app.service.respond = lambda _: None
     assert (await app.http.get(f"{URL}?expand=parents")).is_error
     assert app.count_accesses(NAMED) == 2
@@ -70,29 +64,22 @@ async def parameter_of_the_source_cannot_be_overridden(app: Application) -> None
     assert not app.service.received
 
 
-async def unreadable_response_is_a_search(app: Application) -> None:
-    relatives = (SubjectLocator("json", "$.parents[*].ssn"),)
-    operations = tuple(replace(each, response_subjects=relatives) for each in SERVICE.operations)
-    description = services.describe_service(replace(SERVICE, operations=operations))
-    offer = DatasetOffer(services.DATASET, "personal", "conditional", True)
-    await _submit(app.pair.provider, "dataset.change", offer, None, document=encode(description))
-    await app.pair.consumer.node.read_barrier(timeout_s=30)
+async def unreadable_response_passes_and_is_counted(app: Application) -> None:
     app.set_reply(Reply(PDF, headers={"Content-Type": "application/pdf"}))
     for method in ("GET", "PUT"):
-        before = count_searches(app)
+        before = count_calls(app)
         assert (await app.call(method)).content == PDF
-        assert count_searches(app) == before + 1
+        assert count_calls(app) == before + 1
 
 
 def test_calls_under_a_whole_grant(tmp_path: Path) -> None:
     run_application(
         tmp_path,
-        "whole",
-        undeclared_parameter_is_a_search_that_keeps_its_person,
+        undeclared_parameter_passes_and_keeps_its_person,
         removed_headers_are_named,
         write_is_not_repeated_under_another_base_url,
         link_can_be_resolved_or_appended_to_the_base_url,
         parameter_of_the_source_cannot_be_overridden,
-        unreadable_response_is_a_search,
+        unreadable_response_passes_and_is_counted,
         settings=SETTINGS,
     )

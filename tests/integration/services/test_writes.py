@@ -327,7 +327,6 @@ async def _limits_apply_before_the_call(harness: CrashableCluster) -> None:
     for code, limits in {
         "exchanges-exhausted": Limits(exchanges_max=1),
         "rows-exhausted": Limits(rows_max=1),
-        "subjects-exhausted": Limits(subjects_max=1),
     }.items():
         await harness.grant(limits=limits)
         reply, harness.reply = harness.reply, None
