@@ -47,19 +47,26 @@ class RequestOpening(JsonObject, frozen=True):
 
 
 class OpenedGroup(JsonObject, frozen=True):
-    """Subject tags, in any order, and the sorted names of the fields about each of them."""
+    """Subject tags, in any order, and the sorted names of the fields about each of them.
+
+    Attributes:
+        further_fields: As in `TagGroup`.
+    """
 
     fields: list[str]
     tags: list[HexId]
+    further_fields: list[str] = []
 
     @classmethod
     def from_group(cls, group: TagGroup) -> "OpenedGroup":
         """Convert a group to its JSON form."""
-        return cls(list(group.fields), [tag.hex() for tag in group.tags])
+        tags = [tag.hex() for tag in group.tags]
+        return cls(list(group.fields), tags, list(group.further_fields))
 
     def to_group(self) -> TagGroup:
         """Convert to the form from which a receipt's root is computed."""
-        return TagGroup(tuple(self.fields), tuple(map(bytes.fromhex, self.tags)))
+        tags = tuple(map(bytes.fromhex, self.tags))
+        return TagGroup(tuple(self.fields), tags, tuple(self.further_fields))
 
 
 class Opening(JsonObject, frozen=True):

@@ -19,7 +19,7 @@ The provider, the consumer and auditors all use `classify_query`. The receipt li
 so contracts enforce the grant's modes and count searches and exports.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from contracts.catalogue import AccessMode, Condition, Dataset, Description, Query, ReceiptMode
 from contracts.grants import GrantRequest
@@ -78,6 +78,20 @@ def accessed_fields(
     for name in sorted(names):
         grouped.setdefault(about.get(name, dataset.subject_field), set()).add(name)
     return {subject_field: frozenset(group) for subject_field, group in grouped.items()}
+
+
+def named_fields(query: Query, accessed: Mapping[str, frozenset[str]]) -> dict[str, frozenset[str]]:
+    """Return the fields that a query alone shows to be about each person whom it names.
+
+    Args:
+        accessed: The result of `accessed_fields`.
+    """
+    named: dict[str, frozenset[str]] = {}
+    for condition in naming_conditions(query):
+        fields = accessed[condition.field.name]
+        for identifier in named_identifiers(condition):
+            named[identifier] = named.get(identifier, fields) | fields
+    return named
 
 
 def find_mode_refusal(terms: GrantRequest, mode: ReceiptMode) -> Refusal | None:

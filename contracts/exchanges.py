@@ -12,17 +12,23 @@ A receipt commits to content that is never stored on the ledger:
 |-------------------|--------------------------------------------------------------------|
 | commitment        | SHA-256("concordat/commitment/v1" ‖ 00 ‖ role ‖ 00 ‖               |
 |                   | first ledger id ‖ blinding ‖ content)                              |
-| blinding of tag i | HMAC-SHA-256(the receipt's blinding,                               |
-|                   | "concordat/subject/blinding/v1" ‖ 00 ‖ i, 8 bytes), i from 0       |
-| subjects root     | RFC 6962 root whose leaf i is the commitment of the role `subject` |
-|                   | to tag i of the sorted tags ‖ the encoded, sorted names of the     |
-|                   | fields about that subject, and to nothing after the last tag       |
+| seed i            | HMAC-SHA-256(the receipt's blinding,                               |
+|                   | "concordat/subject/seed/v1" ‖ 00 ‖ i, 8 bytes), i from 0           |
+| blinding of tag i | HMAC-SHA-256(seed i, "concordat/subject/blinding/v1" ‖ 00 ‖ the    |
+|                   | encoded, sorted names of all fields about that subject)            |
+| leaf of tag i     | commitment of the role `subject` to tag i of the sorted tags ‖ the |
+|                   | same encoded names, less the `further_fields` of its `TagGroup`    |
+| padding leaf i    | commitment of the role `subject` to nothing, blinded by seed i,    |
+|                   | for each i after the last tag                                      |
+| subjects root     | RFC 6962 root of all these leaves, sorted by their bytes           |
 """
 
 import hmac
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
 from hashlib import sha256
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -45,8 +51,8 @@ from contracts.vocabularies import TermName
 from ledger.attachments import items_root
 from ledger.codec import Decoder, Format, encode
 from ledger.records import AttachmentRef
-from ledger.tree import leaf_hashes, root_of
-from ledger.types import Hash, Identifier, Natural, PublicKey, Signature
+from ledger.tree import inclusion_proof, leaf_hashes, root_of
+from ledger.types import Hash, Identifier, LeafIndex, Natural, PublicKey, Signature, TreeSize
 
 LINES_MAX = 16
 """Maximum number of lines, and therefore of grants, in one record."""
@@ -184,9 +190,8 @@ class Receipt(Format, frozen=True, tag=1):
         rows: Rounded up (`contracts.limits`), or 0 if unknown.
         size_bytes: Rounded up, or 0 if unknown.
         subjects: Number of data subjects, rounded up, or 0 if unknown.
-        subjects_root: Merkle root of the blinded subject tags (sorted and unique), each with the
-            fields about that subject, padded to `subjects` leaves. 32 zero bytes if the dataset has
-            no subject field.
+        subjects_root: Merkle root of the blinded subject tags, each with the fields about that
+            subject, padded to `subjects` leaves. 32 zero bytes if the dataset has no subject field.
         actor: Commitment to the pseudonym of the consumer's official or application.
         application: The consumer's application, which the grant names. None if a steward or My data
             made the request, or if a report does not state it.
@@ -589,9 +594,16 @@ def _check_lines(context: Context, lines: Sequence[ReceiptLine | SummaryLine]) -
 #
 # A receipt commits to each subject tag (`contracts.subjects`) separately, as a leaf of a Merkle
 # tree, so two receipts about the same person are unlinkable. The receipt's blinding opens all tags.
-# One leaf's blinding and inclusion path open that tag and reveal nothing about the others. Tags are
-# sorted, so a leaf's index reveals nothing about rows or identifiers. A leaf also contains the
-# names of the requested fields that are about its subject, which that person's access log shows.
+# A leaf also commits to the names of the requested fields that are about its subject, which that
+# person's access log shows.
+#
+# A consumer verifies the leaves of the persons whom it names, and must learn nothing else:
+#
+# 1. One leaf's blinding and inclusion path open no other leaf.
+# 2. The leaves, padding included, are sorted by their blinded values. That shuffles them, so an
+#    index reveals neither the order of the tags nor their number.
+# 3. The content of a named person's leaf follows from the request alone. Fields that concern her
+#    because she also appears in another role, such as a spouse, are bound through its blinding.
 
 BLINDING_BYTES = 32
 
@@ -643,10 +655,17 @@ def verify_opening(
     return hmac.compare_digest(expected, value)
 
 
-def subject_blinding(blinding: bytes, number: int) -> bytes:
-    """Derive the 32-byte blinding of subject leaf `number` from the receipt's 32-byte blinding."""
-    message = b"concordat/subject/blinding/v1\x00" + number.to_bytes(8, "big")
-    return hmac.digest(blinding, message, "sha256")
+def subject_blinding(seed: bytes, fields: Sequence[str]) -> bytes:
+    """Derive a subject leaf's 32-byte blinding from its seed and all fields about its subject."""
+    return hmac.digest(seed, b"concordat/subject/blinding/v1\x00" + encode(fields), "sha256")
+
+
+def subject_leaf(
+    first_ledger_id: bytes, *, blinding: bytes, tag: bytes, fields: Sequence[str]
+) -> bytes:
+    """Compute a tag's 32-byte leaf. `fields` are sorted, and exclude the further fields."""
+    content = tag + encode(fields)
+    return commitment(first_ledger_id, role="subject", blinding=blinding, content=content)
 
 
 class TagGroup(Format, frozen=True):
@@ -655,54 +674,117 @@ class TagGroup(Format, frozen=True):
     Attributes:
         fields: The names of these fields, sorted and unique.
         tags: The subjects' tags, sorted.
+        further_fields: For persons whom the request names, those of `fields` that concern them only
+            because the data has them in another role too. The consumer does not learn these.
     """
 
     fields: Annotated[tuple[FieldName, ...], Meta(max_length=FIELDS_MAX)]
     tags: tuple[Hash, ...]
+    further_fields: Annotated[tuple[FieldName, ...], Meta(max_length=FIELDS_MAX)] = ()
 
 
-def group_tags(fields_by_tag: Mapping[bytes, Iterable[str]]) -> tuple[TagGroup, ...]:
-    """Group an exchange's subject tags by the fields about each subject, given in any order."""
-    groups: dict[frozenset[str], list[bytes]] = {}
+def group_tags(
+    fields_by_tag: Mapping[bytes, Iterable[str]], named: Mapping[bytes, Iterable[str]] | None = None
+) -> tuple[TagGroup, ...]:
+    """Group an exchange's subject tags by the fields about each subject, given in any order.
+
+    Args:
+        named: For the tags of the persons whom the request names, the fields that the request alone
+            shows to be about them.
+    """
+    groups: dict[tuple[frozenset[str], frozenset[str]], list[bytes]] = {}
     for tag in sorted(fields_by_tag):
-        groups.setdefault(frozenset(fields_by_tag[tag]), []).append(tag)
-    return tuple(TagGroup(tuple(sorted(names)), tuple(tags)) for names, tags in groups.items())
+        fields = frozenset(fields_by_tag[tag])
+        further = fields.difference(named[tag]) if named and tag in named else frozenset[str]()
+        groups.setdefault((fields, further), []).append(tag)
+    return tuple(
+        TagGroup(tuple(sorted(fields)), tuple(tags), tuple(sorted(further)))
+        for (fields, further), tags in groups.items()
+    )
 
 
 def list_tags(groups: Iterable[TagGroup]) -> list[bytes]:
-    """Return the tags of all groups in the order of their leaves, including any duplicates."""
+    """Return the tags of all groups in sorted order, including any duplicates."""
     return sorted(tag for group in groups for tag in group.tags)
 
 
-def subjects_root(
-    first_ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
-) -> bytes:
-    """Compute the 32-byte RFC 6962 root of a receipt's blinded subject tags and their fields.
+class OpenedLeaf(NamedTuple):
+    """What proves that a receipt's `subjects_root` has one tag.
+
+    Attributes:
+        position: The leaf's index in the tree.
+        seed: 32 bytes, from which `subject_blinding` derives the leaf's blinding.
+        group: The group that has the tag.
+        path: Concatenated sibling hashes of 32 bytes each, from the leaf upwards.
+    """
+
+    position: int
+    seed: bytes
+    group: TagGroup
+    path: bytes
+
+
+class SubjectTree:
+    """The RFC 6962 tree of a receipt's blinded subject tags and their fields.
 
     Args:
         blinding: 32 random bytes, never reused.
         groups: In any order. No tag may occur twice.
         count: Number of leaves, at least one per tag. The extra leaves commit to empty content.
     """
-    return root_of(leaf_hashes(subject_leaves(first_ledger_id, blinding, groups, count=count)))
+
+    def __init__(
+        self, first_ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
+    ) -> None:
+        tagged = [(tag, group) for group in groups for tag in group.tags]
+        assert 0 < count >= len(tagged), "every tag needs a leaf"
+        tagged.sort(key=lambda each: each[0])
+        seeds = [_derive_seed(blinding, number) for number in range(count)]
+        leaves = [
+            commitment(first_ledger_id, role="subject", blinding=seed, content=b"")
+            for seed in seeds[len(tagged) :]
+        ]
+        self._tags: dict[bytes, tuple[bytes, bytes, TagGroup]] = {}
+        for seed, (tag, group) in zip(seeds, tagged, strict=False):
+            leaf = subject_leaf(
+                first_ledger_id,
+                blinding=subject_blinding(seed, group.fields),
+                tag=tag,
+                fields=[name for name in group.fields if name not in group.further_fields],
+            )
+            leaves.append(leaf)
+            self._tags[tag] = leaf, seed, group
+        self._leaves = sorted(leaves)
+        self._hashes = leaf_hashes(self._leaves)
+
+    def root(self) -> bytes:
+        """Compute the 32-byte root."""
+        return root_of(self._hashes)
+
+    def open_leaves(self, tags: Iterable[bytes]) -> list[OpenedLeaf]:
+        """Open the leaves of some tags, in their order. Raises KeyError if one has no leaf."""
+
+        @cache
+        def read_node(level: int, index: int) -> bytes:
+            return root_of(self._hashes[index << level : (index + 1) << level])
+
+        opened = []
+        size = TreeSize(len(self._leaves))
+        for tag in tags:
+            leaf, seed, group = self._tags[tag]
+            position = LeafIndex(bisect_left(self._leaves, leaf))
+            path = inclusion_proof(read_node, leaf_index=position, tree_size=size)
+            opened.append(OpenedLeaf(position, seed, group, b"".join(path)))
+        return opened
 
 
-def subject_leaves(
+def subjects_root(
     first_ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
-) -> list[bytes]:
-    """Compute the 32-byte leaves of the subject tree. Arguments are as for `subjects_root`."""
-    contents: list[bytes] = []
-    for group in groups:
-        names = encode(group.fields)
-        contents += [tag + names for tag in group.tags]
-    assert 0 < count >= len(contents), "every tag needs a leaf"
-    padded = [*sorted(contents), *[b""] * (count - len(contents))]
-    return [
-        commitment(
-            first_ledger_id,
-            role="subject",
-            blinding=subject_blinding(blinding, number),
-            content=content,
-        )
-        for number, content in enumerate(padded)
-    ]
+) -> bytes:
+    """Compute the 32-byte root of the `SubjectTree` with these arguments."""
+    return SubjectTree(first_ledger_id, blinding, groups, count=count).root()
+
+
+def _derive_seed(blinding: bytes, number: int) -> bytes:
+    message = b"concordat/subject/seed/v1\x00" + number.to_bytes(8, "big")
+    return hmac.digest(blinding, message, "sha256")

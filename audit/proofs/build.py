@@ -55,10 +55,9 @@ from contracts.consents import ConsentTerms, parse_consent
 from contracts.exchanges import (
     Acknowledgement,
     Receipt,
+    SubjectTree,
     Void,
     parse_item,
-    subject_blinding,
-    subject_leaves,
 )
 from contracts.grants import Grant, get_grant
 from contracts.periods import get_provider_periods
@@ -721,10 +720,10 @@ class Prover:
         tag = missing.tagged.key[HASH_BYTES:]
         if tag not in opened.tags:
             raise Malformed("tags", "the receipt does not contain this subject tag")
-        leaf = opened.tags.index(tag)
-        leaves = subject_leaves(
+        tree = SubjectTree(
             self._genesis.first_ledger_id, opened.blinding, opened.groups, count=receipt.subjects
         )
+        [leaf] = tree.open_leaves([tag])
         return OmissionStatement(
             provider=provider,
             period=period,
@@ -734,10 +733,11 @@ class Prover:
             receipt=receipt_statement,
             block=self._containing_block_part(record.record_id),
             tag=tag,
-            fields=next(group.fields for group in opened.groups if tag in group.tags),
-            leaf=leaf,
-            blinding=subject_blinding(opened.blinding, leaf),
-            leaf_path=_item_inclusion_path(tuple(leaves), leaf),
+            fields=leaf.group.fields,
+            further_fields=leaf.group.further_fields,
+            leaf=leaf.position,
+            seed=leaf.seed,
+            leaf_path=leaf.path,
             tagged=_index_entries_part(missing.tagged),
             untagged=_index_entries_part(missing.untagged),
         )

@@ -308,8 +308,9 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
         block: The block that contains the receipt's record.
         tag: The data subject's tag.
         fields: The fields about the data subject that the tag's leaf commits to.
+        further_fields: Those of them that only the leaf's blinding binds (`TagGroup`).
         leaf: The index of the tag's leaf under the receipt's `subjects_root`.
-        blinding: The blinding factor of that leaf.
+        seed: The seed of that leaf's blinding.
         leaf_path: The inclusion proof of that leaf.
         tagged: The index entries at grant id ‖ tag.
         untagged: The index entries at grant id ‖ SHA-256(the receipt's access id), where a
@@ -325,8 +326,9 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
     block: BlockPart
     tag: Hash
     fields: tuple[str, ...]
+    further_fields: tuple[str, ...]
     leaf: Natural
-    blinding: Hash
+    seed: Hash
     leaf_path: Path
     tagged: UsageIndexEntries
     untagged: UsageIndexEntries

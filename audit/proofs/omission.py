@@ -20,7 +20,7 @@ from audit.proofs.format import (
     UsageIndexEntries,
 )
 from audit.usage_index import AccessListProof, get_line_terms
-from contracts.exchanges import Receipt, ReceiptLine, commitment
+from contracts.exchanges import Receipt, ReceiptLine, subject_blinding, subject_leaf
 from contracts.grants import Grant
 from contracts.usage_index import (
     ACCESS_ITEM_BYTES,
@@ -31,7 +31,6 @@ from contracts.usage_index import (
     untagged_key,
 )
 from ledger.blocks import BlockHeader
-from ledger.codec import encode
 from ledger.proofs import check_inclusion
 from ledger.records import Record
 from ledger.state_tree import NeighbourLeaf, StateProof
@@ -91,11 +90,11 @@ def check_omitted(
     Raises:
         LedgerError: A Merkle proof is invalid, or the index lists the receipt.
     """
-    leaf = commitment(
+    leaf = subject_leaf(
         first_ledger_id,
-        role="subject",
-        blinding=statement.blinding,
-        content=statement.tag + encode(statement.fields),
+        blinding=subject_blinding(statement.seed, statement.fields),
+        tag=statement.tag,
+        fields=[name for name in statement.fields if name not in statement.further_fields],
     )
     check_inclusion(
         leaf_hash=leaf_hash(leaf),

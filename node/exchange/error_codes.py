@@ -126,8 +126,8 @@ FAILURES: dict[str, Explanation] = {
         "Retry. If the error persists, check `/readyz` on the consumer's node.",
     ),
     "receipt-mismatch": Explanation(
-        "The receipt on the ledger belongs to another request, or the content does not match its "
-        "commitment.",
+        "The receipt on the ledger belongs to another request, omits a person whom the request "
+        "names, or does not match the content.",
         "Report it to the provider. The receipt on the ledger is evidence.",
     ),
     "cancelled": Explanation(

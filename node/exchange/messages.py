@@ -48,7 +48,15 @@ CHUNKS_MAX = 16_384
 KEEP_ALIVE = b""
 """The only message that may precede the header of a release."""
 
-RELEASE_HEADER_BYTES_MAX = 8_192 + 34 * CHUNKS_MAX + (PROOF_BYTES + 34) * VALUES_MAX
+NAMED_SUBJECTS_MAX = 2 * VALUES_MAX
+"""Maximum number of persons whom one request may name. The release header has a proof for each."""
+
+_PATH_BYTES_MAX = 32 * 32
+_SUBJECT_BYTES_MAX = PROOF_BYTES + _PATH_BYTES_MAX + 48
+
+RELEASE_HEADER_BYTES_MAX = (
+    8_192 + 34 * CHUNKS_MAX + 34 * VALUES_MAX + _SUBJECT_BYTES_MAX * NAMED_SUBJECTS_MAX
+)
 
 Value = DataText | int | bool | None
 Row = tuple[Value, ...]
@@ -66,17 +74,34 @@ class Chunk(Format, frozen=True):
     rows: Annotated[tuple[Row, ...], Meta(max_length=CHUNK_ROWS_MAX)]
 
 
-class SubjectProofs(Format, frozen=True):
-    """Lets a consumer verify that a receipt has the tags of the data subjects in its query.
+class NamedLeaf(Format, frozen=True):
+    """Opens the leaf of one named person under a receipt's `subjects_root`, and no other.
 
     Attributes:
-        blinding: Blinding of the receipt's subject tags.
-        proofs: Concatenated tag proofs (`contracts.subjects`) of 80 bytes each, sorted by the
-            subjects' UTF-8 identifiers.
+        position: The leaf's index in the tree.
+        blinding: The leaf's own blinding.
+        path: Concatenated sibling hashes of 32 bytes each, from the leaf upwards.
     """
 
+    position: Natural
     blinding: Hash
-    proofs: Annotated[bytes, Meta(max_length=PROOF_BYTES * (VALUES_MAX + 1))]
+    path: Annotated[bytes, Meta(max_length=_PATH_BYTES_MAX)]
+
+
+class SubjectProofs(Format, frozen=True):
+    """Lets a consumer verify that a receipt has the tags of the persons whom its request names.
+
+    Attributes:
+        proofs: Concatenated tag proofs (`contracts.subjects`) of 80 bytes each, sorted by the
+            persons' UTF-8 identifiers.
+        blinding: The blinding of all the receipt's tags, if the request alone determines them.
+            Otherwise None, because the consumer could identify further persons with it.
+        leaves: Without `blinding`, one leaf per proof, in the same order.
+    """
+
+    proofs: Annotated[bytes, Meta(max_length=PROOF_BYTES * NAMED_SUBJECTS_MAX)]
+    blinding: Hash | None = None
+    leaves: Annotated[tuple[NamedLeaf, ...], Meta(max_length=NAMED_SUBJECTS_MAX)] = ()
 
 
 class ReleaseHeader(Format, frozen=True):
@@ -89,7 +114,7 @@ class ReleaseHeader(Format, frozen=True):
         media_type: Media type of the content.
         size_bytes: Total size of the chunks.
         hashes: Leaf hashes of all chunks, in order.
-        subjects: None unless the query alone determines the data subjects.
+        subjects: None if the request names nobody.
         rows: The exact number of rows, which the receipt has only rounded up.
         outcome_record: For a write, the id of the `write.outcome` record. It commits to the
             response in place of the receipt.

@@ -60,6 +60,7 @@ from ledger.vrf import VrfKey
 from node.credentials.identity import Identity
 from node.errors import StoreMissing, VaultTooOld
 from node.exchange.access_table import AccessTable
+from node.exchange.messages import SubjectProofs
 from node.storage.group_commit import GroupCommitWriter
 from node.storage.kv_store import KeyValueStore, SyncTimer
 from node.storage.scope_schedule import Scope as Scope
@@ -190,8 +191,8 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     Attributes:
         app: Name of the requesting token.
         actor: The same name, or an official's pseudonym.
-        tag_proofs: Proofs for the data subjects that the query names. With `subjects_blinding` they
-            open the receipt's subject tags. They are stored as evidence; no command exports them.
+        subjects: Proves that the receipt has the tags of the persons whom the request names. It is
+            stored as evidence; no command exports it.
         application: The token's application, or None for a steward.
         head: The encoded status and headers of a service's response. Its commitment covers them, so
             an evidence bundle needs them to check the body.
@@ -208,8 +209,7 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     fields: tuple[str, ...]
     receipt_record: bytes | None = None
     response_blinding: bytes | None = None
-    subjects_blinding: bytes | None = None
-    tag_proofs: bytes | None = None
+    subjects: SubjectProofs | None = None
     failed: StoredFailure | None = None
     application: str | None = None
     head: bytes | None = None

@@ -6,6 +6,7 @@ run product code. `test_record_proof.py` covers certificates and inclusion in th
 
 import base64
 import hashlib
+import hmac
 import json
 from pathlib import Path
 from typing import Any
@@ -75,14 +76,13 @@ def verify_omission(statement: Any) -> str:
     number = sum(line[4] for line in lines[: receipt["line"]]) + receipt["item_index"]
     use += number.to_bytes(2, "big")
 
-    [tag], [blinding] = chunks(statement["tag"], 32), chunks(statement["blinding"], 32)
+    [tag], [seed] = chunks(statement["tag"], 32), chunks(statement["seed"], 32)
+    message = b"concordat/subject/blinding/v1\x00" + msgpack.packb(statement["fields"])
+    blinding = hmac.digest(seed, message, "sha256")
+    names = [name for name in statement["fields"] if name not in statement["further_fields"]]
     role = b"concordat/commitment/v1\x00subject\x00"
-    node_hash, index = (
-        digest(
-            b"\x00" + digest(role + ledger_id + blinding + tag + msgpack.packb(statement["fields"]))
-        ),
-        statement["leaf"],
-    )
+    node_hash = digest(b"\x00" + digest(role + ledger_id + blinding + tag + msgpack.packb(names)))
+    index = statement["leaf"]
     subjects, subjects_root = msgpack.unpackb(item)[7:9]
     last = subjects - 1
     for sibling in chunks(statement["leaf_path"], 32):

@@ -45,6 +45,7 @@ from node.consent import store
 from node.consent.messages import SignedConsent, StoredConsent
 from node.credentials.identity import load_genesis, load_identity
 from node.exchange.access_table import AccessCursor, AccessRow
+from node.exchange.messages import SubjectProofs
 from node.exchange.vault import (
     ConsumerEntry,
     PendingEntry,
@@ -509,17 +510,19 @@ class HistoryWriter:
             "application": APPLICATION,
             "request_blinding": os.urandom(32),
             "response_blinding": os.urandom(32),
-            "subjects_blinding": os.urandom(32),
         }
         subjects = exchanges.group_tags({tag.tag: FIELDS})
-        served = ProviderEntry(subjects=subjects, subjects_epoch=key.epoch, **shared)
+        blinding = os.urandom(32)
+        served = ProviderEntry(
+            subjects=subjects, subjects_blinding=blinding, subjects_epoch=key.epoch, **shared
+        )
         requested = ConsumerEntry(
             case=f"case-{self._history.lookups}",
             case_blinding=os.urandom(32),
             app=APPLICATION,
             actor=APPLICATION,
             actor_blinding=os.urandom(32),
-            tag_proofs=tag.proof,
+            subjects=SubjectProofs(tag.proof, blinding),
             **shared,
         )
         return served, requested

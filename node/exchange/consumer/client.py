@@ -418,14 +418,12 @@ class Consumer:
         entry.response_blinding = header.response_blinding
         if parsed is not None:
             entry.head = result.chunk(0)
-        if header.subjects is not None:
-            entry.subjects_blinding = header.subjects.blinding
-            entry.tag_proofs = header.subjects.proofs
+        entry.subjects = header.subjects
         stored = self._store_entry(attempt, entry)
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
         head = None if parsed is None else read_head(parsed.call.method, result)
         receipt, height, leaf_index = await self._verifier.verify(
-            request, grant, header, timeout_s, parsed, head
+            request, grant, header, timeout_s, parsed
         )
         await stored
         single_chunk = None

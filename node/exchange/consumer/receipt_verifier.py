@@ -9,7 +9,7 @@ from typing import NamedTuple
 from contracts.access_modes import (
     accessed_fields,
     classify_query,
-    named_subjects,
+    named_fields,
 )
 from contracts.catalogue import Dataset, QueryRefused, ReceiptMode, get_dataset
 from contracts.exchanges import (
@@ -22,6 +22,7 @@ from contracts.exchanges import (
     parse_item,
     request_commitment,
     response_commitment,
+    subject_leaf,
     subjects_root,
 )
 from contracts.grants import Grant, get_subject_tag_key
@@ -29,11 +30,21 @@ from contracts.limits import round_up_bytes, round_up_count
 from contracts.registry import CONTRACTS
 from contracts.services import CALL_MEDIA_TYPE, Operation, ResponseHead, encode_write, parse_call
 from contracts.writes import WriteOutcome, call_commitment, derive_write_id
-from ledger.errors import Malformed
+from ledger.errors import Malformed, ProofMismatch
+from ledger.proofs import check_inclusion
 from ledger.records import parse_leaf
 from ledger.store_keys import read_leaf
+from ledger.tree import hashes_of, leaf_hash
+from ledger.types import LeafIndex, TreeSize
 from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import CHUNK, FILE_CHUNK_BYTES, RESPONSE_HEAD, Chunk, ReleaseHeader
+from node.exchange.messages import (
+    CHUNK,
+    FILE_CHUNK_BYTES,
+    RESPONSE_HEAD,
+    Chunk,
+    NamedLeaf,
+    ReleaseHeader,
+)
 from node.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import SpooledResult, find_chunk_error
@@ -48,13 +59,14 @@ class _Expected(NamedTuple):
     """What a request determines about its receipt.
 
     Attributes:
-        subjects: The accessed fields about each data subject. Empty unless the request alone
-            determines them: it names persons, and the response cannot be about others.
+        named: The accessed fields about each person whom the request names, by identifier.
+        may_find_others: Whether the receipt may have further persons.
     """
 
     media_type: str
     mode: ReceiptMode
-    subjects: Mapping[str, frozenset[str]]
+    named: Mapping[str, frozenset[str]]
+    may_find_others: bool
 
 
 class ReceiptVerifier:
@@ -73,7 +85,6 @@ class ReceiptVerifier:
         header: ReleaseHeader,
         timeout_s: float,
         call: ParsedRequest | None = None,
-        head: ResponseHead | None = None,
     ) -> tuple[Receipt, int, int]:
         """Verify a release header against the certified receipt (promise P1) and the grant.
 
@@ -82,7 +93,6 @@ class ReceiptVerifier:
         Args:
             call: The request to a service, or None for a table. For a write, the caller must also
                 verify the content with `verify_outcome`.
-            head: The head of the service's response, or None for a table.
 
         Returns:
             The receipt, its block height and its leaf index.
@@ -113,7 +123,7 @@ class ReceiptVerifier:
         terms = grant.request
         dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
         assert dataset is not None, "the dataset of a grant exists"
-        if call is None or head is None:
+        if call is None:
             expected = _expect_for_query(request, grant, dataset)
         else:
             expected = _expect_for_call(call)
@@ -121,8 +131,8 @@ class ReceiptVerifier:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")
         if line.mode != expected.mode:
             raise ExchangeRefused("receipt-mismatch", "the receipt states another access mode")
-        if expected.subjects and not await self._has_subjects(expected, header, receipt, line):
-            detail = "the receipt's data subjects differ from those in the query"
+        if expected.named and not await self._has_subjects(expected, header, receipt, line):
+            detail = "the receipt's data subjects differ from those in the request"
             raise ExchangeRefused("receipt-mismatch", detail)
         return receipt, location.height, location.leaf_index
 
@@ -169,22 +179,28 @@ class ReceiptVerifier:
     async def _has_subjects(
         self, expected: _Expected, header: ReleaseHeader, receipt: Receipt, line: ReceiptLine
     ) -> bool:
-        """Return True if the receipt has exactly the expected data subjects and their fields."""
-        subjects = sorted(expected.subjects)
+        """Return True if the receipt has each named person's tag, with the fields about her.
+
+        Unless the response can be about others, the receipt must have no further tag.
+        """
         view = self._node.executed_view()
         key = get_subject_tag_key(view, line.grant_id, line.subjects_epoch)
         proofs = header.subjects
-        count = round_up_count(len(subjects))
-        if key is None or proofs is None or receipt.subjects != count:
+        if key is None or proofs is None:
             return False
-        tags = await self.tags.verify(key, line.grant_id, subjects, proofs.proofs)
+        names = sorted(expected.named)
+        tags = await self.tags.verify(key, line.grant_id, names, proofs.proofs)
         if tags is None:
             return False
-        groups = group_tags(
-            {tag: expected.subjects[name] for tag, name in zip(tags, subjects, strict=True)}
-        )
-        root = subjects_root(self._node.first_ledger_id, proofs.blinding, groups, count=count)
-        return root == receipt.subjects_root
+        named = {tag: expected.named[name] for tag, name in zip(tags, names, strict=True)}
+        first_ledger_id = self._node.first_ledger_id
+        if proofs.blinding is None:
+            return expected.may_find_others and _has_leaves(
+                first_ledger_id, receipt, named, proofs.leaves
+            )
+        count = round_up_count(len(named))
+        root = subjects_root(first_ledger_id, proofs.blinding, group_tags(named), count=count)
+        return (receipt.subjects, receipt.subjects_root) == (count, root)
 
     def _find_receipt(
         self, request: ExchangeRequest, grant: Grant, header: ReleaseHeader, index: int
@@ -208,24 +224,52 @@ class ReceiptVerifier:
         raise ExchangeRefused("receipt-mismatch", "the specified record contains no such receipt")
 
 
+def _has_leaves(
+    first_ledger_id: bytes,
+    receipt: Receipt,
+    fields_by_tag: Mapping[bytes, frozenset[str]],
+    leaves: Sequence[NamedLeaf],
+) -> bool:
+    """Return True if the leaves prove, in order, that the receipt has these tags and fields."""
+    if len(leaves) != len(fields_by_tag) or receipt.subjects != round_up_count(receipt.subjects):
+        return False
+    for (tag, fields), leaf in zip(fields_by_tag.items(), leaves, strict=True):
+        data = subject_leaf(first_ledger_id, blinding=leaf.blinding, tag=tag, fields=sorted(fields))
+        try:
+            check_inclusion(
+                leaf_hash=leaf_hash(data),
+                leaf_index=LeafIndex(leaf.position),
+                tree_size=TreeSize(receipt.subjects),
+                proof=hashes_of(leaf.path),
+                root=receipt.subjects_root,
+            )
+        except (Malformed, ProofMismatch):
+            return False
+    return True
+
+
 def _expect_for_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) -> _Expected:
     try:
         query = parse_request_query(request, grant, dataset)
     except QueryRefused as error:
         raise ExchangeRefused("query-refused", str(error)) from None
-    accessed = list(accessed_fields(dataset, grant.request, request.fields, query).values())
+    accessed = accessed_fields(dataset, grant.request, request.fields, query)
     return _Expected(
         FILE_MEDIA_TYPES[query.file_format] if query.file_format else ROWS_MEDIA_TYPE,
         classify_query(query),
-        dict.fromkeys(named_subjects(query), accessed[0]) if len(accessed) == 1 else {},
+        named_fields(query, accessed),
+        may_find_others=len(accessed) > 1,
     )
 
 
 def _expect_for_call(call: ParsedRequest) -> _Expected:
     operation = call.operation
-    named = () if operation.response_subjects else call.call.subjects
     return _Expected(
-        CALL_MEDIA_TYPE, operation.effect, dict.fromkeys(named, frozenset([operation.name]))
+        CALL_MEDIA_TYPE,
+        operation.effect,
+        dict.fromkeys(call.call.subjects, frozenset([operation.name])),
+        # The receipt of a write precedes its response. Further persons get a second receipt.
+        may_find_others=operation.effect == "read" and bool(operation.response_subjects),
     )
 
 

@@ -15,7 +15,8 @@ class Adapter(ABC):
     Attributes:
         timeout_s: How long `fetch` may take.
         named: The identifiers that the request names.
-        subjects: The accessed fields about each data subject found so far, by identifier.
+        subjects: The accessed fields about each data subject found so far, by identifier. Before
+            `fetch`, it has what the request alone determines, which the consumer verifies.
         may_find_others: Whether a request that names persons can have further data subjects.
         has_data: Whether the source has returned data, after which a failure needs a receipt.
         must_finish: Whether `fetch` enforces its own timeouts, and is never abandoned once it has

@@ -21,7 +21,7 @@ import secrets
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -36,11 +36,12 @@ from contracts.exchanges import (
     ROWS_MEDIA_TYPE,
     ExchangeRequest,
     Receipt,
+    SubjectTree,
     TagGroup,
     group_tags,
     request_commitment,
     response_commitment,
-    subjects_root,
+    subject_blinding,
 )
 from contracts.grants import Grant, needs_consent
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
@@ -48,10 +49,11 @@ from contracts.periods import period_of
 from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, to_query_conditions
 from contracts.services import CALL_MEDIA_TYPE
+from ledger.codec import encode
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.batcher import CertifiedItem, ReceiptTerms
 from node.exchange.errors import SignInRefused
-from node.exchange.messages import SubjectProofs
+from node.exchange.messages import NAMED_SUBJECTS_MAX, NamedLeaf, SubjectProofs
 from node.exchange.provider.adapter import Adapter
 from node.exchange.provider.export_adapter import ExportAdapter
 from node.exchange.provider.query_adapter import AccessLogAdapter, QueryAdapter
@@ -169,7 +171,7 @@ class PreparedResponse:
     @property
     def retained_bytes(self) -> int:
         """The size of the response when retained. Even a tiny result can have long proofs."""
-        proofs = 0 if self.subject_proofs is None else len(self.subject_proofs.proofs)
+        proofs = 0 if self.subject_proofs is None else len(encode(self.subject_proofs))
         return self.result.size_bytes + len(self.request.query) + proofs
 
 
@@ -178,6 +180,7 @@ class _ReadJob:
     """The read of one exchange, and its progress.
 
     Attributes:
+        named: The fields that the request alone shows to be about each person whom it names.
         subjects: The tagged subjects, or None until they are tagged.
         claim: A lock that is never released. The reading thread acquires it before it counts
             subjects or starts a read that must finish, and the caller on timeout. So neither
@@ -187,6 +190,7 @@ class _ReadJob:
     """
 
     adapter: Adapter
+    named: Mapping[str, frozenset[str]]
     subjects: "_Subjects | None" = None
     claim: "threading.RLock" = field(default_factory=threading.RLock)
     started_s: float | None = None
@@ -198,16 +202,27 @@ class _Subjects:
     """The tagged data subjects of a response.
 
     Attributes:
-        tagged: Each subject's tag, with the accessed fields about her, sorted by identifier.
-        is_verifiable: Whether the query alone determines the subjects. Only then does the consumer
-            get the opening, with which it could otherwise identify persons whom it did not name.
-        has_named: Whether the request names persons.
+        named: The tags and proofs of the persons whom the request names, sorted by identifier.
+        may_have_others: False if the request alone determines the subjects.
     """
 
     key: TagKey
-    tagged: Sequence[tuple[SubjectTag, frozenset[str]]] = ()
-    is_verifiable: bool = False
-    has_named: bool = False
+    groups: tuple[TagGroup, ...] = ()
+    named: Sequence[SubjectTag] = ()
+    may_have_others: bool = True
+
+    def prove_named(self, tree: SubjectTree, blinding: bytes) -> SubjectProofs | None:
+        """Prove the named persons' tags to the consumer, and reveal nothing about others."""
+        if not self.named:
+            return None
+        proofs = b"".join(subject.proof for subject in self.named)
+        if not self.may_have_others:
+            return SubjectProofs(proofs, blinding=blinding)
+        leaves = tuple(
+            NamedLeaf(leaf.position, subject_blinding(leaf.seed, leaf.group.fields), leaf.path)
+            for leaf in tree.open_leaves(subject.tag for subject in self.named)
+        )
+        return SubjectProofs(proofs, leaves=leaves)
 
 
 class AccessLogSource(Protocol):
@@ -294,6 +309,9 @@ class ResponseBuilder:
         assert dataset is not None, "the dataset of an approved grant exists"
         if adapter is None:
             adapter = await self._create_adapter(request, grant, dataset)
+        if len(adapter.named) > NAMED_SUBJECTS_MAX:
+            detail = f"name at most {NAMED_SUBJECTS_MAX} persons in one request"
+            raise Denied("query-refused", detail)
         if not needs_consent(self._node.executed_view(), grant.request, dataset):
             return await self._read(request, grant, dataset, adapter)
         try:
@@ -308,7 +326,7 @@ class ResponseBuilder:
     async def _read(
         self, request: ExchangeRequest, grant: Grant, dataset: Dataset, adapter: Adapter
     ) -> PreparedResponse:
-        job = _ReadJob(adapter)
+        job = _ReadJob(adapter, named=dict(adapter.subjects))
         key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
         pool, spool = self._select_resources(adapter)
         result = spool.begin(owner=(request.consumer,))
@@ -399,7 +417,7 @@ class ResponseBuilder:
         except (SpoolFull, Unavailable) as error:
             result.discard()
             raise _translate_error(error, grant.request.dataset) from None
-        if subjects is not None and mode != "lookup" and not subjects.has_named:
+        if subjects is not None and mode != "lookup" and not subjects.named:
             subjects = _Subjects(subjects.key)
         prepared = self._build_response(
             request, grant, mode, result, ROWS_MEDIA_TYPE, EXCHANGE_USAGE_MIN, subjects
@@ -532,8 +550,7 @@ class ResponseBuilder:
             return
         adapter = job.adapter
         subjects_max = grant.request.limits.subjects_max
-        identifiers = tuple(sorted(adapter.subjects))
-        fields = [adapter.subjects[identifier] for identifier in identifiers]
+        identifiers = sorted(adapter.subjects)
         tag = partial(self._vault.tag_subjects, key, subjects_max=subjects_max)
         try:
             tags = tag(identifiers, proofs=bool(adapter.named))
@@ -541,13 +558,20 @@ class ResponseBuilder:
             if adapter.may_find_others:
                 # The refusal reveals that the rows have further persons. They are tagged, but only
                 # the named ones count.
-                tags = [key.compute_tag(identifier, proof=False) for identifier in identifiers]
-                job.subjects = _Subjects(key, list(zip(tags, fields, strict=True)))
+                found = {
+                    key.compute_tag(identifier, proof=False).tag: fields
+                    for identifier, fields in adapter.subjects.items()
+                }
+                job.subjects = _Subjects(key, group_tags(found))
                 tag(sorted(adapter.named), proofs=True)
             raise
-        is_verifiable = bool(adapter.named) and not adapter.may_find_others
-        tagged = list(zip(tags, fields, strict=True))
-        job.subjects = _Subjects(key, tagged, is_verifiable, has_named=bool(adapter.named))
+        tagged = dict(zip(identifiers, tags, strict=True))
+        groups = group_tags(
+            {tagged[identifier].tag: fields for identifier, fields in adapter.subjects.items()},
+            named={each.tag: job.named[name] for name, each in tagged.items() if name in job.named},
+        )
+        named = [each for name, each in tagged.items() if name in job.named]
+        job.subjects = _Subjects(key, groups, named, adapter.may_find_others)
 
     def _build_response(
         self,
@@ -567,18 +591,35 @@ class ResponseBuilder:
         """
         blinding = secrets.token_bytes(32)
         subjects_blinding = secrets.token_bytes(32)
-        tagged = () if subjects is None else subjects.tagged
+        groups = () if subjects is None else subjects.groups
         epoch = 0 if subjects is None else subjects.key.epoch
         period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
-        groups = group_tags({subject.tag: fields for subject, fields in tagged})
-        subjects_opening = None if subjects is None else (subjects_blinding, groups)
+        subject_count, root, subject_proofs = 0, NO_SUBJECTS, None
+        if subjects is not None:
+            subject_count = round_up_count(sum(len(group.tags) for group in groups))
+            tree = SubjectTree(
+                self._node.first_ledger_id, subjects_blinding, groups, count=subject_count
+            )
+            root = tree.root()
+            subject_proofs = subjects.prove_named(tree, subjects_blinding)
         response = response_commitment(
             self._node.first_ledger_id,
             blinding=blinding,
             media_type=media_type,
             hashes=result.hashes,
         )
-        receipt = self._build_receipt(request, response, amount, subjects_opening)
+        receipt = Receipt(
+            exchange_id=request.exchange_id,
+            request=request_commitment(self._node.first_ledger_id, request),
+            response=response,
+            case=request.case,
+            rows=amount.rows,
+            size_bytes=amount.size_bytes,
+            subjects=subject_count,
+            subjects_root=root,
+            actor=request.actor,
+            application=request.application,
+        )
         vault_entry = PendingEntry(
             request.exchange_id,
             UnfinishedExchange(request.grant_id, self._node.events.height),
@@ -596,11 +637,6 @@ class ResponseBuilder:
             period if subjects is None else subjects.key.period,
             request.created_ms,
         )
-
-        subject_proofs = None
-        if subjects is not None and subjects.is_verifiable:
-            proofs = b"".join([subject.proof for subject, _ in tagged])
-            subject_proofs = SubjectProofs(subjects_blinding, proofs)
         terms = ReceiptTerms(
             grant.version, grant.request.purpose, grant.request.legal_basis, epoch, mode
         )
@@ -615,39 +651,6 @@ class ResponseBuilder:
             vault_entry,
             subject_proofs,
             media_type=media_type,
-        )
-
-    def _build_receipt(
-        self,
-        request: ExchangeRequest,
-        response: bytes,
-        amount: Counts,
-        subjects_opening: tuple[bytes, Sequence[TagGroup]] | None,
-    ) -> Receipt:
-        """Build the receipt.
-
-        Args:
-            response: The commitment to the response.
-            subjects_opening: The blinding and the tags, if the dataset has a subject field.
-        """
-        first_ledger_id = self._node.first_ledger_id
-        subject_count = 0
-        root = NO_SUBJECTS
-        if subjects_opening is not None:
-            subjects_blinding, groups = subjects_opening
-            subject_count = round_up_count(sum(len(group.tags) for group in groups))
-            root = subjects_root(first_ledger_id, subjects_blinding, groups, count=subject_count)
-        return Receipt(
-            exchange_id=request.exchange_id,
-            request=request_commitment(first_ledger_id, request),
-            response=response,
-            case=request.case,
-            rows=amount.rows,
-            size_bytes=amount.size_bytes,
-            subjects=subject_count,
-            subjects_root=root,
-            actor=request.actor,
-            application=request.application,
         )
 
 

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
 
-from contracts.access_modes import named_identifiers, naming_conditions
+from contracts.access_modes import named_fields, naming_conditions
 from contracts.catalogue import Query, ReceiptMode, SourceField
 from node.sources.base import Row, SourceDataError, required_fields
 from node.sources.coercion import build_matchers
@@ -45,11 +45,8 @@ class SubjectCollector:
         accessed: Mapping[str, frozenset[str]],
     ) -> None:
         self._accessed = {} if mode == "export" else accessed
-        self.subjects: dict[str, frozenset[str]] = {}
+        self.subjects = named_fields(query, accessed)
         naming = naming_conditions(query)
-        for condition in naming:
-            for identifier in named_identifiers(condition):
-                self._add(identifier, accessed[condition.field.name])
         self.named = frozenset(self.subjects)
         identifying = [field for field in query.published if field.name in self._accessed]
         self.columns = list(dict.fromkeys([*fields, *identifying]))

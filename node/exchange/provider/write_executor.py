@@ -67,7 +67,6 @@ class _NamedSubjects(Adapter):
         super().__init__(media_type=call.media_type, mode=call.mode, timeout_s=call.timeout_s)
         self.named = call.named
         self.subjects = dict(call.subjects)
-        self.may_find_others = call.may_find_others
 
     def fetch(self, result: SpooledResult) -> int:
         result.add(b"")

@@ -98,11 +98,11 @@ def test_consumer_can_prove_subjects_of_receipt_if_provider_cannot(tmp_path: Pat
         kept = pair.consumer.vault.get(received.exchange_id)
         key = get_subject_tag_key(pair.consumer.node.view(), pair.grant_id, 1)
         assert isinstance(kept, ConsumerEntry) and key is not None
-        assert kept.tag_proofs is not None and kept.subjects_blinding is not None
-        tag = verify_tag_proof(key, pair.grant_id, ADA, kept.tag_proofs)
+        assert kept.subjects is not None and kept.subjects.blinding is not None
+        tag = verify_tag_proof(key, pair.grant_id, ADA, kept.subjects.proofs)
         assert tag is not None
         [receipt] = pair.receipts()
-        of = (pair.consumer.node.ledger_id, kept.subjects_blinding, group_tags({tag: kept.fields}))
+        of = (pair.consumer.node.ledger_id, kept.subjects.blinding, group_tags({tag: kept.fields}))
         root = subjects_root(*of, count=receipt.subjects)
         assert root == receipt.subjects_root
 

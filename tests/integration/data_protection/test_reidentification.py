@@ -155,10 +155,10 @@ def tags_known_to(department: DepartmentContext, grant_id: bytes) -> set[bytes]:
     """Return the tags that a consumer can link to the people it queried."""
     key, found = get_subject_tag_key(department.node.view(), grant_id, 1), set()
     for _, entry in list_exchanges(department.vault):
-        if isinstance(entry, ConsumerEntry) and entry.grant_id == grant_id and entry.tag_proofs:
-            assert key is not None and len(entry.tag_proofs) == PROOF_BYTES
+        if isinstance(entry, ConsumerEntry) and entry.grant_id == grant_id and entry.subjects:
+            assert key is not None and len(entry.subjects.proofs) == PROOF_BYTES
             for person in (ADA, CLEO):
-                found.add(verify_tag_proof(key, grant_id, person, entry.tag_proofs))
+                found.add(verify_tag_proof(key, grant_id, person, entry.subjects.proofs))
     return {each for each in found if each is not None}
 
 

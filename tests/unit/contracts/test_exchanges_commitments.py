@@ -1,5 +1,6 @@
 """Tests for content commitments and per-grant subject tags."""
 
+from collections import Counter
 from hashlib import sha256
 
 import pytest
@@ -8,15 +9,20 @@ from hypothesis import strategies as st
 
 from contracts.exchanges import (
     BLINDING_BYTES,
+    OpenedLeaf,
     Role,
+    SubjectTree,
     commitment,
     group_tags,
     subject_blinding,
+    subject_leaf,
     subjects_root,
     verify_opening,
 )
 from contracts.subjects import subject_tag, tag_from_proof, tag_proof, verify_tag_proof
-from ledger.tree import leaf_hashes, root_of
+from ledger.proofs import root_from_inclusion
+from ledger.tree import hashes_of, leaf_hash
+from ledger.types import LeafIndex, TreeSize
 from ledger.vrf import VrfKey
 
 LEDGER, BLINDING = bytes(range(32)), bytes(range(32, 64))
@@ -84,9 +90,43 @@ def test_receipt_tags_are_freshly_blinded_and_opened_individually() -> None:
     assert root != subjects_root(LEDGER, BLINDING, groups[:1], count=10)
     assert root != subjects_root(LEDGER, BLINDING, group_tags(fields | {one: ("name",)}), count=10)
     assert root == subjects_root(LEDGER, BLINDING, groups[::-1], count=10)
-    contents = [one + b"\x92\xa6income\xa4name", other + b"\x91\xa6spouse"]
-    leaves = [
-        commitment(LEDGER, role="subject", blinding=subject_blinding(BLINDING, at), content=content)
-        for at, content in enumerate([*sorted(contents), *[b""] * 8])
-    ]
-    assert root == root_of(leaf_hashes(leaves))
+    [leaf] = SubjectTree(LEDGER, BLINDING, groups, count=10).open_leaves([other])
+    blinding = subject_blinding(leaf.seed, ["spouse"])
+    data = commitment(LEDGER, role="subject", blinding=blinding, content=other + b"\x91\xa6spouse")
+    assert derive_root(data, leaf) == root
+
+
+def derive_root(data: bytes, leaf: OpenedLeaf) -> bytes:
+    return root_from_inclusion(
+        leaf_hash=leaf_hash(data),
+        leaf_index=LeafIndex(leaf.position),
+        tree_size=TreeSize(10),
+        proof=hashes_of(leaf.path),
+    )
+
+
+@pytest.mark.parametrize("others", [0, 1, 9])
+@pytest.mark.parametrize("tag", [bytes(32), b"\xff" * 32], ids=["lowest", "highest"])
+def test_position_of_leaf_reveals_neither_rank_nor_number_of_tags(tag: bytes, others: int) -> None:
+    tags = [tag, *(sha256(bytes([number])).digest() for number in range(others))]
+    groups = group_tags(dict.fromkeys(tags, ("name",)))
+    positions: Counter[int] = Counter()
+    for number in range(500):
+        tree = SubjectTree(LEDGER, number.to_bytes(32, "big"), groups, count=10)
+        positions[tree.open_leaves([tag])[0].position] += 1
+    assert all(25 <= positions[position] <= 75 for position in range(10))
+
+
+def test_further_fields_of_named_person_are_bound_but_not_in_her_leaf() -> None:
+    tag = sha256(b"named").digest()
+    named = {tag: ["name"]}
+    groups = group_tags({tag: ["name", "spouse"]}, named)
+    tree = SubjectTree(LEDGER, BLINDING, groups, count=10)
+    [leaf] = tree.open_leaves([tag])
+    assert (leaf.group.fields, leaf.group.further_fields) == (("name", "spouse"), ("spouse",))
+    blinding = subject_blinding(leaf.seed, leaf.group.fields)
+    data = subject_leaf(LEDGER, blinding=blinding, tag=tag, fields=["name"])
+    assert derive_root(data, leaf) == tree.root()
+    for fields in (["name"], ["name", "parent"], ["spouse"], []):
+        other = group_tags({tag: fields}, named)
+        assert subjects_root(LEDGER, BLINDING, other, count=10) != tree.root()

@@ -436,11 +436,14 @@ def test_commitments_tags_and_hashes_match_independent_computation() -> None:
     leaves = []
     contents = [each + field(root, "fields") for each in (tags[:32], tags[32:])]
     for number, content in enumerate([*sorted(contents), *[b""] * 8]):
-        message = b"concordat/subject/blinding/v1\x00" + number.to_bytes(8, "big")
+        message = b"concordat/subject/seed/v1\x00" + number.to_bytes(8, "big")
         key = hmac_digest(blinding, message, "sha256")
+        if content:
+            message = b"concordat/subject/blinding/v1\x00" + field(root, "fields")
+            key = hmac_digest(key, message, "sha256")
         head = b"concordat/commitment/v1\x00subject\x00"
         leaves.append(sha256(head + ledger_id + key + content).digest())
-    assert data_of(root) == naive_root(leaves)
+    assert data_of(root) == naive_root(sorted(leaves))
     assert data_of(BY_NAME["hash/leaf"]) == naive_root(numbered_leaves(1))
     assert data_of(BY_NAME["hash/node"]) == naive_root(numbered_leaves(2))
     named = BY_NAME["hash/key-id"]
