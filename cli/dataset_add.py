@@ -4,7 +4,7 @@ import secrets
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
@@ -130,53 +130,47 @@ def dataset_add(
         plan = plan_source(file, config, settings | {"dataset": name}, prompter)
         offer = _complete_offer(plan, terms, prompter)
     fields = [f"{field['name']} ({field['type']})" for field in offer["fields"]]
-    publish_offers(client, [Publication(plan, offer, {"Fields": fields})], prompter, output)
+    publish_offer(client, plan, offer, {"Fields": fields}, prompter, output)
 
 
-class Publication(NamedTuple):
-    """An offer and its source.
+def publish_offer(
+    client: Client,
+    plan: "SourcePlan",
+    offer: dict[str, Any],
+    contents: dict[str, list[str]],
+    prompter: Prompter,
+    output: Output,
+    *,
+    is_change: bool = False,
+) -> None:
+    """Check and summarize a dataset, and publish it once the user confirms.
 
-    Attributes:
+    Args:
         contents: The first entries of the summary.
         is_change: Whether the dataset is already published.
     """
-
-    plan: "SourcePlan"
-    offer: dict[str, Any]
-    contents: dict[str, list[str]]
-    is_change: bool = False
-
-
-def publish_offers(
-    client: Client, publications: Sequence[Publication], prompter: Prompter, output: Output
-) -> None:
-    """Check and summarize a dataset, or all parts of a service. Publish once the user confirms."""
-    config = publications[0].plan.config
-    writes, results = [], list[dict[str, Any]]()
-    for plan, offer, contents, is_change in publications:
-        method, path = ("PUT", f"{_PATH}/{plan.name}") if is_change else ("POST", _PATH)
-        writes.append(partial(client.write, method, path, offer))
-        _check_offer(writes[-1])
-        full_name = f"{config.node.department}/{plan.name}"
-        results.append({"dataset": full_name, "config": config.file, "offer": offer})
-        summary = {
-            "Subject field": offer["subject_field"],
-            "Normalization": ", ".join(offer["normalization"]),
-            "Classification": offer["classification"],
-            "Sharing": offer["sharing"],
-            "Retention": f"{offer.get('retention_ms', RETENTION_DEFAULT_MS) / DAY_MS:g} days",
-        }
-        with output.previewing():
-            print_summary(f"dataset {full_name}", contents | summary)
+    config = plan.config
+    method, path = ("PUT", f"{_PATH}/{plan.name}") if is_change else ("POST", _PATH)
+    write = partial(client.write, method, path, offer)
+    _check_offer(write)
+    full_name = f"{config.node.department}/{plan.name}"
+    summary = {
+        "Subject field": offer["subject_field"],
+        "Normalization": ", ".join(offer["normalization"]),
+        "Classification": offer["classification"],
+        "Sharing": offer["sharing"],
+        "Retention": f"{offer.get('retention_ms', RETENTION_DEFAULT_MS) / DAY_MS:g} days",
+    }
+    with output.previewing():
+        print_summary(f"dataset {full_name}", contents | summary)
     if not prompter.confirm("Publish this description on the ledger?", default=False):
         raise click.Abort
-    for each, write in zip(publications, writes, strict=True):
-        _publish(client, each.plan, write, prompter if each.is_change else None)
-    names = [result["dataset"] for result in results]
-    lines = [f"{name} is published, and its source is in {config.file}" for name in names]
-    further = {"further_parts": results[1:]} if results[1:] else {}
-    output.result(results[0] | further, lambda: console.print("\n".join(lines)))
-    output.note(f"next: consumers request access; see `concordat grant request {names[0]} --help`")
+    _publish(client, plan, write, prompter if is_change else None)
+    output.result(
+        {"dataset": full_name, "config": config.file, "offer": offer},
+        lambda: console.print(f"{full_name} is published, and its source is in {config.file}"),
+    )
+    output.note(f"next: consumers request access; see `concordat grant request {full_name} --help`")
 
 
 def fill_common_terms(offer: dict[str, Any], terms: dict[str, Any], prompter: Prompter) -> None:

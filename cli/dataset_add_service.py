@@ -1,27 +1,23 @@
 """`concordat dataset add-service`: publish a service from its OpenAPI or WSDL file."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from cli.client import connect, node_options
 from cli.dataset_add import (
     OFFER_TERMS,
-    Publication,
     ask_class,
     fill_common_terms,
     offer_options,
-    publish_offers,
+    publish_offer,
 )
 from cli.file_options import source_options
 from cli.output import Output, output_options
 from cli.prompts import Prompter
 from common.click_types import ExistingFile
-
-if TYPE_CHECKING:
-    from cli.file_source import SourcePlan
 
 
 def _pattern_option(name: str, text: str) -> Callable[..., Any]:
@@ -80,8 +76,7 @@ def dataset_add_service(
     persons, publish the API as an HTTP table instead (docs/guides/services.md).
 
     FILE may be a URL, and may refer to other files in its folder or on its server. The node then
-    serves a merged copy, which is saved beside node.toml. An interface that is too large for one
-    service is published as NAME, NAME-part-2 and so on.
+    serves a merged copy, which is saved beside node.toml.
 
     For a service that is already published, it publishes the newer file and keeps the earlier
     corrections. New operations are added only if you select them.
@@ -100,10 +95,10 @@ def dataset_add_service(
     with output.previewing():
         bundle = service_source.read_description(file)
     name = file_source.choose_name(bundle.title, options["name"], prompter)
-    published = service_source.list_published_parts(client, name)
+    published = service_source.find_published(client, name)
     proposal = service_source.propose_from_bundle(
         bundle,
-        [client.get("/v1/datasets/{publisher}/{name}/description".format(**p)) for p in published],
+        published and client.get(f"/v1/datasets/{published['publisher']}/{name}/description"),
         identifiers=options["identifier"],
         operations=options["operation"],
         xroad_id=options["xroad_id"],
@@ -116,7 +111,7 @@ def dataset_add_service(
         return
     config = file_source.load_node_config(options["config_path"], client)
     with output.previewing():
-        offers = service_source.confirm_reviews(proposal, reviews, prompter)
+        offer = service_source.confirm_reviews(proposal, reviews, prompter)
     # A name that comes from a title must not replace the service of another server.
     found_url = None if published and options["name"] else bundle.find_service_url(proposal.url)
     plan = service_source.plan_service_source(
@@ -127,42 +122,30 @@ def dataset_add_service(
         suggested_url=proposal.url,
         prompter=prompter,
     )
-    plans = [plan.for_part(index) for index in range(len(offers))]
-    publications = _complete_offers(plans, offers, published, options, prompter)
-    publish_offers(client, publications, prompter, output)
-    if plan.configured is None and publications[0].offer["delivery"] == "nodes":
+    _complete_offer(offer, published, options, prompter)
+    offer["name"] = name
+    operations = len(offer["service"]["operations"])
+    contents = {"Operations": [str(operations)], "Delivery": [offer["delivery"]]}
+    publish_offer(client, plan, offer, contents, prompter, output, is_change=bool(published))
+    if plan.configured is None and offer["delivery"] == "nodes":
         output.note("if the service needs credentials, add them to its source and reload the node")
 
 
-def _complete_offers(
-    plans: Sequence["SourcePlan"],
-    offers: Sequence[dict[str, Any]],
-    published: Sequence[dict[str, Any]],
+def _complete_offer(
+    offer: dict[str, Any],
+    published: dict[str, Any] | None,
     options: dict[str, Any],
     prompter: Prompter,
-) -> list[Publication]:
-    """Add the terms to each part of a service. A new part gets those of the first."""
+) -> None:
+    """Add the terms to a service's description. A published service keeps its own by default."""
     from node.drafting.review import add_subject_field  # imports DuckDB
 
-    first = offers[0]
-    fill_common_terms(first, options, prompter)
+    fill_common_terms(offer, options, prompter)
     if published:
-        first |= {key: options.get(key) or published[0][key] for key in OFFER_TERMS}
+        offer |= {key: options.get(key) or published[key] for key in OFFER_TERMS}
     else:
-        first |= {key: ask_class(key, options, prompter) for key in ("classification", "sharing")}
-        first["delivery"] = options["delivery"] or "nodes"
-    add_subject_field(first)
+        offer |= {key: ask_class(key, options, prompter) for key in ("classification", "sharing")}
+        offer["delivery"] = options["delivery"] or "nodes"
+    add_subject_field(offer)
     if options["normalize"]:
-        first["normalization"] = [step for step in options["normalize"] if step != "none"]
-    publications = []
-    for index, (plan, part) in enumerate(zip(plans, offers, strict=True)):
-        offer = first | {"fields": part["fields"], "service": part["service"]}
-        if index > 0:
-            offer["title"] = f"{first['title'][:190]} ({index + 1})"
-        if is_change := index < len(published):
-            offer |= {key: options.get(key) or published[index][key] for key in OFFER_TERMS}
-        offer["name"] = plan.name
-        operations = len(offer["service"]["operations"])
-        contents = {"Operations": [str(operations)], "Delivery": [offer["delivery"]]}
-        publications.append(Publication(plan, offer, contents, is_change))
-    return publications
+        offer["normalization"] = [step for step in options["normalize"] if step != "none"]

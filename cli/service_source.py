@@ -27,7 +27,6 @@ from node.drafting.interfaces import InvalidDescription, is_xml
 from node.drafting.patterns import abbreviate, list_labels, match_operations
 from node.drafting.reachability import is_batch_operation
 from node.drafting.review import OperationReview
-from node.drafting.service_parts import get_part_name, join_parts, split_description
 from node.drafting.services import ServiceProposal, propose_service
 from node.handlers.serializers import to_jsonable
 from node.system.files import write_atomically
@@ -47,17 +46,6 @@ class ServiceSourcePlan(SourcePlan):
 
     configured: str | None
     copy: bytes | None
-
-    def for_part(self, index: int) -> "ServiceSourcePlan":
-        """Return the plan for a part of this service. A new source gets this one's settings."""
-        name = get_part_name(self.name, index)
-        inherited = self.config.sources[self.configured] if self.configured else {}
-        settings = {**inherited, **self.settings, "dataset": name}
-        configured = _find_source(self.config, name)
-        if configured is None:
-            with command_errors():
-                config_editor.check_name_is_free(self.config.sources, name, settings)
-        return ServiceSourcePlan(self.config, settings, configured, self.copy)
 
     @contextmanager
     def install(self, client: Client | None) -> Iterator[None]:
@@ -111,6 +99,8 @@ def plan_service_source(
         "--service-url",
         default=suggested_url if is_suggested else None,
     )
+    with command_errors():
+        config_editor.check_name_is_free(config.sources, name, settings)
     return ServiceSourcePlan(config, settings, None, copy)
 
 
@@ -138,25 +128,18 @@ def read_description(source: str) -> Bundle:
     return bundle
 
 
-def list_published_parts(client: Client, name: str) -> list[dict[str, Any]]:
-    """Return the catalogue entries of the department's dataset and its further parts, if any."""
+def find_published(client: Client, name: str) -> dict[str, Any] | None:
+    """Return the catalogue entry of the department's dataset with this name, or None."""
     department = client.get("/v1/status")["department"]
-    datasets = {each["name"]: each for each in client.pages("/v1/datasets", publisher=department)}
-    parts: list[dict[str, Any]] = []
-    while entry := datasets.get(get_part_name(name, len(parts))):
-        parts.append(entry)
-    return parts
+    datasets = client.pages("/v1/datasets", publisher=department)
+    return next((each for each in datasets if each["name"] == name), None)
 
 
-def propose_from_bundle(
-    bundle: Bundle, published: Sequence[Any], **options: Any
-) -> ServiceProposal:
-    """Call `propose_service`, given the JSON form of the description of each published part."""
-    descriptions = [_parse_published(each) for each in published]
-    parts = [{field.name for field in each.fields} for each in descriptions]
-    previous = join_parts(descriptions)
+def propose_from_bundle(bundle: Bundle, published: Any, **options: Any) -> ServiceProposal:
+    """Call `propose_service`, given the JSON form of the published description, or None."""
+    previous = _parse_published(published) if published else None
     with command_errors():
-        return propose_service(bundle.data, previous=previous, parts=parts, **options)
+        return propose_service(bundle.data, previous=previous, **options)
 
 
 def _parse_published(published: Any) -> Description:
@@ -268,8 +251,6 @@ def _iter_advice(
     proposal: ServiceProposal, published: Mapping[str, OperationReview]
 ) -> Iterator[str]:
     operations = [each for each in proposal.service.operations if each.name in published]
-    if len(proposal.parts) > 1:
-        yield f"these operations need {len(proposal.parts)} services, each with its own URL"
     yield (
         "note: an operation is granted whole, with whatever the service does with it, such as "
         "$expand or another route that matches its path. For withheld fields, consent, a limit on "
@@ -302,8 +283,8 @@ def _iter_advice(
 
 def confirm_reviews(
     proposal: ServiceProposal, reviews: dict[str, OperationReview], prompter: Prompter
-) -> list[dict[str, Any]]:
-    """Let the user correct operations until all are right. Return each part as JSON."""
+) -> dict[str, Any]:
+    """Let the user correct operations until all are right. Return the description as JSON."""
     operations = {operation.name: operation for operation in proposal.service.operations}
     print_reviews(proposal, reviews)
     while not prompter.confirm("Is this proposal right?"):
@@ -316,8 +297,7 @@ def confirm_reviews(
         else:
             print_reviews(proposal, reviews)
     with command_errors():
-        whole = review.apply_review(proposal, reviews)
-    return [dict(to_jsonable(part)) for part in split_description(whole, proposal.parts)]
+        return dict(to_jsonable(review.apply_review(proposal, reviews)))
 
 
 def _ask_review(operation: Operation, old: OperationReview, prompter: Prompter) -> OperationReview:

@@ -18,7 +18,7 @@ from typing import Annotated, Any, Literal, NamedTuple, cast, get_args
 from msgspec import Meta
 
 from contracts.calendars import DAY_MS
-from contracts.services import Service
+from contracts.services import OPERATIONS_MAX, Service
 from contracts.state import View, dataset_key, read
 from ledger.codec import Decoder, Format, has_long_marks
 from ledger.records import DOCUMENT_BYTES_MAX
@@ -26,7 +26,7 @@ from ledger.translations import TextTranslations, Translations, check_order
 from ledger.types import Hash, Identifier, Natural
 
 FIELDS_MAX = 256
-"""Maximum number of fields in a dataset."""
+"""Maximum number of fields in a table, and in a grant."""
 
 FIELD_TITLE_LENGTH_MAX = 200
 """Maximum length of a field's title, in characters."""
@@ -168,7 +168,7 @@ class Description(Format, frozen=True):
 
     title: Annotated[str, Meta(min_length=1, max_length=200)]
     description: FreeText
-    fields: Annotated[tuple[Field, ...], Meta(min_length=1, max_length=FIELDS_MAX)]
+    fields: Annotated[tuple[Field, ...], Meta(min_length=1, max_length=OPERATIONS_MAX)]
     subject_field: FieldName | None
     normalization: Normalization = ()
     change_field: FieldName | None = None

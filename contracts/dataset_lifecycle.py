@@ -22,6 +22,7 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     CHANGE_TYPES,
     DERIVATIONS_MAX,
+    FIELDS_MAX,
     PERSONAL_CLASSIFICATIONS,
     SUBJECT_TYPES,
     Dataset,
@@ -202,6 +203,8 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
     names = [field.name for field in description.fields]
     if len(set(names)) != len(names):
         return Refusal("invalid-dataset", "a field name occurs twice")
+    if description.service is None and len(names) > FIELDS_MAX:
+        return Refusal("invalid-dataset", f"a table has at most {FIELDS_MAX} fields")
     problem = (
         find_invalid_service(description)
         or _find_invalid_subjects(description)

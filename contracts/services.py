@@ -16,8 +16,8 @@ from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.types import DataText, Hash, Natural
 
-OPERATIONS_MAX = 256
-"""Maximum number of operations in a service."""
+OPERATIONS_MAX = 1024
+"""Maximum number of operations in a service. One grant can name `FIELDS_MAX` of them."""
 
 HEADERS_MAX = 128
 """Maximum number of headers in a call's request or response."""

@@ -82,7 +82,7 @@ MEDIA_TYPES = {
 """Media types of the files in `static/`, by suffix."""
 
 FORM_MEDIA_TYPE = "application/x-www-form-urlencoded"
-FORM_FIELDS_MAX = 4_000
+FORM_FIELDS_MAX = 16_000  # The review of a service has several for each operation.
 MULTIPART_FIELDS_MAX = 16
 
 ANONYMOUS_THREADS_MAX = 2

@@ -18,7 +18,6 @@ Code that serves data never imports this package, as the import layers enforce.
 |                                                   | `json_schemas`, |
 |                                                   | `wsdl`          |
 | merge a description's files, or download them     | `bundles`       |
-| divide a large interface into several services    | `service_parts` |
 | find the identifiers that a steward has named     | `identifiers`   |
 | apply a steward's corrections to such a proposal  | `review`        |
 | select operations by pattern                      | `patterns`      |

@@ -18,7 +18,9 @@ from msgspec.structs import replace
 
 from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Description
 from contracts.refusals import escape_control_characters
-from contracts.services import Operation, SubjectLocator
+from contracts.services import OPERATIONS_MAX, Operation, SubjectLocator
+from ledger.codec import encode
+from ledger.records import DOCUMENT_BYTES_MAX
 from node.drafting.interfaces import InvalidDescription, to_title
 from node.drafting.patterns import match_operations
 from node.drafting.reachability import block_unpublished_paths, is_batch_operation
@@ -148,6 +150,13 @@ def _check_publishable(proposal: ServiceProposal, described: Description) -> Non
         raise InvalidDescription(
             "the published service is not about people, so it cannot get subject locators",
             "Publish the file under another name, and withdraw this service.",
+        )
+    size_bytes = len(encode(described))
+    if len(names) > OPERATIONS_MAX or size_bytes > DOCUMENT_BYTES_MAX:
+        raise InvalidDescription(
+            f"a service has at most {OPERATIONS_MAX} operations in {DOCUMENT_BYTES_MAX} bytes, "
+            f"but this one would have {len(names)} in {size_bytes} bytes",
+            "Select the operations that consumers need, with --operation or --omit.",
         )
 
 

@@ -31,7 +31,6 @@ from node.drafting.openapi import read_openapi
 from node.drafting.patterns import Labels, abbreviate, list_labels, match_operations
 from node.drafting.reachability import block_unpublished_paths, list_paths
 from node.drafting.revisions import merge_operation
-from node.drafting.service_parts import assign_parts
 from node.drafting.wsdl import read_wsdl
 from node.sources.service import DESCRIPTION_BYTES_MAX
 
@@ -52,7 +51,6 @@ class ServiceProposal:
         url: The base URL or SOAP endpoint that the file names, or empty.
         previous: The published description that this one would replace, if any.
         labels: For all operations of the file, including those that are not proposed.
-        parts: The names of the operations of each service into which `description` is divided.
         paths: All path templates of the file.
     """
 
@@ -62,7 +60,6 @@ class ServiceProposal:
     url: str
     previous: Description | None
     labels: Labels
-    parts: tuple[frozenset[str], ...]
     paths: tuple[str, ...]
 
     @property
@@ -79,7 +76,6 @@ def propose_service(
     operations: Collection[str] = (),
     xroad_id: str = "",
     previous: Description | None = None,
-    parts: Sequence[Collection[str]] | None = None,
 ) -> ServiceProposal:
     """Propose a description. This call blocks, but opens no file and no connection.
 
@@ -88,8 +84,6 @@ def propose_service(
         identifiers: Names of personal identifiers (`IdentifierMatcher`). Only these get locators.
         operations: Patterns for the operations to propose, or empty for all.
         previous: The published description. Its operations are only extended (`revisions`).
-        parts: The names of the operations in each published part (`service_parts`), if the
-            proposal may need several services. With None, what does not fit into one is skipped.
 
     Raises:
         InvalidDescription: The file cannot be read, has no operation that can be published, or
@@ -105,8 +99,7 @@ def propose_service(
     drafts = _name_operations(interface, previous)
     labels = {d.operation.name: list_labels(d.operation, d.original_name) for d in drafts}
     drafts = _select(interface, drafts, match_operations(labels, operations), old)
-    divided = _divide(interface, drafts, old, parts)
-    proposed = tuple(operation for part in divided for operation in part)
+    proposed = tuple(draft.operation for draft in drafts)
     summaries = {draft.operation.name: to_title(draft.summary) for draft in drafts}
     base = previous or Description(to_title(interface.title) or "Service", "", (), None)
     xroad_id = xroad_id or (base.service.xroad_id if base.service else "")
@@ -122,7 +115,6 @@ def propose_service(
         interface.url,
         previous,
         labels,
-        tuple(frozenset(operation.name for operation in part) for part in divided),
         paths,
     )
 
@@ -243,22 +235,6 @@ def _select(
             "add-service`.",
         )
     return drafts
-
-
-def _divide(
-    interface: Interface,
-    drafts: Sequence[OperationDraft],
-    old: Sequence[Operation],
-    published: Sequence[Collection[str]] | None,
-) -> list[list[Operation]]:
-    """Return the operations of each part."""
-    parts = assign_parts(drafts, published or [{operation.name for operation in old}])
-    if published is None:
-        reason = "the service is full; `concordat dataset add-service` publishes further parts"
-        for part in parts[1:]:
-            interface.skipped += [SkippedOperation(each.operation.name, reason) for each in part]
-        del parts[1:]
-    return [[draft.operation for draft in part] for part in parts]
 
 
 def _list_fields(operations: Sequence[Operation], summaries: Mapping[str, str]) -> Iterable[Field]:

@@ -287,7 +287,7 @@ def test_service_is_added_corrected_updated_and_downloaded(
     assert "through the gateway of registry" in CliRunner().invoke(main, approve).output
 
 
-def test_large_service_is_published_and_updated_from_its_url(node: DevConsortium) -> None:
+def test_service_is_published_and_updated_from_its_url(node: DevConsortium) -> None:
     config = node.genesis.parents[1] / "registry" / "node.toml"
     url = f"http://127.0.0.1:{int(node.url.rpartition(':')[2]) + 4}"
     options = ["--config", str(config), "--url", url, "--token", "cct_dev-registry-steward"]
@@ -302,8 +302,7 @@ def test_large_service_is_published_and_updated_from_its_url(node: DevConsortium
             command = ["dataset", "add-service", server.url, *options, *name, "--yes"]
             done = CliRunner().invoke(main, command)
             assert done.exit_code == 0, done.output
-    [part] = json.loads(done.stdout)["further_parts"]
-    assert part["dataset"] == "registry/persons-part-2"
-    served = run_cli(node, "dataset", "download-description", part["dataset"]).stdout
+    assert json.loads(done.stdout)["dataset"] == "registry/persons"
+    served = run_cli(node, "dataset", "download-description", "registry/persons").stdout
     assert json.loads(served)["paths"][f"/{0:050}"] == item
-    assert config.read_text().count(f'url = "{server.url.removesuffix("/api")}"') == 2
+    assert config.read_text().count(f'url = "{server.url.removesuffix("/api")}"') == 1

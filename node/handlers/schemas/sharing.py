@@ -211,7 +211,7 @@ class DatasetBody(RequestModel):
     name: Name
     title: str = Field(min_length=1, max_length=200)
     description: str = Field("", max_length=2000)
-    fields: list[DatasetField] = Field(min_length=1, max_length=256)
+    fields: list[DatasetField] = Field(min_length=1, max_length=OPERATIONS_MAX)
     subject_field: FieldName | None = None
     normalization: list[NormalizationStep] = Field(default_factory=list, max_length=3)
     change_field: FieldName | None = None

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from support.descriptions import PATHS, PERSON, PERSONS, content, obj, openapi, ref
 
-from contracts.catalogue import FIELDS_MAX, parse_description
+from contracts.catalogue import parse_description
 from contracts.service_rules import find_invalid_service
 from contracts.services import Operation, Parameter, SubjectLocator
 from ledger.codec import encode
@@ -180,8 +180,6 @@ def test_largest_responses_lose_their_fields_first() -> None:
     proposal = propose(openapi({"/a": returning(200), "/b": returning(100)}))
     assert [len(each.response_fields) for each in proposal.service.operations] == [0, 101]
     assert "no room for the response fields of get_a" in proposal.warnings[0]
-    crowded = propose(openapi({f"/{number}": {"get": {}} for number in range(FIELDS_MAX + 1)}))
-    assert [each.label for each in crowded.skipped] == [f"get_{FIELDS_MAX}"]
 
 
 def test_newer_description_keeps_corrections() -> None:

@@ -46,7 +46,7 @@ def find_persons(operation: Operation, content: str) -> list[str]:
 def test_hundreds_of_operations_share_recursive_types() -> None:
     types = [element("next", f"t:T{(n + 1) % 330}") + element("a") * 5 for n in range(330)]
     types[0] += element("ssn")
-    operations = propose_service(describe(types), parts=[]).service.operations
+    operations = propose_service(describe(types)).service.operations
     assert [find_persons(each, "<next><ssn>1</ssn></next>") for each in operations] == [["1"]] * 330
 
 
