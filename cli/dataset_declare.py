@@ -1,5 +1,7 @@
 """`concordat dataset declare`: add what a service's description leaves out."""
 
+from typing import Any
+
 import click
 
 from cli.client import parse_dataset_name
@@ -23,10 +25,14 @@ from cli.write_options import Writer, write_command
 @click.option(
     "--request-type", "request_types", multiple=True, help="A body's media type; repeatable."
 )
+@click.option(
+    "--slashes",
+    "allows_slashes",
+    is_flag=True,
+    help="The parameter that ends the path may have slashes, as a file's path does.",
+)
 @write_command
-def dataset_declare(
-    writer: Writer, service: str, patterns: tuple[str, ...], **names: tuple[str, ...]
-) -> None:
+def dataset_declare(writer: Writer, service: str, patterns: tuple[str, ...], **names: Any) -> None:
     """Declare more of what an operation accepts.
 
     Adds parameters, headers or media types to operations of this department's SERVICE. They apply
@@ -42,7 +48,7 @@ def dataset_declare(
     if not any(names.values()):
         raise CommandError(
             "there is nothing to declare",
-            "Pass --parameter, --header or --request-type.",
+            "Pass --slashes, --parameter, --header or --request-type.",
         )
     department = writer.client.get("/v1/status")["department"]
     publisher, name = parse_dataset_name(service if "/" in service else f"{department}/{service}")

@@ -158,7 +158,7 @@ def _to_attributes(members: dict[str, Any]) -> SimpleNamespace:
 
 
 def add_declaration(
-    published: Any, patterns: Sequence[str], names: Mapping[str, Sequence[str]]
+    published: Any, patterns: Sequence[str], names: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Extend the matching operations of a description in JSON form.
 

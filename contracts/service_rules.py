@@ -74,6 +74,8 @@ def _iter_operation_errors(operation: Operation, service: Service) -> Iterator[s
             yield "SOAP has no query parameters or discriminator"
     elif not is_path_template(operation.path):
         yield "the path must be a template such as /persons/{id}, without a query or dot segments"
+    if operation.allows_slashes and not may_allow_slashes(operation):
+        yield "slashes need a path that ends in a parameter, such as /{file}, which names no person"
     if len({each.name for each in operation.parameters}) < len(operation.parameters):
         yield "a query parameter occurs twice"
     if not all(map(_HEADER.fullmatch, operation.headers)):
@@ -88,6 +90,13 @@ def _iter_operation_errors(operation: Operation, service: Service) -> Iterator[s
             if not _can_match(locator, operation, service, is_request=is_request):
                 message = "request" if is_request else "response"
                 yield f"its {message} cannot have the {locator.location} {locator.expression!r}"
+
+
+def may_allow_slashes(operation: Operation) -> bool:
+    """Return whether the last segment of a REST path is one parameter that names no person."""
+    last = re.search(r"/\{([^{}/]+)\}\Z", operation.path)
+    persons = {each.expression for each in operation.request_subjects if each.location == "path"}
+    return last is not None and last[1] not in persons
 
 
 def erase_variable_names(path: str) -> str:
@@ -217,5 +226,6 @@ def _list_allowed(operation: Operation) -> set[str]:
         *(f"the parameter {each.name}" for each in operation.parameters),
         *(f"the header {name}" for name in operation.headers),
         *(f"the media type {name}" for name in operation.request_types),
+        *(("slashes in its last parameter",) if operation.allows_slashes else ()),
         *(() if operation.closed else ("undeclared parameters",)),
     }

@@ -22,6 +22,9 @@ OPERATIONS_MAX = 1024
 HEADERS_MAX = 128
 """Maximum number of headers in a call's request or response."""
 
+BASE_PATH_PATTERN = r"(?:/[A-Za-z0-9_~-][A-Za-z0-9_.~-]*)*"
+"""A base path, such as `/api/v1`. It may be empty, and needs no escaping in a URL."""
+
 CALL_MEDIA_TYPE = "application/vnd.concordat.response"
 """Media type of a call's result: an encoded `ResponseHead`, then the body in chunks of 1 MiB."""
 
@@ -35,6 +38,7 @@ HeaderName = Annotated[str, Meta(pattern=r"\A[a-z0-9!#$%&'*+.^_`|~-]+\Z")]
 Expression = Annotated[str, Meta(max_length=500)]
 HttpName = Annotated[str, Meta(min_length=1, max_length=200)]
 HttpNames = Annotated[tuple[HttpName, ...], Meta(max_length=64)]
+BasePath = Annotated[str, Meta(max_length=200, pattern=rf"\A{BASE_PATH_PATTERN}\Z")]
 Method = Literal["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"]
 
 SAFE_METHODS = ("GET", "HEAD")
@@ -86,6 +90,7 @@ class Operation(Format, frozen=True):
         method: `POST` for SOAP.
         path: For REST, the path template relative to the base URL, such as `/persons/{id}`. For
             SOAP, the name of the element in the body, as `{namespace}name`.
+        allows_slashes: Whether the parameter that ends the path may span several segments.
         parameters: The declared query parameters.
         headers: The request headers that are forwarded in addition to the standard ones, in
             lowercase.
@@ -110,6 +115,7 @@ class Operation(Format, frozen=True):
     soap_action: Expression = ""
     idempotent: bool = False
     closed: bool = False
+    allows_slashes: bool = False
 
     @property
     def may_resend(self) -> bool:
@@ -129,6 +135,8 @@ class Service(Format, frozen=True):
             `instance/class/member/subsystem`, followed by `/service` for REST.
         unpublished_paths: Path templates that the service has, but that are not published. Requests
             for them are refused, so that `/persons/{id}` does not reach `/persons/export`.
+        base_path: The path of the base URL in the OpenAPI file, such as `/api/v1`, or empty. A
+            client may put it before an operation's path.
     """
 
     protocol: Literal["rest", "soap"]
@@ -136,6 +144,7 @@ class Service(Format, frozen=True):
     operations: Annotated[tuple[Operation, ...], Meta(min_length=1, max_length=OPERATIONS_MAX)]
     xroad_id: Expression = ""
     unpublished_paths: Annotated[tuple[Expression, ...], Meta(max_length=1024)] = ()
+    base_path: BasePath = ""
 
     def get_operation(self, name: str) -> Operation | None:
         """Return the operation with this name, or None."""

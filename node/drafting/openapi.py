@@ -71,9 +71,8 @@ class _OpenApiReader:
 
     def read(self) -> Interface:
         title = as_text(as_node(self._document.get("info")).get("title"))
-        server = as_node(next(iter(as_list(self._document.get("servers"))), None))
-        url = swagger.get_base_url(self._document) if self._is_swagger else server.get("url")
-        interface = Interface("rest", title, as_text(url), warnings=self._schemas.warnings)
+        url = swagger.get_base_url(self._document) if self._is_swagger else self._get_base_url()
+        interface = Interface("rest", title, url, warnings=self._schemas.warnings)
         for key, value in as_node(self._document.get("paths")).items():
             path, item = _normalize_path(as_text(key)), self._schemas.resolve(value)
             if not item and "$ref" in as_node(value):
@@ -89,6 +88,19 @@ class _OpenApiReader:
         if metadata := conventions.build_odata_metadata(operations):
             interface.operations.append(OperationDraft(metadata, "The schema of the OData service"))
         return interface
+
+    def _get_base_url(self) -> str:
+        """Return the first server's URL, with the defaults of the variables in its path."""
+        server = as_node(next(iter(as_list(self._document.get("servers"))), None))
+        variables = as_node(server.get("variables"))
+
+        def get_default(match: re.Match[str]) -> str:
+            return as_text(as_node(variables.get(match[1])).get("default")) or match[0]
+
+        # A default host is often a public test system, so its variables stay.
+        return re.sub(
+            r"\A[^/]*//[^/]*|\{([^{}]+)\}", get_default, as_text(server.get("url"))[:2000]
+        )
 
     def _add_fhir_paging(self, interface: Interface) -> None:
         routes = {(each.operation.method, each.operation.path) for each in interface.operations}

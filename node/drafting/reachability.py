@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from contracts.service_rules import erase_variable_names, is_path_template
-from contracts.services import Operation, Service
+from contracts.services import BASE_PATH_PATTERN, Operation, Service
 from node.drafting.interfaces import Interface, split_words
 
 _BATCH_WORDS = frozenset({"batch", "bulk", "graphql", "jsonrpc", "query", "rpc", "sparql", "sql"})
@@ -30,6 +30,14 @@ def list_paths(interface: Interface) -> tuple[str, ...]:
         if route := re.match("(?:[A-Z]+ )?(/[^?#]*)", skipped.label):
             paths.add(route[1])
     return tuple(sorted(filter(is_path_template, paths)))
+
+
+def find_base_path(interface: Interface, paths: Iterable[str]) -> str:
+    """Return the path of a REST service's base URL, or "" if it could be part of one of `paths`."""
+    base_path = re.sub(r"\A[^/]*//[^/]*", "", interface.url).rstrip("/")
+    is_valid = len(base_path) <= 200 and re.fullmatch(BASE_PATH_PATTERN, base_path)
+    is_repeated = any(f"{path}/".startswith(f"{base_path}/") for path in paths)
+    return base_path if interface.protocol == "rest" and is_valid and not is_repeated else ""
 
 
 def block_unpublished_paths(

@@ -18,16 +18,19 @@ _VARIABLE = re.compile(r"\{([^{}]+)\}")
 
 @dataclass(frozen=True, slots=True)
 class Declaration:
-    """Names that a steward adds to the attributes of an `Operation`."""
+    """What a steward adds to the attributes of an `Operation`."""
 
     parameters: Sequence[str] = ()
     headers: Sequence[str] = ()
     request_types: Sequence[str] = ()
+    allows_slashes: bool = False
 
 
 def declare(published: Operation, declaration: Declaration) -> Operation:
     """Add a declaration to an operation."""
     media_types = (each.partition(";")[0].strip() for each in declaration.request_types)
+    if declaration.allows_slashes:
+        published = replace(published, allows_slashes=True)
     declared = replace(
         published,
         parameters=tuple(Parameter(name) for name in declaration.parameters),

@@ -29,7 +29,7 @@ from node.drafting.interfaces import (
 )
 from node.drafting.openapi import read_openapi
 from node.drafting.patterns import Labels, abbreviate, list_labels, match_operations
-from node.drafting.reachability import block_unpublished_paths, list_paths
+from node.drafting.reachability import block_unpublished_paths, find_base_path, list_paths
 from node.drafting.revisions import merge_operation
 from node.drafting.wsdl import read_wsdl
 from node.sources.service import DESCRIPTION_BYTES_MAX
@@ -106,6 +106,7 @@ def propose_service(
     service = Service(interface.protocol, hashlib.sha256(data).digest(), proposed, xroad_id)
     paths = list_paths(interface)
     service = block_unpublished_paths(service, paths, base.service)
+    service = replace(service, base_path=find_base_path(interface, paths))
     fields = (*_list_fields(proposed, summaries), *base.fields)
     identifier = base.subject_field or next(iter(identifiers), None)
     return ServiceProposal(

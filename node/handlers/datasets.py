@@ -134,8 +134,14 @@ def _convert_service(interface: ServiceInterface) -> Service:
     except (msgspec.ValidationError, InvalidDescription) as error:
         raise Problem("invalid-request", f"service.operations: {error}") from None
     digest = bytes.fromhex(interface.description_digest)
-    unpublished_paths = tuple(interface.unpublished_paths)
-    return Service(interface.protocol, digest, operations, interface.xroad_id, unpublished_paths)
+    return Service(
+        interface.protocol,
+        digest,
+        operations,
+        interface.xroad_id,
+        tuple(interface.unpublished_paths),
+        interface.base_path,
+    )
 
 
 async def _write_dataset(

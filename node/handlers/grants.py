@@ -12,7 +12,7 @@ import msgspec
 
 from contracts import grants as contract
 from contracts.access_modes import default_modes
-from contracts.catalogue import Dataset, get_dataset
+from contracts.catalogue import FIELDS_MAX, Dataset, get_dataset
 from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import InvalidRowFilter, RowCondition, RowFilter, normalize_row_filter
 from contracts.vocabularies import get_current_terms
@@ -166,6 +166,9 @@ def build_grant_request(
     if until_ms is None:
         until_ms = min(from_ms + (payload.valid_for_ms or YEAR_MS), 2**63 - 1)
     dataset = get_dataset(department.node.view(), payload.provider, payload.dataset)
+    if len(payload.fields) > FIELDS_MAX:
+        detail = f"a grant has at most {FIELDS_MAX} fields; divide them among several grants"
+        raise Problem("invalid-request", detail)
     modes = payload.modes or default_modes(dataset, limits_subjects=payload.limits.subjects_max > 0)
     return contract.GrantRequest(
         provider=payload.provider,

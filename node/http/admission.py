@@ -3,7 +3,8 @@
 1. A connection cap reserves file descriptors for the store (`connection_limit`).
 2. The bearer token or the session is authenticated before the body is read.
 3. The request takes one of its principal's concurrency slots (`ConcurrencyLimiter`).
-4. The body is read up to a size limit, and the credentials are checked again.
+4. The body is read up to a size limit, and the credentials are checked again. The gzip body of a
+   service call is decompressed within the same limit.
 
 Rate limiting by address and timeouts for slow clients are the job of a reverse proxy: see
 `docker/nginx.conf` and `docs/guides/reverse-proxy.md`.
@@ -12,6 +13,7 @@ Rate limiting by address and timeouts for slow clients are the job of a reverse 
 import asyncio
 import base64
 import re
+import zlib
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Protocol
@@ -28,11 +30,15 @@ from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.http.availability import check_backfilled, check_in_service
 from node.http.json_limits import check_json
+from node.protocols.headers import is_gzip
 from node.system.disconnects import watch_client
 from node.system.listener import ConnectionSlot
 from node.system.rlimits import descriptors_max
 
 RETRY_AFTER_MS = 1_000
+
+GUNZIP_PIECE_BYTES = 256 * 1024
+"""A compressed body is checked against the limits after each piece of this size."""
 
 HEALTH_PATHS = ("/healthz", "/readyz")
 """Routes that need neither a token nor a concurrency slot."""
@@ -211,6 +217,11 @@ class AdmissionMiddleware:
             bytes_max = config.limits.call_body_bytes_max if is_call else config.http.body_bytes_max
             with ExitStack() as slots:
                 body = await self._read_body(headers, receive, bytes_max, principal, slots)
+                if body and is_call and is_gzip(headers.getlist("content-encoding")):
+                    slots.close()
+                    body = await self._read_body(
+                        headers, _gunzip(body), bytes_max, principal, slots
+                    )
                 # The token may have been revoked while the body was arriving.
                 _, current_token = await self._authenticate(path, headers)
                 if current_token != token:
@@ -257,6 +268,8 @@ class AdmissionMiddleware:
         scheme, _, secret = authorization.partition(" ")
         if scheme.lower() == "basic" and CALL_PATHS.fullmatch(path):
             scheme, secret = "bearer", _read_password(secret, headers)
+        elif scheme.lower() == "token" and CALL_PATHS.fullmatch(path):
+            scheme = "bearer"  # Clients of Gitea and of Django REST framework send this.
         if scheme.lower() != "bearer" or not secret:
             raise Problem("no-token", "the request has no bearer token")
         for department in self._department.departments:
@@ -341,6 +354,25 @@ def _read_password(credentials: str, headers: Headers) -> str:
 
 def _body_too_large(bytes_max: int) -> Problem:
     return Problem("body-too-large", f"the request body exceeds {bytes_max} bytes")
+
+
+def _gunzip(body: bytes) -> Receive:
+    """Return a `receive` that yields a gzip stream (RFC 1952) in pieces. It raises Problem."""
+    stream = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)
+    invalid = Problem("invalid-call", "the body is not one complete gzip stream")
+
+    async def receive_piece() -> Message:
+        nonlocal body
+        try:
+            piece = await asyncio.to_thread(stream.decompress, body, GUNZIP_PIECE_BYTES)
+        except zlib.error:
+            raise invalid from None
+        body = stream.unconsumed_tail
+        if stream.unused_data or not (piece or stream.eof):
+            raise invalid
+        return {"type": "http.request", "body": piece, "more_body": not stream.eof}
+
+    return receive_piece
 
 
 def _replay(body: bytes, receive: Receive) -> Receive:

@@ -23,8 +23,9 @@ from node.handlers.service_grants import list_grants, select_grant
 from node.http.authorization import get_department
 from node.http.downloads import stream_download
 from node.protocols.calls import parse_request
-from node.protocols.headers import list_unforwarded_headers
+from node.protocols.headers import is_digest, is_gzip, list_unforwarded_headers
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from node.protocols.rest import remove_base_path
 
 INLINE_PARSE_BYTES_MAX = 8 * 1024
 """A larger request body is parsed in a thread."""
@@ -53,6 +54,9 @@ async def read_request(request: Request, path: str) -> HttpRequest:
     """Return a request as it arrived, with `path` relative to the service's base URL."""
     query = request.scope["query_string"].decode("latin-1")
     headers = tuple(request.headers.items())
+    if is_gzip(request.headers.getlist("content-encoding")):
+        # `node.http.admission` has decompressed the body, so these no longer describe it.
+        headers = tuple(h for h in headers if h[0] != "content-encoding" and not is_digest(h[0]))
     scope = request.scope
     base_path = quote(scope["raw_path"].removesuffix(path.encode("latin-1")), safe="/%").rstrip("/")
     host = request.headers.get("host") or request.url.netloc
@@ -66,7 +70,9 @@ async def read_request(request: Request, path: str) -> HttpRequest:
 
 async def parse_call(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
     """Match a request to an operation. Raises Problem if it must not reach the service."""
+    assert dataset.service is not None
     try:
+        request = remove_base_path(dataset.service, request)
         if len(request.body) <= INLINE_PARSE_BYTES_MAX:
             return parse_request(dataset, request)
         return await asyncio.to_thread(parse_request, dataset, request)

@@ -6,11 +6,12 @@ Reserved headers never pass.
 """
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
 from contracts.services import HEADERS_MAX, Call, Operation, ResponseHead
+from node.protocols.bodies import JSON_CHARSETS
 from node.protocols.messages import HttpRequest, InvalidResponse, invalid_call
 
 Headers = tuple[tuple[str, str], ...]
@@ -40,6 +41,8 @@ _RESERVED = re.compile(
 )
 # A service may receive these, but the response has the node's.
 _SET_BY_NODE = re.compile(r"x-request-id|idempotency-key|x-road-.*")
+# Some clients name their charset in Content-Encoding. The header is never forwarded.
+_UNCOMPRESSED = ("", "identity", "utf8", *JSON_CHARSETS)
 _VALUE = re.compile(r"[\t -~]{0,8192}")
 _RESPONSE_VALUE = re.compile(r"(?![ \t])[\t -~\x80-\xff]{0,8192}(?<![ \t])")
 
@@ -63,8 +66,14 @@ def check_request_headers(request: HttpRequest) -> None:
         raise invalid_call(f"the header {name} overrides the method; use the method itself")
     if names.count("content-type") > 1:
         raise invalid_call("the header content-type is repeated; give it once")
-    if any(name == "content-encoding" and value != "identity" for name, value in request.headers):
-        raise invalid_call("send the body without Content-Encoding")
+    for name, value in request.headers:
+        if name == "content-encoding" and value.lower() not in _UNCOMPRESSED:
+            raise invalid_call("send the body uncompressed, or through a node with gzip only")
+
+
+def is_gzip(content_encodings: Sequence[str]) -> bool:
+    """Return whether the Content-Encoding lines of a request say that gzip was applied once."""
+    return [value.lower() for value in content_encodings] in (["gzip"], ["x-gzip"])
 
 
 def select_request_headers(

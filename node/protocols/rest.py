@@ -4,10 +4,11 @@ import re
 import sys
 import unicodedata
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from urllib.parse import unquote, unquote_plus
 
+from contracts.service_rules import erase_variable_names, may_allow_slashes
 from contracts.services import Operation, Service, SubjectLocator
 from node.protocols.bodies import (
     JSON_CHARSETS,
@@ -33,13 +34,16 @@ from node.protocols.messages import (
     Undeclared,
     invalid_call,
 )
+from node.protocols.xml import InvalidXml
 
 URL_LENGTH_MAX = 16_384
 """Maximum length of a call's path and query together, in characters."""
 
 _URL_CHARACTERS = re.compile(r"[!\"$-~]*")  # Printable ASCII without `#`.
 _ENCODED_ALPHANUMERIC = re.compile(r"%(?:3[0-9]|[46][1-9a-f]|[57][0-9a])", re.IGNORECASE)
-_UNSAFE_SEGMENT = re.compile(r"[\\;?#\x00-\x1f\x7f]|%(?:[0-9a-f]{2}|u)|\A[.\s]+\Z", re.IGNORECASE)
+_UNSAFE_SEGMENT = re.compile(
+    r"[\\;?\x00-\x1f\x7f]|%(?:[0-9a-f]{2}|u)|\A[.\s]+(?:#|\Z)", re.IGNORECASE
+)
 _FORMAT_SUFFIX = re.compile(r"\.(?:json|xml|api|html|csv|yaml|pdf)\Z")
 _TEMPLATE_PARAMETER = re.compile(r"\{([^{}]+)\}")
 _RESERVED_NAMES = ("_method", "_charset")  # As folded by `fold_name`.
@@ -65,6 +69,35 @@ class _Segment:
     rank: int
 
 
+def remove_base_path(service: Service, request: HttpRequest) -> HttpRequest:
+    """Move the service's base path to the base URL, if the client put it before the path.
+
+    Only the consumer's node does this, so the provider checks and forwards the same path.
+
+    Raises:
+        CallRefused: The path is described both with and without its base path.
+    """
+    base_path = service.base_path
+    if not base_path or not f"{request.path}/".startswith(f"{base_path}/"):
+        return request
+    path = request.path.removeprefix(base_path)
+    if not _is_described(service, request.method, request.path):
+        return replace(request, path=path, base_url=request.base_url + base_path)
+    if _is_described(service, request.method, path):
+        raise invalid_call(
+            f"{base_path} could be the service's base path or a parameter; leave out the base path"
+        )
+    return request
+
+
+def _is_described(service: Service, method: str, path: str) -> bool:
+    try:
+        _match_operations(service, method, _split_path(path))
+    except CallRefused:
+        return False
+    return True
+
+
 def match_request(service: Service, request: HttpRequest) -> OperationMatch:
     """Find a request's operation, where it names persons, and what is undeclared in it.
 
@@ -78,10 +111,13 @@ def match_request(service: Service, request: HttpRequest) -> OperationMatch:
             f"the URL must be at most {URL_LENGTH_MAX} characters of plain ASCII, without %00"
         )
     segments = _split_path(request.path)
-    candidates = _match_path(service, request.method, segments)
+    candidates = _match_operations(service, request.method, segments)
     body = _read_body(candidates, request)
     operation = _discriminate(candidates, body)
     _check_encoded_slashes(service, operation, segments)
+    _check_number_signs(service, operation, segments)
+    if operation.allows_slashes:
+        _check_subpaths(service, operation, _split_at_slashes(segments))
     _check_body(operation, body)
     query = _parse_query(request.query)
     undeclared = _check_parameters(operation, candidates, query)
@@ -104,7 +140,7 @@ def _split_path(path: str) -> list[str]:
     if any(map(_UNSAFE_SEGMENT.search, _split_at_slashes(segments))):
         raise invalid_call(
             "the path has a dot segment, double percent-encoding, a control character, or one of "
-            "\\ ; ? # within a segment"
+            "\\ ; ? within a segment"
         )
     return segments
 
@@ -115,19 +151,56 @@ def _split_at_slashes(segments: Sequence[str]) -> list[str]:
 
 
 def _check_encoded_slashes(service: Service, operation: Operation, segments: Sequence[str]) -> None:
-    """Refuse a `%2F` that would lead to another operation or person if it were a separator."""
+    """Refuse a `%2F` that would lead to another operation if it were a separator."""
     decoded = _split_at_slashes(segments)
     if len(decoded) == len(segments):
         return
     first = next(i for i, each in enumerate(segments) if len(_split_at_slashes([each])) > 1)
-    shifted = {name for each in _compile_template(operation.path)[first:] for name in each.names}
-    for locator in operation.request_subjects:
-        if locator.location == "path" and locator.expression in shifted:
-            raise invalid_call(f"%2F in or before {locator.expression} could name another person")
-    if operation.closed:
+    is_declared = operation.allows_slashes and first >= operation.path.count("/") - 1
+    if operation.closed and not is_declared:
         raise invalid_call(f"the provider's steward has closed {operation.name}, so %2F is refused")
+    if operation.allows_slashes:
+        decoded = _find_described_prefix(service, decoded)
     if _rank_templates(service, decoded).keys() - {operation.path}:
         raise invalid_call("the service could read %2F as a slash, and select another operation")
+
+
+def _check_number_signs(service: Service, operation: Operation, segments: Sequence[str]) -> None:
+    """Refuse a `%23` that would lead to another operation if a proxy decoded it and cut the path."""
+    start, number_sign, _ = "/".join(_split_at_slashes(segments)).partition("#")
+    if not number_sign:
+        return
+    if operation.closed:
+        raise invalid_call(f"the provider's steward has closed {operation.name}, so %23 is refused")
+    if _rank_templates(service, start.split("/")).keys() - {operation.path}:
+        raise invalid_call("a proxy could end the path at %23, and select another operation")
+
+
+def _check_subpaths(service: Service, operation: Operation, segments: Sequence[str]) -> None:
+    """Refuse `/files/a/b/owner` beside `/files/{path}/owner`, which may allow slashes too."""
+    start, length = f"{erase_variable_names(operation.path)}/", operation.path.count("/")
+    rest = [fold_case(each).strip() for each in segments[length:] if each]
+    for path in _list_paths(service):
+        if path.count("/") <= length or not erase_variable_names(path).startswith(start):
+            continue
+        ending = [each for each in _compile_template(path)[length:] if each.exact.pattern]
+        windows = (rest[i : i + len(ending)] for i in range(len(rest) - len(ending) + 1))
+        if ending and any(_is_similar(ending, each) for each in windows):
+            raise invalid_call(f"the service could take this path for {path}")
+
+
+def _list_paths(service: Service) -> tuple[str, ...]:
+    return (*service.unpublished_paths, *[each.path for each in service.operations])
+
+
+@lru_cache(maxsize=128)
+def _group_by_length(paths: tuple[str, ...]) -> dict[int, dict[str, list[_Segment]]]:
+    """Return each template's segments that are not empty, grouped by their number."""
+    groups: dict[int, dict[str, list[_Segment]]] = {}
+    for path in paths:
+        template = [each for each in _compile_template(path) if each.exact.pattern]
+        groups.setdefault(len(template), {})[path] = template
+    return groups
 
 
 @lru_cache(maxsize=4096)
@@ -151,10 +224,45 @@ def _compile_segment(template: str) -> _Segment:
                 f"(?>.+?{re.escape(literal)})" if index else re.escape(literal)
                 for index, literal in enumerate(map(fold_case, literals))
             )
-            + (".*" if names else r"(?:\..*)?")
+            + (".*" if names else r"(?:[.#].*)?")
         ),
         rank=len("".join(literals)) if names else sys.maxsize,
     )
+
+
+def _match_operations(service: Service, method: str, segments: Sequence[str]) -> list[Operation]:
+    """Match a whole path, or else its start to operations whose last parameter takes the rest.
+
+    Only the longest described start counts, so the parameter never covers another described path.
+    """
+    try:
+        return _match_path(service, method, segments)
+    except CallRefused as refusal:
+        prefix = _find_described_prefix(service, segments)
+        try:
+            candidates = _match_path(service, method, prefix)
+        except CallRefused:
+            raise refusal from None
+        if all(each.allows_slashes for each in candidates):
+            return candidates
+        undeclared = next(each for each in candidates if not each.allows_slashes)
+        if not may_allow_slashes(undeclared):
+            raise
+        raise CallRefused(
+            refusal.code,
+            f"{refusal.detail}. If the last parameter of {undeclared.path} has slashes, the "
+            "provider's steward can allow them with: concordat dataset declare SERVICE "
+            f"--operation {undeclared.name} --slashes",
+        ) from None
+
+
+def _find_described_prefix(service: Service, segments: Sequence[str]) -> list[str]:
+    """Return the most leading segments that some router could match to a template, if any."""
+    length_max = max(_group_by_length(_list_paths(service)))
+    prefix = [each for each in segments if each][:length_max]
+    while prefix and not _rank_templates(service, prefix):
+        prefix.pop()
+    return prefix
 
 
 def _match_path(service: Service, method: str, segments: Sequence[str]) -> list[Operation]:
@@ -182,14 +290,16 @@ def _match_path(service: Service, method: str, segments: Sequence[str]) -> list[
 def _rank_templates(service: Service, segments: Sequence[str]) -> dict[str, list[int]]:
     """Return the ranks of the segments of each template that some router could match to a path."""
     folded = [fold_case(each).strip() for each in segments if each]
-    ranks = {}
-    for path in {*service.unpublished_paths, *(each.path for each in service.operations)}:
-        template = [each for each in _compile_template(path) if each.exact.pattern]
-        if len(template) == len(folded) and all(
-            each.similar.fullmatch(text) for each, text in zip(template, folded, strict=True)
-        ):
-            ranks[path] = [each.rank for each in template]
-    return ranks
+    templates = _group_by_length(_list_paths(service)).get(len(folded), {})
+    return {
+        path: [each.rank for each in template]
+        for path, template in templates.items()
+        if _is_similar(template, folded)
+    }
+
+
+def _is_similar(template: Sequence[_Segment], folded: Sequence[str]) -> bool:
+    return all(each.similar.fullmatch(text) for each, text in zip(template, folded, strict=True))
 
 
 def _is_exact(operation: Operation, segments: Sequence[str]) -> bool:
@@ -207,9 +317,11 @@ def _read_body(candidates: Sequence[Operation], request: HttpRequest) -> Body:
         raise invalid_call("some services decode the query in the body's charset; use UTF-8")
     try:
         return parse_body(request.body, content_type)
-    except (CallRefused, InvalidJson):
+    except (CallRefused, InvalidJson, InvalidXml) as error:
         is_needed = any(each.request_subjects or each.discriminator for each in candidates)
-        if is_needed or charset not in JSON_CHARSETS:
+        # A more lenient XML parser could find a DTD in it, unless it is mislabelled JSON.
+        may_be_xml = isinstance(error, InvalidXml) and request.body.lstrip()[:1] not in (b"{", b"[")
+        if is_needed or may_be_xml or charset not in JSON_CHARSETS:
             raise
     _check_unparsed_body(request.body)
     return Body("other")
@@ -337,8 +449,8 @@ def _find_values(
 
 
 def _find_in_path(operation: Operation, name: str, path: str) -> Iterator[str]:
-    encoded = (path or "/").split("/")[1:]
-    for segment, text in zip(_compile_template(operation.path), encoded, strict=True):
+    encoded = (path or "/").split("/")[1:]  # Longer than the template if it allows slashes.
+    for segment, text in zip(_compile_template(operation.path), encoded, strict=False):
         match = segment.exact.fullmatch(percent_decode(text))
         assert match is not None
         if name in segment.names:

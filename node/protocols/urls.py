@@ -1,18 +1,21 @@
 """Replaces a service's base URL with the caller's, so that links lead through the nodes.
 
 Responses are rewritten in their headers and JSON strings. Requests are rewritten in the other
-direction, because clients send links back, and the service knows only its own.
+direction, because clients send links back, and the service knows only its own. Links to the
+provider's other services are translated too, because one API often refers to another's resources.
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
+from typing import NamedTuple
 from urllib.parse import quote, urlsplit
 
 from msgspec.structs import replace
 
+from contracts.catalogue import Dataset
 from contracts.services import Call
-from node.protocols.bodies import get_syntax, peek_body
+from node.protocols.bodies import get_media_type, get_syntax, peek_body
 from node.protocols.headers import is_digest, withhold_headers
 from node.protocols.messages import ReleasedResponse, invalid_call
 
@@ -35,37 +38,100 @@ def check_base_url(url: str) -> None:
         raise invalid_call("the header Host must be a host name or address, with an optional port")
 
 
+class BaseUrls(NamedTuple):
+    """The two base URLs of a service, neither of which ends in a slash.
+
+    Attributes:
+        base_path: What a client may append to `caller_url` without changing its meaning.
+    """
+
+    service_url: str
+    caller_url: str
+    base_path: str = ""
+
+
+def build_rewriter(base_url: str, services: Sequence[tuple[Dataset, str]]) -> "UrlRewriter":
+    """Return the rewriter for a call.
+
+    Args:
+        base_url: As in `Call`.
+        services: REST services of one provider, each with the base URL in its own links. The first
+            is the one that is called.
+    """
+    called, service_url = services[0]
+    assert called.service is not None
+    routes = "|".join(map(re.escape, (_get_route(called), f"/r1/{called.service.xroad_id}")))
+    match = re.fullmatch(f"(.*)({routes})({re.escape(called.service.base_path)})?", base_url)
+    if match is None:
+        return UrlRewriter([BaseUrls(service_url, base_url)])
+    node_url, route, added_path = match.groups()
+    urls = [BaseUrls(service_url, node_url + route, called.service.base_path)]
+    for dataset, url in services[1:]:
+        assert dataset.service is not None
+        urls.append(BaseUrls(url, node_url + _get_route(dataset), dataset.service.base_path))
+    return UrlRewriter(urls, adds_base_path=bool(added_path))
+
+
+def _get_route(dataset: Dataset) -> str:
+    return f"/v1/services/{dataset.publisher}/{dataset.offer.name}"
+
+
 class UrlRewriter:
-    """Translates between two base URLs, neither of which ends in a slash.
+    """Translates between the base URLs of services.
 
     A link that begins with a slash is translated only in the headers and members that are known to
     hold links. Anywhere else it could be data.
+
+    Args:
+        services: The called service first. A link belongs to the longest service URL that matches,
+            and to the first of equal ones.
+        adds_base_path: Whether the links in responses have the base path.
     """
 
-    def __init__(self, *, service_url: str, caller_url: str) -> None:
-        self._service_url = service_url
-        self._caller_url = caller_url
-        self._caller_path = urlsplit(caller_url).path
-        service = urlsplit(service_url)
+    def __init__(self, services: Sequence[BaseUrls], *, adds_base_path: bool = False) -> None:
+        self._services = sorted(services, key=lambda each: -len(urlsplit(each.service_url).path))
+        self._replacements: dict[str | None, str] = {}  # By the name of the group that matches.
+        absolute, relative = [], []
+        for index, each in enumerate(self._services):
+            service = urlsplit(each.service_url)
+            caller_url = each.caller_url + (each.base_path if adds_base_path else "")
+            pattern = _build_pattern(f"//{service.netloc}{service.path}")
+            absolute.append(f"(?P<url{index}>{pattern})")
+            self._replacements[f"url{index}"] = caller_url
+            if service.netloc == urlsplit(services[0].service_url).netloc:
+                relative.append(f"(?P<path{index}>{_build_pattern(service.path)})")
+                self._replacements[f"path{index}"] = urlsplit(caller_url).path
         # Behind a proxy that ends TLS, services often write the wrong scheme.
-        self._absolute = "https?:" + _build_pattern(f"//{service.netloc}{service.path}")
-        self._relative = r"(?=\\?/(?!\\?/))" + _build_pattern(service.path)
+        self._absolute = f"https?:(?:{'|'.join(absolute)})"
+        self._relative = rf"(?=\\?/(?!\\?/))(?:{'|'.join(relative)})"
 
     def rewrite_request(self, call: Call, body: bytes) -> tuple[Call, bytes]:
-        """Return a request whose query and JSON body have the service's base URL."""
-        query = self._rewrite_encoded(call.query)
+        """Return a request whose query, form or JSON body has the services' base URLs."""
         headers = dict(call.headers)
-        syntax = get_syntax(headers.get("content-type", ""))
-        if syntax == "json" and not any(map(is_digest, headers)):
-            pattern = _build_pattern(self._caller_url).encode()
-            body = re.sub(pattern, lambda _: self._service_url.encode(), body)
-        return replace(call, query=query), body
+        content_type = headers.get("content-type", "")
+        if not any(map(is_digest, headers)):
+            if get_syntax(content_type) == "json":
+                body = self._rewrite_json(body.decode("latin-1")).encode("latin-1")
+            elif get_media_type(content_type) == "application/x-www-form-urlencoded":
+                body = self._rewrite_encoded(body.decode("latin-1")).encode("latin-1")
+        return replace(call, query=self._rewrite_encoded(call.query)), body
+
+    def _rewrite_json(self, text: str) -> str:
+        pattern = "|".join(f"({_build_caller_pattern(each)})" for each in self._services)
+        pattern = f"(?:{pattern}){_END_OF_BASE}".replace("/", r"\\?/")
+        return re.sub(pattern, self._get_service_url, text, flags=re.ASCII)
 
     def _rewrite_encoded(self, text: str) -> str:
-        for safe in ("", "/", ":/"):
-            pattern = re.escape(quote(self._caller_url, safe=safe)) + r"(?![\w.~-])"
-            text = re.sub(pattern, quote(self._service_url, safe=safe), text)
-        return text
+        def encode_like_link(match: re.Match[str]) -> str:
+            safe = "".join(each for each in ":/" if each in match[0])
+            return quote(self._get_service_url(match), safe=safe)
+
+        pattern = "|".join(f"({_build_caller_pattern(each, ':/[]')})" for each in self._services)
+        return re.sub(rf"(?:{pattern})(?![\w.~-])", encode_like_link, text)
+
+    def _get_service_url(self, match: re.Match[str]) -> str:
+        assert match.lastindex is not None
+        return self._services[match.lastindex - 1].service_url
 
     def rewrite_response(self, response: ReleasedResponse) -> ReleasedResponse:
         """Return a response with the caller's base URL. Files and partial bodies stay unchanged."""
@@ -76,7 +142,7 @@ class UrlRewriter:
         is_file = dict(headers).get("content-disposition", "").lower().startswith("attachment")
         if not is_json or is_file or head.status == 206:
             return ReleasedResponse(head, body)
-        links = re.compile(f"{self._absolute}|({_LINK_MEMBER}){self._relative}".encode())
+        links = re.compile(f"{self._absolute}|(?P<member>{_LINK_MEMBER}){self._relative}".encode())
         start, body = peek_body(body, _PEEK_BYTES)
         if len(start) <= _PEEK_BYTES and not links.search(start):
             return ReleasedResponse(head, body)
@@ -84,13 +150,26 @@ class UrlRewriter:
         return ReleasedResponse(head, _substitute(links, self._replace_link, body))
 
     def _replace_link(self, match: re.Match[bytes]) -> bytes:
-        return match[1] + self._caller_path.encode() if match[1] else self._caller_url.encode()
+        return (match["member"] or b"") + self._replacements[match.lastgroup].encode()
 
     def _rewrite_header(self, name: str, value: str) -> str:
+        pattern = self._absolute
         if name in _URL_HEADERS or name == "link":
             start = "(?<=<)" if name == "link" else r"\A"
-            value = re.sub(start + self._relative, self._caller_path, value)
-        return re.sub(self._absolute, self._caller_url, value)
+            pattern += f"|{start}{self._relative}"
+        return re.sub(pattern, lambda match: self._replacements[match.lastgroup], value)
+
+
+def _build_caller_pattern(urls: BaseUrls, encodable: str = "") -> str:
+    """Match a caller's URL and optional base path, with `encodable` percent-encoded or not."""
+
+    def escape(text: str) -> str:
+        return "".join(
+            f"(?i:{re.escape(each)}|%{ord(each):02x})" if each in encodable else re.escape(each)
+            for each in text
+        )
+
+    return f"{escape(urls.caller_url)}(?:{escape(urls.base_path)})?"
 
 
 def _build_pattern(base: str) -> str:

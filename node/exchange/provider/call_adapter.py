@@ -28,6 +28,7 @@ class CallAdapter(Adapter):
     """Calls the service, and spools the head of its response and then the body. A call is one row.
 
     Args:
+        rewriter: Translates links, or None if they stay as they are.
         stopping: Interrupts a response of more than one chunk when the node stops.
 
     Attributes:
@@ -43,6 +44,7 @@ class CallAdapter(Adapter):
         parsed: ParsedRequest,
         dataset: Dataset,
         traceparent: str,
+        rewriter: UrlRewriter | None,
         limits: LimitsSection,
         stopping: threading.Event,
     ) -> None:
@@ -56,11 +58,7 @@ class CallAdapter(Adapter):
         self._source = source
         self._dataset = dataset
         self._dropped_headers = set(source.list_replaced_headers(parsed.call))
-        self._rewriter = None
-        if source.link_base and parsed.call.base_url:
-            self._rewriter = UrlRewriter(
-                service_url=source.link_base, caller_url=parsed.call.base_url
-            )
+        self._rewriter = rewriter
         self._limits = limits
         self._stopping = stopping
         context = {

@@ -15,6 +15,7 @@ from contracts.catalogue import Dataset, get_dataset
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant
 from contracts.services import Call, parse_call
+from contracts.state import consumer_grants_list
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
 from node.exchange.messages import BODY_METHOD, INLINE_BODY_BYTES_MAX, CallEnvelope
@@ -26,6 +27,7 @@ from node.protocols.calls import parse_request
 from node.protocols.headers import is_precondition
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 from node.protocols.rest import fold_parameter
+from node.protocols.urls import UrlRewriter, build_rewriter
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
 from node.sources.service import ServiceSource
@@ -92,12 +94,35 @@ class CallReceiver:
                     parsed=parsed,
                     dataset=dataset,
                     traceparent=envelope.traceparent,
+                    rewriter=self._build_rewriter(dataset, source, request.consumer, call),
                     limits=limits,
                     stopping=self._stopping,
                 )
         finally:
             if fetched_bytes:
                 self._body_quota.release(request.consumer, fetched_bytes)
+
+    def _build_rewriter(
+        self, dataset: Dataset, source: ServiceSource, consumer: str, call: Call
+    ) -> UrlRewriter | None:
+        """Translate links to this service, and to those for which the consumer requested a grant.
+
+        Links to any other service would not work through the nodes, so they stay unchanged.
+        """
+        if not source.link_base or not call.base_url:
+            return None
+        view, provider = self._node.executed_view(), dataset.publisher
+        services = [(dataset, source.link_base)]
+        for name, other in self._sources:
+            if other is source or not isinstance(other, ServiceSource) or not other.link_base:
+                continue
+            if view.get(consumer_grants_list(consumer, provider, name)) is None:
+                continue
+            linked = get_dataset(view, provider, name)
+            assert linked is not None, "the dataset of a grant exists"
+            if linked.status == "offered" and linked.service and linked.service.protocol == "rest":
+                services.append((linked, other.link_base))
+        return build_rewriter(call.base_url, services)
 
     async def _fetch_body(self, sender: bytes, request: ExchangeRequest, size_bytes: int) -> bytes:
         network = self._node.network

@@ -18,7 +18,7 @@ from contracts.catalogue import (
 )
 from contracts.grants import APPLICATIONS_MAX, Disclosure
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
-from contracts.services import OPERATIONS_MAX, Method
+from contracts.services import BASE_PATH_PATTERN, OPERATIONS_MAX, Method
 from ledger.translations import LANGUAGE_TAG_PATTERN, TRANSLATIONS_MAX
 from node.exchange.vault import VaultGap
 
@@ -156,6 +156,7 @@ class ServiceOperation(RequestModel):
         request_types: The declared media types of the request body.
         discriminator: Needed if several operations have the same method and path.
         idempotent: Whether a write may be sent again if its outcome is unknown.
+        allows_slashes: Whether the parameter that ends the path may span several segments.
         closed: Whether undeclared parameters and bodies are refused under every grant.
     """
 
@@ -171,6 +172,7 @@ class ServiceOperation(RequestModel):
     discriminator: ServiceDiscriminator | None = None
     soap_action: Expression = ""
     idempotent: bool = False
+    allows_slashes: bool = False
     closed: bool = False
 
 
@@ -182,6 +184,7 @@ class ServiceInterface(RequestModel):
         xroad_id: `instance/class/member/subsystem`, followed by `/service` for REST. May be empty.
         unpublished_paths: Path templates of the service whose requests are refused, even if they
             also match a published operation.
+        base_path: What clients may put before the path of an operation, such as `/api/v1`.
     """
 
     protocol: Literal["rest", "soap"]
@@ -189,6 +192,7 @@ class ServiceInterface(RequestModel):
     operations: list[ServiceOperation] = Field(min_length=1, max_length=OPERATIONS_MAX)
     xroad_id: Expression = ""
     unpublished_paths: list[Expression] = Field(default_factory=list, max_length=1024)
+    base_path: str = Field("", max_length=200, pattern=f"^{BASE_PATH_PATTERN}$")
 
 
 class DatasetBody(RequestModel):
@@ -360,7 +364,7 @@ class GrantRequestBody(RequestModel):
 
     provider: Name
     dataset: Name
-    fields: list[FieldName] = Field(min_length=1, max_length=256)
+    fields: list[FieldName] = Field(min_length=1, max_length=OPERATIONS_MAX)
     purpose: str = Field(max_length=64, examples=["dpv:ServiceProvision"])
     description: str = Field("", max_length=300)
     legal_basis: str = Field(max_length=64, examples=["dpv:LegalObligation"])

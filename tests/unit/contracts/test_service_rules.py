@@ -140,6 +140,28 @@ def test_granted_operation_is_extended_only_without_co_approvers(
     assert scenario.codes(change) == ["incompatible-change"]
 
 
+@pytest.mark.usefixtures("persons")
+@pytest.mark.parametrize(
+    ("co_approvers", "codes"), [((), []), ((CONSUMER,), ["incompatible-change"])]
+)
+def test_slashes_widen_a_granted_operation(
+    scenario: Scenario, co_approvers: tuple[str, ...], codes: list[str]
+) -> None:
+    file = Operation("file", "read", "GET", "/files/{path}")
+    before = describe(GET, FIND, MOVE, file)
+    scenario.accept(write(scenario, "change", before))
+    scenario.add_grant(dataset="persons", fields=("file",), modes=("search",))
+    scenario.accept(write(scenario, "change", before, co_approvers=co_approvers))
+    after = describe(GET, FIND, MOVE, replace(file, allows_slashes=True))
+    assert scenario.codes(write(scenario, "change", after, co_approvers=co_approvers)) == codes
+
+
+@pytest.mark.parametrize("path", ["/persons/{id}", "/persons/{id}/files", "/{id}/{name}.pdf"])
+def test_slashes_need_a_last_parameter_that_names_no_person(path: str) -> None:
+    described = varied(GET, path=path, allows_slashes=True)
+    assert "slashes need" in (find_invalid_service(described, "nodes") or "")
+
+
 def test_unpublished_path_stays_blocked_while_there_are_grants(scenario: Scenario) -> None:
     blocking = describe(GET, FIND, MOVE, unpublished_paths=("/persons/export",))
     scenario.accept(write(scenario, "publish", blocking))

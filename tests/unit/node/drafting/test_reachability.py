@@ -1,7 +1,9 @@
 """`node.drafting.reachability`."""
 
+import json
 from typing import Any
 
+import pytest
 from support.descriptions import openapi
 
 from node.drafting.reachability import is_batch_operation
@@ -46,3 +48,20 @@ def test_batch_operations_are_recognized_by_whole_words() -> None:
     paths = [*batches, "/persons", "/bulky-waste"]
     service = propose_service(openapi({path: {"post": {}} for path in paths})).service
     assert [each.path for each in service.operations if is_batch_operation(each)] == batches
+
+
+@pytest.mark.parametrize(
+    ("url", "base_path"),
+    [
+        ("https://host/api/v1/", "/api/v1"),
+        ("https://{host}/api/{version}", "/api/v2"),
+        ("/api", "/api"),
+        ("https://host", ""),
+        ("/{unknown}", ""),
+        ("/persons", ""),  # Then `/persons/export` could be read in two ways.
+    ],
+)
+def test_base_path_is_that_of_the_first_server(url: str, base_path: str) -> None:
+    servers = [{"url": url, "variables": {"version": {"default": "v2"}}}]
+    data = json.dumps({"openapi": "3.1.0", "servers": servers, "paths": PATHS}).encode()
+    assert propose_service(data).service.base_path == base_path

@@ -95,7 +95,6 @@ def test_invalid_entry_is_refused(attribute: str, text: str) -> None:
     [
         (BulkCorrections(omit=["check"], publish=["get_person"]), "check is published"),
         (BulkCorrections(publish=["get_person"]), "not about people"),
-        (BulkCorrections(fields=[f"check.f{n}=$.f{n}" for n in range(255)]), "at most 256"),
     ],
 )
 def test_impossible_change_is_explained(bulk: BulkCorrections, message: str) -> None:

@@ -1,17 +1,24 @@
 """Links lead through the nodes, and everything else keeps its bytes."""
 
 import json
-from urllib.parse import urlencode
+from urllib.parse import parse_qs, urlencode
 
 import pytest
 
 from contracts.services import Call, ResponseHead
 from node.protocols.messages import CallRefused, ReleasedResponse
-from node.protocols.urls import UrlRewriter, check_base_url
+from node.protocols.urls import BaseUrls, UrlRewriter, check_base_url
 
 SERVICE, PATH = "http://service:81/api", "/v1/services/registry/persons"
 CALLER = f"https://node{PATH}"
-REWRITER = UrlRewriter(service_url=SERVICE, caller_url=CALLER)
+REWRITER = UrlRewriter(
+    [
+        BaseUrls(SERVICE, CALLER),
+        BaseUrls(f"{SERVICE}/types", f"{CALLER}-types", "/api/types"),
+        BaseUrls("http://archive", f"{CALLER}-archive"),
+        BaseUrls(SERVICE, f"{CALLER}-copy"),
+    ]
+)
 AS_JSON = ("content-type", "application/hal+json")
 
 
@@ -27,6 +34,11 @@ def rewrite(text: str, *headers: tuple[str, str]) -> tuple[ResponseHead, str]:
     [
         (f'["{SERVICE}", "{SERVICE}?a"]', [CALLER, f"{CALLER}?a"]),
         (r'["https:\/\/service:81\/api\/a"]', [f"{CALLER}/a"]),
+        (
+            f'["{SERVICE}/types/7", "http://archive/1"]',
+            [f"{CALLER}-types/7", f"{CALLER}-archive/1"],
+        ),
+        ('{"href": "/api/types/7", "next": "/1"}', {"href": f"{PATH}-types/7", "next": "/1"}),
         ('{"href": "/api/a", "folder": "/api/a"}', {"href": f"{PATH}/a", "folder": "/api/a"}),
     ],
 )
@@ -61,6 +73,19 @@ def test_links_in_a_request_get_the_services_base() -> None:
     call, body = REWRITER.rewrite_request(call, f'["{CALLER}/2", "{CALLER}-old"]'.encode())
     assert call.query == urlencode({"case": f"{SERVICE}/1"})
     assert json.loads(body) == [f"{SERVICE}/2", f"{CALLER}-old"]
+
+
+@pytest.mark.parametrize("link", [f"{CALLER}-types/7", f"{CALLER}-types/api/types/7"])
+def test_link_to_another_service_is_translated_in_any_encoding(link: str) -> None:
+    expected = f"{SERVICE}/types/7"
+    query = f"a={link}&{urlencode({'b': link})}&{urlencode({'c': link}).lower()}"
+    as_form = ("content-type", "application/x-www-form-urlencoded")
+    call = Call("put", "PUT", "/", query, (as_form,), "", 0, ())
+    call, form = REWRITER.rewrite_request(call, query.encode())
+    assert parse_qs(call.query) == parse_qs(form.decode()) == {name: [expected] for name in "abc"}
+    escaped = json.dumps([link, "é"], ensure_ascii=False).replace("/", r"\/").encode()
+    _, body = REWRITER.rewrite_request(Call("put", "PUT", "/", "", (AS_JSON,), "", 0, ()), escaped)
+    assert json.loads(body) == [expected, "é"]
 
 
 @pytest.mark.parametrize("url", ['http://a","approved":"yes', "http://a b", "http://a/\\1", "a"])
