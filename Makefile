@@ -76,7 +76,7 @@ $(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/generated/,requirements.txt pack
 # Kinto needs an older setuptools than the other tools have, and spyne needs Python 3.11.
 $(REAL_SERVERS)/.ready: $(STAMP) tests/differential/requirements.txt
 	rm -rf $(REAL_SERVERS)
-	micromamba create --quiet --yes --prefix "$$PWD/$(REAL_SERVERS)" --override-channels -c conda-forge python=3.11 pip
+	micromamba create --quiet --yes --prefix "$$PWD/$(REAL_SERVERS)" --override-channels -c conda-forge python=3.11 pip gitea=1.25
 	$(REAL_SERVERS)/bin/python -m pip install -qq --require-hashes --only-binary :all: --no-binary spyne --use-pep517 -r tests/differential/requirements.txt
 	@touch $@
 

@@ -166,7 +166,7 @@ def _check_encoded_slashes(service: Service, operation: Operation, segments: Seq
 
 
 def _check_number_signs(service: Service, operation: Operation, segments: Sequence[str]) -> None:
-    """Refuse a `%23` that would lead to another operation if a proxy decoded it and cut the path."""
+    """Refuse a `%23` that would lead to another operation if a proxy ended the path there."""
     start, number_sign, _ = "/".join(_split_at_slashes(segments)).partition("#")
     if not number_sign:
         return

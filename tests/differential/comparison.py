@@ -1,7 +1,7 @@
 """Compares a step through the nodes with the same step made directly.
 
 Two steps are identical if the client library returned the same result, and each response has the
-same status, headers and body. Only the base URL, Kinto's timestamps and nonces, and the headers of
+same status, headers and body. Only the base URL, timestamps and nonces, and the headers of
 the connection may differ, and reserved headers if the node names them.
 """
 
@@ -28,6 +28,9 @@ _VOLATILE = re.compile(
     | \w{3}, [ ] \d\d [ ] \w{3} [ \d:]+ GMT   # the same as HTTP dates
     | (?<= _token= ) [\w%]+                   # Kinto's cursors, which contain a nonce
     | \b [0-9a-f]{32} \b                      # Django's ETags, digests of bodies with the base URL
+    | \d{4}-\d\d-\d\dT [\d:]{8} (Z | [+-][\d:]{5})  # Gitea's timestamps
+    | \b [0-9a-f]{40} \b                      # Git's commit IDs, which depend on the time
+    | http://127\.0\.0\.1: \d+                # the port in links to Gitea's web pages
     """,
     re.VERBOSE,
 )

@@ -15,6 +15,23 @@ from support.ports import free_ports
 
 PROGRAMS = Path(__file__).parent / "programs"
 
+_GITEA_SETTINGS = """
+I_AM_BEING_UNSAFE_RUNNING_AS_ROOT = true
+[server]
+HTTP_ADDR = 127.0.0.1
+HTTP_PORT = {port}
+ROOT_URL = http://127.0.0.1:{port}/
+DISABLE_SSH = true
+[database]
+DB_TYPE = sqlite3
+[security]
+INSTALL_LOCK = true
+[api]
+DEFAULT_PAGING_NUM = 2
+[cron.update_checker]
+ENABLED = false
+"""
+
 
 class Call(msgspec.Struct, frozen=True):
     """An HTTP call as the client saw it. The response's header names are in lowercase."""
@@ -118,6 +135,30 @@ class RestFramework(Pair):
             schema = server_url + self.description_path
             self._run("openapi-python-client", "generate", "--meta", "none", "--url", schema)
         return super().run_client(base_url, authorization, server_url)
+
+
+class Gitea(Pair):
+    """Gitea with SQLite, and `py-gitea`, which adds the base path itself."""
+
+    name = "gitea"
+    base_path = "/api/v1"
+    description_path = "/../../swagger.v1.json"
+    credentials = ("admin", "the-servers-password")
+
+    def run_client(self, base_url: str, authorization: str, server_url: str) -> Run:
+        base_url = base_url.removesuffix(self.base_path) + self.base_path
+        return super().run_client(base_url, authorization, server_url)
+
+    def _prepare_server(self, port: int) -> list[str | Path]:
+        home = self.directory / f"gitea-{port}"
+        home.mkdir()
+        (home / "app.ini").write_text(_GITEA_SETTINGS.format(port=port))
+        gitea: list[str | Path] = ["gitea", "--work-path", home, "--config", home / "app.ini"]
+        username, password = self.credentials
+        account = ["--username", username, "--password", password, "--email", "admin@example.org"]
+        self._run(*gitea, "migrate")
+        self._run(*gitea, "admin", "user", "create", "--admin", *account)
+        return [*gitea, "web"]
 
 
 class Spyne(Pair):

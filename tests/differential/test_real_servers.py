@@ -12,22 +12,27 @@ from functools import cache
 import pytest
 from support.interop_tools import REAL_SERVERS
 from support.requirements import needs_file
-from support.service_gateway import APPLICATION_TOKEN, Gateway, run_gateway
+from support.service_gateway import APPLICATION_TOKEN, PROVIDER, Gateway, run_gateway
 
+from contracts.catalogue import FIELDS_MAX
 from differential.comparison import assert_identical, find_persons, normalize
-from differential.pairs import Call, Kinto, Pair, RestFramework, Run, Spyne
+from differential.pairs import Call, Gitea, Kinto, Pair, RestFramework, Run, Spyne
 
 pytestmark = pytest.mark.interop
 
-PAIRS = {pair.name: pair for pair in (Kinto, RestFramework, Spyne)}
-NON_PERSONAL = ["kinto-internal", "drf-internal", "spyne-internal"]
-PERSONAL = ["kinto-personal", "drf-personal", "spyne-personal"]
+PAIRS = {pair.name: pair for pair in (Gitea, Kinto, RestFramework, Spyne)}
+NON_PERSONAL = ["gitea-internal", "kinto-internal", "drf-internal", "spyne-internal"]
+PERSONAL = ["gitea-personal", "kinto-personal", "drf-personal", "spyne-personal"]
 
 OPTIONS = {
+    "gitea-personal": ["--identifier=username"],
     "drf-personal": ["--identifier=card", "--identifier=holder"],
     "spyne-personal": ["--identifier=card"],
 }
 """Further arguments of `concordat dataset add-service`."""
+
+GITEA_DECLARATION = ["--operation=*{filepath}", "--operation=*branches/{branch}", "--slashes"]
+"""Arguments of `concordat dataset declare`, because OpenAPI cannot describe slashes in a value."""
 
 
 @dataclass(frozen=True)
@@ -78,7 +83,12 @@ def share(gateway: Gateway, pair: Pair, service: str, url: str) -> str:
     gateway.publish(service, description, url, *options, personal=service not in NON_PERSONAL)
     if pair.credentials:
         gateway.set_credentials(service, *pair.credentials)
-    return gateway.grant(service, gateway.list_fields(service))
+    fields = gateway.list_fields(service)
+    for start in range(0, len(fields), FIELDS_MAX):  # Gitea has more than one grant can name.
+        grant_id = gateway.grant(service, fields[start : start + FIELDS_MAX])
+    if isinstance(pair, Gitea):
+        gateway.run(PROVIDER, "dataset", "declare", service, *GITEA_DECLARATION)
+    return grant_id
 
 
 def list_calls(run: Run) -> list[tuple[str, Call]]:
