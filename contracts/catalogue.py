@@ -47,7 +47,10 @@ RETENTION_MAX_MS = 36_525 * DAY_MS
 """The longest retention: 100 years."""
 
 ACCESS_LOG_DATASET = "access-log"
-"""Name of the dataset through which a department serves access logs to data subjects."""
+"""Reserved name of the built-in dataset through which a department serves access logs.
+
+Nodes read no source for it. They release only the log of a person who has signed in at the portal.
+"""
 
 PERSONAL_CLASSIFICATIONS = ("personal", "sensitive")
 """Classifications of personal data. Such a dataset must declare a subject field."""
@@ -281,18 +284,8 @@ class Dataset(Format, frozen=True):
 
     @property
     def is_access_log(self) -> bool:
-        """Whether the dataset serves My data, and can serve nothing else.
-
-        The name alone does not suffice, since a service or an external system could deliver any
-        data under it. For a table of this name, nodes read no source: they release only the log of
-        a person who has signed in at the portal.
-        """
-        return (
-            self.offer.name == ACCESS_LOG_DATASET
-            and self.offer.delivery == "nodes"
-            and self.service is None
-            and sorted(self.fields) == [("part", "text"), ("person", "text")]
-        )
+        """Whether this is the built-in dataset that serves My data."""
+        return self.offer.name == ACCESS_LOG_DATASET
 
     @property
     def subject_fields(self) -> tuple[str, ...]:

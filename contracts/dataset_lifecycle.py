@@ -20,6 +20,7 @@ import msgspec
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
+    ACCESS_LOG_DATASET,
     CHANGE_TYPES,
     DERIVATIONS_MAX,
     FIELDS_MAX,
@@ -40,6 +41,11 @@ from contracts.service_rules import find_incompatible_service, find_invalid_serv
 from contracts.state import Context, dataset_key
 from ledger.codec import check_rules_version, encode
 from ledger.errors import Malformed
+
+RESERVED_NAME_MESSAGE = (
+    f"the name {ACCESS_LOG_DATASET} is reserved for the built-in dataset that serves My data; "
+    "choose another name"
+)
 
 
 def publish(context: Context, body: DatasetOffer) -> Refusal | None:
@@ -200,6 +206,8 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
         description = check_rules_version(parse_description(context.document), context.rules)
     except Malformed as error:
         return Refusal("invalid-dataset", str(error))
+    if body.name == ACCESS_LOG_DATASET and not _is_built_in_access_log(body, description):
+        return Refusal("invalid-dataset", RESERVED_NAME_MESSAGE)
     names = [field.name for field in description.fields]
     if len(set(names)) != len(names):
         return Refusal("invalid-dataset", "a field name occurs twice")
@@ -225,6 +233,20 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
             "that every access appears in a recounted usage index",
         )
     return description
+
+
+def _is_built_in_access_log(offer: DatasetOffer, description: Description) -> bool:
+    """Return True if a dataset has the structure of the access log. Its texts may differ."""
+    fields = sorted((field.name, field.type) for field in description.fields)
+    return (
+        fields == [("part", "text"), ("person", "text")]
+        and description.subject_field == "person"
+        and description.service is None
+        and not description.about
+        and not description.normalization
+        and offer.delivery == "nodes"
+        and not offer.derived_from
+    )
 
 
 def _find_invalid_subjects(description: Description) -> str | None:

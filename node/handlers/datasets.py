@@ -5,6 +5,7 @@ import hashlib
 import msgspec
 
 from contracts import catalogue
+from contracts.dataset_lifecycle import RESERVED_NAME_MESSAGE
 from contracts.services import Operation, Service
 from ledger.codec import encode
 from ledger.translations import to_translations
@@ -50,6 +51,8 @@ async def publish_dataset(
     department: DepartmentContext, token: Token, offer: DatasetBody, options: WriteOptions
 ) -> PublishResult | PublishDryRunResult:
     """Publish a new dataset of this department."""
+    if offer.name == catalogue.ACCESS_LOG_DATASET:  # the node publishes it, never a steward
+        raise Problem("invalid-request", RESERVED_NAME_MESSAGE)
     return await _write_dataset(department, token, options, "dataset.publish", offer)
 
 

@@ -93,6 +93,7 @@ class UsageLedger:
         rows: int = 20,
         people: int = 50,
         right: tuple[int, str, str] = GRANT_TERMS,
+        epoch: int = 0,
     ) -> None:
         """Commit receipts for `number` exchanges (random if 0), each with `rows` and `people`."""
         made = [
@@ -103,7 +104,7 @@ class UsageLedger:
         ]
         items = tuple(map(encode, made))
         counts = (len(items), rows * len(items), 10_000 * len(items))
-        line = exchanges.ReceiptLine(grant_id, *right, *counts, items_root(items))
+        line = exchanges.ReceiptLine(grant_id, *right, *counts, items_root(items), epoch)
         record_id = self.put("health", "exchange.receipts", exchanges.Receipts((line,)), items)
         self.received[grant_id] += [(each.exchange_id, record_id) for each in made]
 

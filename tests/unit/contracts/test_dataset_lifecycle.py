@@ -5,7 +5,10 @@ import pytest
 
 from contracts.access_modes import named_subjects
 from contracts.catalogue import (
+    ACCESS_LOG_DATASET,
     Dataset,
+    Description,
+    Field,
     Normalization,
     get_dataset,
     normalize_identifier,
@@ -14,6 +17,7 @@ from contracts.catalogue import (
     source_fields,
 )
 from contracts.row_filters import RowCondition
+from contracts.services import Operation, Service
 from ledger.codec import encode
 from ledger.records import Record
 from node.exchange.provider.subject_collector import SubjectCollector
@@ -89,3 +93,38 @@ def test_identifier_is_in_nfc_after_its_case_has_changed() -> None:
     """Otherwise its tag, which is derived from the NFC form, would not be in the access log."""
     assert normalize_identifier("i\u0307-1", ("uppercase",)) == "\u0130-1"
     assert normalize_identifier("J\u030c-1", ("lowercase",)) == "\u01f0-1"
+
+
+LOG_FIELDS = ("part", "person")
+
+
+def describe_log_as_service() -> bytes:
+    operations = tuple(Operation(name, "read", "GET", f"/{name}") for name in LOG_FIELDS)
+    fields = tuple(Field(name, "operation", name) for name in LOG_FIELDS)
+    service = Service("rest", bytes(32), operations)
+    return encode(Description("Doors", "Door readers", fields, "person", service=service))
+
+
+@pytest.mark.parametrize(
+    ("terms", "document"),
+    [
+        pytest.param({}, describe_log_as_service(), id="service"),
+        pytest.param({}, description((*LOG_FIELDS, "door")), id="further field"),
+        pytest.param({}, description(LOG_FIELDS, part="integer"), id="other type"),
+        pytest.param({}, description(LOG_FIELDS, "part"), id="other subject"),
+        pytest.param(
+            {"classification": "internal"}, description(LOG_FIELDS, None), id="no subject"
+        ),
+        pytest.param({"delivery": "external"}, description(LOG_FIELDS), id="external"),
+    ],
+)
+@pytest.mark.parametrize("kind", ["dataset.publish", "dataset.change"])
+def test_name_access_log_is_reserved(
+    scenario: Scenario, kind: str, terms: dict[str, str], document: bytes
+) -> None:
+    if kind == "dataset.change":
+        log, built_in = offer(ACCESS_LOG_DATASET), description(LOG_FIELDS)
+        scenario.accept(scenario.sign(PROVIDER, "dataset.publish", log, document=built_in))
+    record = scenario.sign(PROVIDER, kind, offer(ACCESS_LOG_DATASET, **terms), document=document)
+    [refused] = scenario.execute(record).refused
+    assert refused.refusal.code == "invalid-dataset" and "reserved" in refused.refusal.detail

@@ -12,7 +12,16 @@ from contracts.usage_index import (
 )
 from unit.contracts.builders import add_access, index_record, recount_record
 from unit.contracts.governance_harness import GovernanceScenario
-from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, THIRD_PARTY, Scenario, fake_id
+from unit.contracts.harness import (
+    CONSUMER,
+    DAY_MS,
+    PROVIDER,
+    THIRD_PARTY,
+    Scenario,
+    description,
+    fake_id,
+    offer,
+)
 from unit.contracts.refused_by_governance import with_suspended
 from unit.contracts.refused_by_retention import expiry_record, wait_until_due
 
@@ -60,8 +69,9 @@ def test_next_block_draws_recounters_from_other_departments() -> None:
 
 def test_portal_department_is_last_recounter() -> None:
     governance = GovernanceScenario()
-    governance.accept(governance.publish(ACCESS_LOG_DATASET))
-    governance.add_request(dataset=ACCESS_LOG_DATASET)
+    log, document = offer(ACCESS_LOG_DATASET), description(("part", "person"))
+    governance.accept(governance.sign(PROVIDER, "dataset.publish", log, document=document))
+    governance.add_request(dataset=ACCESS_LOG_DATASET, fields=("part", "person"))
     last = {get_recounters(governance.state, PROVIDER, fake_id(number))[-1] for number in range(99)}
     assert last == {CONSUMER}
 

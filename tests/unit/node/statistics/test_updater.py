@@ -21,8 +21,9 @@ from audit.reports.queries import NAMED_QUERIES
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts import exchanges
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, WorkingDays
-from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Delivery, Field
+from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer
 from contracts.grants import GrantApprove, GrantReply
+from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
 from node.access_logs.access_log import DESCRIPTION
@@ -31,6 +32,7 @@ from node.statistics.reader import Selection
 from node.statistics.writer import UsageStatsWriter
 from node.system import throttled_cache
 from node.system.throttled_cache import ThrottledCache
+from unit.contracts.harness import TAG_KEY
 
 ALL = Selection()
 ALL_TIME = (0, START_MS + 100 * DAY_MS)
@@ -143,16 +145,9 @@ def test_only_faults_of_the_system_count_as_failed(ledger: UsageLedger) -> None:
     assert _count_everywhere(ledger) == (1, 5, 6)
 
 
-@pytest.mark.parametrize(
-    ("delivery", "further_fields", "served"),
-    [("nodes", (), 0), ("external", (), 2), ("nodes", (Field("income", "integer", "income"),), 2)],
-)
-def test_dataset_cannot_pass_for_my_data_by_its_name(
-    ledger: UsageLedger, delivery: Delivery, further_fields: tuple[Field, ...], served: int
-) -> None:
-    offer = DatasetOffer(ACCESS_LOG_DATASET, "internal", "conditional", True, delivery=delivery)
-    fields = DESCRIPTION.fields + further_fields
-    document = encode(structs.replace(DESCRIPTION, fields=fields, subject_field=None))
+def test_visits_to_my_data_are_not_counted(ledger: UsageLedger) -> None:
+    offer = DatasetOffer(ACCESS_LOG_DATASET, "personal", "conditional", True)
+    document = encode(DESCRIPTION)
     now_ms = ledger.recorder.clock.time_ms
     ledger.recorder.put(
         ledger.consortium.record(
@@ -163,8 +158,9 @@ def test_dataset_cannot_pass_for_my_data_by_its_name(
     grant_id = ledger.put("housing", "grant.request", request)
     ledger.put("health", "grant.approve", GrantApprove(grant_id, 1))
     ledger.received[grant_id] = []
-    ledger.exchange(grant_id, number=2)
-    assert _count_everywhere(ledger) == (served, 0, 0)
+    ledger.put("health", "subjects.key", SubjectsKey(grant_id, 1, TAG_KEY))
+    ledger.exchange(grant_id, number=2, epoch=1)
+    assert _count_everywhere(ledger) == (0, 0, 0)
 
 
 def test_series_and_adjacent_periods_add_up_to_the_total(ledger: UsageLedger) -> None:
