@@ -585,7 +585,7 @@ grant.add_command(
 def emergency() -> None:
     """Declare, confirm and review emergencies.
 
-    Two people activate an emergency grant, and it is reviewed afterwards.
+    The consumer declares an emergency, the provider confirms it, and it is reviewed afterwards.
     """
 
 
@@ -628,7 +628,7 @@ def emergency_declare(
 @click.argument("grant_id", type=normalize_id)
 @write_command
 def emergency_confirm(writer: Writer, grant_id: str) -> None:
-    """Confirm an emergency, as the provider or a co-approver."""
+    """Confirm an emergency, as the provider."""
     _submit(writer, f"/v1/emergencies/{grant_id}/confirm", None, grant_id)
 
 
@@ -650,8 +650,9 @@ def emergency_review(
 ) -> None:
     """Record whether an emergency was justified.
 
-    A co-approver reviews it or, without one, the provider. Once the review is overdue, any other
-    department can submit it. The grant then ends.
+    A co-approver reviews it or, without one, the provider. "unjustified" revokes the grant, and
+    "justified" is possible only after the grant has ended. Once the review is overdue, any other
+    department can submit it.
 
     \b
     concordat emergency review $GRANT --verdict justified \\

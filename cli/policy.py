@@ -40,9 +40,9 @@ def policy_simulate(
 ) -> None:
     """Show how a policy would have decided past requests.
 
-    FILE contains a Cedar policy for DATASET. A renewal with limits or a second grant with limits
-    always goes to a steward, even if the policy permits it. This policy approves requests for at
-    most 100 rows:
+    FILE contains a Cedar policy for DATASET. A renewal with limits, a second grant with limits, and
+    a request after a revocation or during a suspension go to a steward, even if the policy permits
+    them. This policy approves requests for at most 100 rows:
 
     \b
     permit(principal, action, resource)
@@ -69,7 +69,7 @@ def policy_simulate(
 @click.argument("file", type=click.File("rb"))
 @write_command
 def policy_publish(writer: Writer, dataset: str, file: BinaryIO) -> None:
-    """Publish a policy that decides future requests.
+    """Publish a policy that decides pending and future requests.
 
     FILE contains a Cedar policy for this department's DATASET.
     """

@@ -137,7 +137,7 @@ SETTINGS: dict[str, SettingRule] = {
         86_400_000,
         60_000,
         2_678_400_000,
-        "time allowed to review an emergency after its confirmation",
+        "time allowed to review an emergency after its end",
     ),
     "emergency-validity-max-ms": SettingRule(
         259_200_000, 60_000, 2_678_400_000, "maximum validity period of an emergency grant"

@@ -1,18 +1,19 @@
 """Emergency (break-glass) grants: approved quickly, narrow, short-lived and reviewed afterwards.
 
-    emergency.start ── emergency.confirm ──> approved ── emergency.review ──> justified
-     (consumer)         (provider or                     │                └─> unjustified: revoked
-                         co-approver)                    └─ review overdue: exchanges are
-                                                            blocked until it is reviewed
+    emergency.start ── emergency.confirm ──> approved ──> ended ── emergency.review ──> justified
+     (consumer)         (provider)              └───────────┴───── emergency.review ──> unjustified
 
-Activation takes two people from two departments. The co-approvals and deadlines of ordinary
-requests do not apply. Consortium settings limit the request, and queries on personal data must
-specify their data subjects. A department cannot start another emergency while the review of an
-earlier one is overdue. An overdue review may be done by any other department, because the provider
-and the co-approvers may have left; such a review revokes the grant. Emergencies are kept in a
-separate list so that they are easy to find.
+Only the provider confirms an emergency. The co-approvals and deadlines of ordinary requests do not
+apply. Consortium settings limit the request, and queries on personal data must specify their data
+subjects. Emergencies are kept in a separate list so that they are easy to find.
 
-An emergency bypasses the dataset's co-approvers, so if there are any, one of them must review it.
+An emergency bypasses the dataset's co-approvers, so one of them reviews it, or the provider if
+there is none. The verdict `unjustified` is possible at any time after the confirmation, and revokes
+the grant. The verdict `justified` covers all use, so it is possible only after the grant has
+expired or was revoked or withdrawn. The review's deadline counts from that end.
+
+A department cannot start another emergency while the review of an earlier one is overdue. An
+overdue review may be done by any other department, because the reviewers may have left.
 """
 
 from typing import Annotated, Literal
@@ -23,7 +24,6 @@ from msgspec import Meta
 from contracts.catalogue import get_dataset
 from contracts.grant_lifecycle import (
     build_grant,
-    check_is_approver,
     check_no_self_approval,
     check_still_shared,
     current_event,
@@ -40,12 +40,13 @@ from contracts.grants import (
     get_grant,
     needs_consent,
 )
+from contracts.objections import record_status_change
 from contracts.refusals import Refusal
 from contracts.services import USE_HTTP_TABLE
 from contracts.state import Context, View, emergencies_key, emergencies_list
 from ledger.codec import Decoder, Format, encode
 from ledger.timestamps import format_time
-from ledger.types import Hash, Natural
+from ledger.types import Hash
 
 UNREVIEWED_MAX = 16
 """Maximum number of confirmed emergencies per department that await review."""
@@ -63,7 +64,7 @@ class EmergencyStart(Format, frozen=True):
 
 
 class EmergencyConfirm(Format, frozen=True):
-    """Body of `emergency.confirm`. The author is the provider or a co-approver of the dataset."""
+    """Body of `emergency.confirm`. The author is the provider."""
 
     grant_id: Hash
 
@@ -83,10 +84,10 @@ class UnreviewedEmergencies(Format, frozen=True):
     """A department's confirmed emergencies that await review.
 
     Attributes:
-        grants: Sorted pairs of grant id and review deadline.
+        grants: Their grant ids, sorted.
     """
 
-    grants: Annotated[tuple[tuple[Hash, Natural], ...], Meta(max_length=UNREVIEWED_MAX)]
+    grants: Annotated[tuple[Hash, ...], Meta(max_length=UNREVIEWED_MAX)]
 
 
 _UNREVIEWED: Decoder[UnreviewedEmergencies] = Decoder(
@@ -101,11 +102,12 @@ def get_unreviewed(view: View, consumer: str) -> UnreviewedEmergencies:
 
 
 def start(context: Context, body: EmergencyStart) -> Refusal | None:
-    """Declare an emergency. The grant allows no exchange until another department confirms it."""
-    awaiting_review = get_unreviewed(context.state, context.department).grants
-    overdue_ids = [grant_id for grant_id, due_ms in awaiting_review if context.time_ms >= due_ms]
-    if overdue_ids:
-        return Refusal("review-missing", f"emergency {overdue_ids[0].hex()[:16]}…")
+    """Declare an emergency. The grant allows no exchange until the provider confirms it."""
+    for grant_id in get_unreviewed(context.state, context.department).grants:
+        earlier = get_grant(context.state, grant_id)
+        assert earlier is not None and earlier.emergency is not None, "only emergencies are listed"
+        if context.time_ms >= earlier.emergency.review_due_ms:
+            return Refusal("review-missing", f"emergency {grant_id.hex()[:16]}…")
     violation = _find_exceeded_limit(context, body.request)
     if violation is not None:
         return Refusal("emergency-too-broad", violation)
@@ -122,17 +124,14 @@ def start(context: Context, body: EmergencyStart) -> Refusal | None:
 
 
 def confirm(context: Context, body: EmergencyConfirm) -> Refusal | None:
-    """Confirm an emergency on behalf of a second department, which activates the grant."""
+    """Confirm an emergency as the provider, which activates the grant."""
     grant = get_grant(context.state, body.grant_id)
     if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
     if grant.emergency is None:
         return Refusal("not-an-emergency", "this is an ordinary grant")
-    refusal = check_is_approver(context.state, grant, context.department) or check_no_self_approval(
-        context, grant
-    )
-    if refusal is not None:
-        return refusal
+    if context.department != grant.request.provider:
+        return Refusal("not-the-provider", f"only {grant.request.provider} confirms this emergency")
     if grant.status != "requested":
         return Refusal("already-decided", f"the grant is {grant.status}")
     if context.time_ms >= grant.requested.time_ms + context.setting("emergency-confirm-ms"):
@@ -148,23 +147,19 @@ def confirm(context: Context, body: EmergencyConfirm) -> Refusal | None:
             "review-missing", f"{grant.consumer} has {len(awaiting_review)} unreviewed emergencies"
         )
     event = current_event(context)
-    due_ms = context.time_ms + context.setting("emergency-review-ms")
+    due_ms = max(grant.end_ms, context.time_ms) + context.setting("emergency-review-ms")
     emergency = msgspec.structs.replace(grant.emergency, confirmed=event, review_due_ms=due_ms)
     confirmed = msgspec.structs.replace(
         grant, status="approved", decided=event, emergency=emergency
     )
     update_grant(context, confirmed)
-    updated = UnreviewedEmergencies(tuple(sorted((*awaiting_review, (grant.grant_id, due_ms)))))
+    updated = UnreviewedEmergencies(tuple(sorted((*awaiting_review, grant.grant_id))))
     context.state.put(emergencies_key(grant.consumer), encode(updated))
     return None
 
 
 def review(context: Context, body: EmergencyReview) -> Refusal | None:
-    """Review an emergency. The author must not be the consumer.
-
-    The grant is revoked if the verdict is `unjustified`, or if the author only stands in for a
-    reviewer who has missed the deadline.
-    """
+    """Review an emergency. The verdict `unjustified` revokes the grant."""
     grant = get_grant(context.state, body.grant_id)
     if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
@@ -173,8 +168,7 @@ def review(context: Context, body: EmergencyReview) -> Refusal | None:
         return Refusal("not-an-emergency", "this is an ordinary grant")
     is_overdue = emergency.confirmed is not None and context.time_ms >= emergency.review_due_ms
     reviewers = get_emergency_reviewers(context.state, grant)
-    is_stand_in = context.department not in reviewers
-    if is_stand_in and not is_overdue:
+    if context.department not in reviewers and not is_overdue:
         return Refusal("not-the-provider", f"{' or '.join(reviewers)} reviews this emergency")
     refusal = check_no_self_approval(context, grant)
     if refusal is not None:
@@ -182,17 +176,21 @@ def review(context: Context, body: EmergencyReview) -> Refusal | None:
     if emergency.confirmed is None or emergency.review is not None:
         status = "not confirmed" if emergency.confirmed is None else "reviewed"
         return Refusal("already-decided", f"the emergency is {status}")
+    if body.verdict == "justified" and context.time_ms < grant.end_ms:
+        return Refusal("emergency-not-ended", f"it lasts until {format_time(grant.end_ms)}")
     event = current_event(context)
     reviewed = msgspec.structs.replace(emergency, review=Review(body.verdict, body.findings, event))
     updated = msgspec.structs.replace(grant, emergency=reviewed)
-    should_revoke = body.verdict == "unjustified" or is_stand_in
-    if should_revoke and grant.status in ("approved", "suspended"):
+    if body.verdict == "justified":
+        update_grant(context, updated)
+    elif grant.status in ("approved", "suspended"):
         set_status(context, updated, "revoked", body.findings)
     else:
+        record_status_change(context, grant, "revoked")  # object even if it was withdrawn
         update_grant(context, updated)
     awaiting_review = get_unreviewed(context.state, grant.consumer).grants
     remaining = UnreviewedEmergencies(
-        tuple(entry for entry in awaiting_review if entry[0] != grant.grant_id)
+        tuple(grant_id for grant_id in awaiting_review if grant_id != grant.grant_id)
     )
     context.state.put(emergencies_key(grant.consumer), encode(remaining))
     return None

@@ -38,6 +38,7 @@ from contracts.grants import (
     put_grant,
 )
 from contracts.limits import Limits
+from contracts.objections import predates_objection, record_approval, record_status_change
 from contracts.periods import get_margin_ms, record_deferral
 from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, find_row_filter_error, normalize_row_filter
@@ -49,6 +50,7 @@ from contracts.state import (
     dataset_key,
     grant_events_list,
     grants_list,
+    policy_key,
 )
 from contracts.vocabularies import check_terms
 from ledger.codec import encode
@@ -244,6 +246,8 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
         return _expired_refusal(allowed, context.time_ms)
     partial = None if allowed == grant.latest_request else allowed
     undecided.discard(context.department)
+    if not undecided and _must_provider_approve_again(context, grant):
+        undecided.add(grant.request.provider)
     if undecided:
         approved_by = tuple(name for name in approvers if name not in undecided)
         updated = msgspec.structs.replace(pending, approved_by=approved_by, allowed=partial)
@@ -263,8 +267,19 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
         window=0,
         in_window=0,
     )
+    record_approval(context, grant)
     update_grant(context, approved)
     return None
+
+
+def _must_provider_approve_again(context: Context, grant: Grant) -> bool:
+    """Return True if the provider's approval may be a policy's, from before an objection."""
+    provider = grant.request.provider
+    return (
+        context.department != provider
+        and context.state.get(policy_key(provider, grant.request.dataset)) is not None
+        and predates_objection(context.state, grant)
+    )
 
 
 def _intersect_approvals(
@@ -456,14 +471,24 @@ def _transition(
 
 
 def set_status(context: Context, grant: Grant, status: Status, reason: str) -> None:
-    """Set a grant's status. A final status also discards the pending version."""
-    pending = grant.pending if status in ("approved", "suspended") else None
+    """Set a grant's status.
+
+    A final status also discards the pending version, and starts the time for an emergency's review.
+    """
+    record_status_change(context, grant, status)
+    is_final = status not in ("approved", "suspended")
+    emergency = grant.emergency
+    if is_final and emergency is not None and emergency.confirmed is not None:
+        due_ms = context.time_ms + context.setting("emergency-review-ms")
+        due_ms = min(due_ms, emergency.review_due_ms)
+        emergency = msgspec.structs.replace(emergency, review_due_ms=due_ms)
     updated = msgspec.structs.replace(
         grant,
         status=status,
         reason=reason,
         decided=current_event(context),
-        pending=pending,
+        pending=None if is_final else grant.pending,
+        emergency=emergency,
         also_suspended=(),
     )
     update_grant(context, updated)

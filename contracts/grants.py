@@ -268,9 +268,9 @@ class Emergency(Format, frozen=True):
     """The additional state of an emergency grant.
 
     Attributes:
-        confirmed: The confirmation by the second person, or None.
-        review_due_ms: Unix time from which exchanges are blocked unless the emergency has been
-            reviewed. 0 before confirmation.
+        confirmed: The provider's confirmation, or None.
+        review_due_ms: Unix time from which the review is overdue, or 0 before confirmation. It
+            counts from the grant's end, so a revocation or withdrawal brings it forward.
     """
 
     situation: Reason
@@ -429,6 +429,13 @@ class Grant(Format, frozen=True):
     def suspended_by(self) -> tuple[str, ...]:
         """The departments that must resume the grant before it allows exchanges again."""
         return tuple(suspension.event.department for suspension in self.suspensions)
+
+    @property
+    def end_ms(self) -> int:
+        """Unix time at which the current version expires, or of an earlier final status."""
+        if self.status in ("refused", "revoked", "withdrawn"):
+            return min(self.request.valid_until_ms, self.decided.time_ms)
+        return self.request.valid_until_ms
 
     @property
     def deferred_until_ms(self) -> int:
@@ -611,7 +618,7 @@ def find_grant_refusal(view: View, grant: Grant, *, time_ms: int) -> Refusal | N
 
 
 def find_grant_status_refusal(grant: Grant, *, time_ms: int) -> Refusal | None:
-    """Return a refusal if the grant's status, validity period or overdue review blocks exchanges.
+    """Return a refusal if the grant's status or validity period blocks exchanges.
 
     Does not check hours, limits, the dataset or the departments.
     """
@@ -634,10 +641,6 @@ def find_grant_status_refusal(grant: Grant, *, time_ms: int) -> Refusal | None:
     if time_ms >= request.valid_until_ms:
         end = format_time(request.valid_until_ms)
         return Refusal("grant-expired", f"grant {short_id}… expired at {end}")
-    emergency = grant.emergency
-    if emergency is not None and emergency.review is None and time_ms >= emergency.review_due_ms:
-        due = format_time(emergency.review_due_ms)
-        return Refusal("review-missing", f"the review of emergency {short_id}… was due by {due}")
     return None
 
 
@@ -792,7 +795,7 @@ def get_next_action(view: View, grant: Grant, *, time_ms: int) -> NextAction | N
         assert confirm_ms is not None, "genesis sets it"
         due = grant.requested.time_ms + int.from_bytes(confirm_ms, "big")
         is_confirmable = grant.status == "requested" and time_ms < due
-        return NextAction(get_approvers(view, grant), "confirm", due) if is_confirmable else None
+        return NextAction((grant.request.provider,), "confirm", due) if is_confirmable else None
     return (
         NextAction(get_emergency_reviewers(view, grant), "review", emergency.review_due_ms)
         if emergency.review is None

@@ -4,7 +4,8 @@ A policy is a Cedar document on the ledger, at most one per dataset. Contracts t
 current but do not evaluate it. The provider's node evaluates each request and signs
 `grant.permit` or `grant.forbid`. These records cite the document, the engine and the
 determining policies, so anyone with the ledger can reproduce the decision. A steward handles the
-requests that no policy decides.
+requests that no policy decides, and those that follow a revocation or a suspension
+(`contracts.objections`).
 """
 
 from hashlib import sha256
@@ -15,6 +16,7 @@ from msgspec import Meta
 from contracts.catalogue import get_dataset
 from contracts.grant_lifecycle import approve, refuse
 from contracts.grants import GrantApprove, GrantReply, Reason, get_grant
+from contracts.objections import needs_steward
 from contracts.refusals import Refusal
 from contracts.state import Context, View, policy_key
 from ledger.codec import Decoder, Format, encode
@@ -127,7 +129,13 @@ def withdraw(context: Context, body: PolicyWithdraw) -> Refusal | None:
 def permit(context: Context, body: GrantPermit) -> Refusal | None:
     """Approve a pending version under the provider's policy."""
     refusal = _check_citation(context, body.grant_id, body.citation)
-    return refusal or approve(context, GrantApprove(body.grant_id, body.version))
+    if refusal is not None:
+        return refusal
+    grant = get_grant(context.state, body.grant_id)
+    assert grant is not None, "checked with the citation"
+    if grant.pending is not None and needs_steward(context.state, grant):
+        return Refusal("steward-required", f"{grant.consumer} on {grant.request.dataset_name}")
+    return approve(context, GrantApprove(body.grant_id, body.version))
 
 
 def forbid(context: Context, body: GrantForbid) -> Refusal | None:

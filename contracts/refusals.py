@@ -354,6 +354,11 @@ REFUSALS: dict[str, Explanation] = {
         "The cited policy is not the dataset's current policy, or the dataset has none.",
         "No action is needed: a steward or the current policy will decide the request.",
     ),
+    "steward-required": Explanation(
+        "A policy cannot approve the request, because a grant of this consumer on the dataset was "
+        "revoked or suspended.",
+        "No action is needed: a steward will decide the request.",
+    ),
     "not-the-suspender": Explanation(
         "The grant was suspended by other departments, not by this one.",
         "Ask each of them to resume it.",
@@ -367,6 +372,10 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "emergency-expired": Explanation(
         "The emergency was not confirmed in time.", "Declare it again if it is ongoing."
+    ),
+    "emergency-not-ended": Explanation(
+        "An emergency can be ruled justified only after it has ended.",
+        "Wait until its grant expires, or have it withdrawn or revoked first.",
     ),
     "review-missing": Explanation(
         "An emergency was not reviewed in time.",

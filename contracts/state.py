@@ -33,6 +33,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `newest-expiry/` department                     | time of its latest expiry, 8 bytes      |
 | `destroyed/` department `/` node id             | until_ms of its statement, 8 bytes      |
 | `policy/` publisher `/` dataset                 | Policy                                  |
+| `objection/` consumer `/` publisher `/` dataset | Objection                               |
 | `in-force/calendar`                             | Calendar, once one is adopted           |
 | `in-force/vocabulary`                           | Terms, once a vocabulary is adopted     |
 | `candidate/` kind `/` department                | CandidateDocument                       |
@@ -343,6 +344,11 @@ def dataset_key(publisher: str, name: str) -> bytes:
 def policy_key(publisher: str, name: str) -> bytes:
     """Return the key of a dataset's policy."""
     return f"policy/{publisher}/{name}".encode()
+
+
+def objection_key(consumer: str, publisher: str, name: str) -> bytes:
+    """Return the key of the approvers' objection to a consumer's use of a dataset."""
+    return f"objection/{consumer}/{publisher}/{name}".encode()
 
 
 def grant_key(grant_id: bytes) -> bytes:

@@ -805,7 +805,10 @@ class AsyncClient:
     async def review_emergency(
         self, grant_id: str, verdict: str, findings: str, *, idempotency_key: str | None = None
     ) -> WriteResult:
-        """Review an emergency as the provider. `verdict` is "justified" or "unjustified"."""
+        """Review an emergency as a co-approver, or as the provider if there is none.
+
+        `verdict` is "unjustified" or, once the grant has ended, "justified".
+        """
         body = {"verdict": verdict, "findings": findings}
         return _parse_write_result(
             await self._post(f"/v1/emergencies/{grant_id}/review", body, idempotency_key)

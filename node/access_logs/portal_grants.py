@@ -3,7 +3,7 @@
 Once governance approves a portal, each department with personal data publishes `access-log`. The
 portal's node requests a grant on it, and the department's node approves it, without involving a
 steward. A steward can revoke that grant like any other; data subjects then see that the department
-refuses.
+refuses, and a steward decides the portal's next request (`contracts.objections`).
 """
 
 from collections.abc import Iterator
@@ -17,6 +17,7 @@ from contracts.consortium import get_active_departments, get_setting
 from contracts.grants import Grant, GrantApprove, GrantRequest, get_grant
 from contracts.issuers import get_portal
 from contracts.limits import Limits
+from contracts.objections import needs_steward
 from contracts.state import View, consumer_grants_list, dataset_key
 from contracts.vocabularies import SUBJECT_ACCESS_TERMS
 from ledger.codec import Format, encode
@@ -73,9 +74,12 @@ class PortalGrantManager:
             await self._submit("dataset.publish", offer, document=encode(DESCRIPTION))
         list_key = consumer_grants_list(portal, department, ACCESS_LOG_DATASET)
         for grant in islice(iter_grants(self._node, list_key), RECENT_GRANTS_MAX):
-            is_pending = grant.status == "requested" and grant.pending
+            if grant.status != "requested" or grant.pending is None:
+                continue
             # Under a deferred grant, people would not see who read their log.
-            if is_pending and grant.request.disclosure != "deferred":
+            if grant.request.disclosure != "deferred" and not needs_steward(
+                self._node.view(), grant
+            ):
                 await self._submit("grant.approve", GrantApprove(grant.grant_id, 1))
         if department != portal:
             return

@@ -160,6 +160,8 @@ def _grant_notifications(
     if awaited is not None and own_department in awaited.departments:
         # An answer restarts the approvers' deadline, which causes a new notification.
         since_ms = grant.requested.time_ms if grant.pending is None else grant.pending.clock_from_ms
+        if awaited.action == "review" and grant.end_ms <= now_ms:  # so does an emergency's end
+            since_ms = grant.end_ms
         key = f"{grant_id[:32]} {awaited.action} {since_ms}"
         sentence = _action_sentence(grant, awaited, own_department)
         yield Notification(key, grant.consumer, "steward", sentence, title, awaited.due_ms, page)

@@ -25,7 +25,7 @@ async def publish_policy(
     payload: PolicyBody,
     options: WriteOptions,
 ) -> WriteResult | DryRunResult:
-    """Publish the policy that decides requests for this department's dataset from now on."""
+    """Publish the policy that decides pending and future requests for this department's dataset."""
     _validate(payload)
     body = contract.PolicyPublish(name)
     document = payload.policy.encode()

@@ -1,9 +1,10 @@
 """Background task that decides grant requests automatically, by the department's policies.
 
-The task wakes only when a block requests or amends a grant, so it adds no cost to exchanges. At
-startup it scans the grants of each dataset that has a policy. If a policy permits or forbids a
-request, the node submits a signed record that cites the policy. Otherwise the request is left to a
-steward.
+The task wakes only when a block requests or amends a grant or publishes a policy, so it adds no
+cost to exchanges. It scans a dataset's grants for pending requests when the dataset gets a new
+policy, and at startup. If a policy permits or forbids a request, the node submits a signed record
+that cites the policy. Otherwise the request is left to a steward, as it is after a revocation or
+during a suspension (`contracts.objections`).
 
 A policy never approves a renewal with limits, or a second grant with limits on the same dataset.
 Otherwise a consumer could exceed any limit by sending one request after another.
@@ -23,12 +24,13 @@ from audit.cedar import ENGINE, evaluate_policy
 from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
-from contracts.policies import GrantForbid, GrantPermit, PolicyReference, get_policy
+from contracts.objections import needs_steward
+from contracts.policies import GrantForbid, GrantPermit, PolicyPublish, PolicyReference, get_policy
 from contracts.state import View, consumer_grants_list, grants_list, policy_key
 from ledger import store_keys
 from ledger.blocks import parse_any_leaf
 from ledger.codec import Decoder, Format, encode
-from ledger.records import HEADER_BYTES_MAX, RecordLeaf, record_of_leaf
+from ledger.records import HEADER_BYTES_MAX, Record, RecordLeaf, record_of_leaf
 from ledger.store_keys import find_header, hash_key, read_document, read_leaf
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import SigningUnavailable
@@ -38,6 +40,7 @@ from node.runtime.node import Node, OutcomeUnknown
 from node.system.threads import in_thread
 
 _AMEND: Decoder[GrantAmend] = Decoder(GrantAmend, what="amendment", bytes_max=HEADER_BYTES_MAX)
+_PUBLISH: Decoder[PolicyPublish] = Decoder(PolicyPublish, what="policy", bytes_max=HEADER_BYTES_MAX)
 
 _REQUEST_KINDS = tuple(kind.encode() for kind in GRANT_REQUEST_KINDS)
 
@@ -73,13 +76,13 @@ class _PolicyInput:
 
     Attributes:
         policy_digest: Digest of the policy document.
-        stacks_limits: Whether its limits would add to others that the consumer has or had.
+        needs_steward: Whether a steward must decide even if the policy permits the request.
     """
 
     grant: Grant
     dataset: Dataset
     policy_digest: bytes
-    stacks_limits: bool
+    needs_steward: bool
 
 
 class AutoApprover:
@@ -111,7 +114,8 @@ class AutoApprover:
         self._has_unread.set()
 
     async def _decide_all(self) -> None:
-        await self._decide_backlog()
+        for name in self._datasets_with_policy():
+            await self._decide_backlog(name)
         while await self._has_unread.wait():
             self._has_unread.clear()
             heights, self._unread_heights = self._unread_heights, range(0)
@@ -119,8 +123,19 @@ class AutoApprover:
                 await asyncio.sleep(POLICY_POLL_S)
                 continue
             for height in heights:
-                for grant_id in self._grants_requested_in(height):
-                    await self._start_decision(grant_id)
+                for record in self._list_candidate_records(height):
+                    await self._handle_record(record)
+
+    async def _handle_record(self, record: Record) -> None:
+        header, department = record.header, self._author.department
+        body = bytes(header.body)
+        names_provider = encode(department) in body
+        if header.kind == "grant.request" and names_provider:
+            await self._start_decision(record.record_id)
+        elif header.kind == "grant.amend" and names_provider:
+            await self._start_decision(_AMEND.decode(body).grant_id)
+        elif header.kind == "policy.publish" and header.department == department:
+            await self._decide_backlog(_PUBLISH.decode(body).dataset)
 
     async def _start_decision(self, grant_id: bytes) -> None:
         """Start a decision in its own task, so that it does not wait for earlier ones to commit."""
@@ -130,18 +145,17 @@ class AutoApprover:
         self._decision_tasks.add(task)
         task.add_done_callback(self._decision_tasks.discard)
 
-    async def _decide_backlog(self) -> None:
-        """Decide the requests that arrived while this task was not running."""
-        for name in self._datasets_with_policy():
-            list_id = hash_key(grants_list(self._author.department, name))
-            first = store_keys.list_item_key(list_id, number=0)
-            last = store_keys.list_item_key(list_id, number=2**64 - 1)
-            for number, (_, grant_id) in enumerate(self._node.store.scan(first, last)):
-                grant = get_grant(self._node.view(), grant_id)
-                if grant is not None and grant.pending is not None:
-                    await self._start_decision(grant_id)
-                elif number % SCAN_BATCH_SIZE == 0:
-                    await asyncio.sleep(0)
+    async def _decide_backlog(self, dataset_name: str) -> None:
+        """Decide all pending requests for one of this department's datasets."""
+        list_id = hash_key(grants_list(self._author.department, dataset_name))
+        first = store_keys.list_item_key(list_id, number=0)
+        last = store_keys.list_item_key(list_id, number=2**64 - 1)
+        for number, (_, grant_id) in enumerate(self._node.store.scan(first, last)):
+            grant = get_grant(self._node.view(), grant_id)
+            if grant is not None and grant.pending is not None:
+                await self._start_decision(grant_id)
+            if number % SCAN_BATCH_SIZE == 0:
+                await asyncio.sleep(0)
 
     def _datasets_with_policy(self) -> Iterator[str]:
         """Yield the names of this department's datasets that have or had a policy."""
@@ -153,30 +167,21 @@ class AutoApprover:
         """Return True if the department has any policy. Most publish none."""
         return next(self._datasets_with_policy(), None) is not None
 
-    def _grants_requested_in(self, height: int) -> list[bytes]:
-        """Return the ids of grants that a block may request or amend with this provider."""
+    def _list_candidate_records(self, height: int) -> list[Record]:
+        """Return the records of a block that may request a grant or publish a policy."""
         store = self._node.store
-        provider = encode(self._author.department)
         last = find_header(store.get, height)
         previous = find_header(store.get, height - 1)
         assert last is not None, "an executed block is stored"
-        grant_ids = []
+        records = []
         for index in range(0 if previous is None else previous + 1, last):
             leaf = read_leaf(store.get, index)
             if not any(kind in leaf for kind in _REQUEST_KINDS):
-                continue  # cheap prefilter; parsing confirms the kind
+                continue  # cheap prefilter; the caller checks the kind
             parsed = parse_any_leaf(leaf)
-            if not isinstance(parsed, RecordLeaf):
-                continue
-            record = record_of_leaf(parsed, leaf)
-            if provider not in bytes(record.header.body):
-                continue  # both record kinds contain the provider's name
-            if record.header.kind == "grant.request":
-                grant_ids.append(record.record_id)
-            elif record.header.kind == "grant.amend":
-                body: GrantAmend = _AMEND.decode(bytes(record.header.body))
-                grant_ids.append(body.grant_id)
-        return grant_ids
+            if isinstance(parsed, RecordLeaf):
+                records.append(record_of_leaf(parsed, leaf))
+        return records
 
     async def _decide_with_retries(self, grant_id: bytes) -> None:
         while (delay_s := await self._decide(grant_id)) is not None:
@@ -219,6 +224,8 @@ class AutoApprover:
         request = grant.latest_request
         if request.provider != self._author.department:
             return None
+        if request.provider in grant.pending.approved_by:
+            return None
         active_policy = get_policy(view, request.provider, request.dataset)
         if active_policy is None or active_policy.document is None:
             return None
@@ -229,7 +236,7 @@ class AutoApprover:
             grant,
             dataset,
             active_policy.document,
-            self._stacks_limits(view, grant),
+            needs_steward(view, grant) or self._stacks_limits(view, grant),
         )
 
     def _stacks_limits(self, view: View, grant: Grant) -> bool:
@@ -277,7 +284,7 @@ def _evaluate_policy(policy_input: _PolicyInput, text: str) -> Format | None:
         dataset=policy_input.dataset,
     )
     if decision.verdict == "steward" or (
-        decision.verdict == "permit" and policy_input.stacks_limits
+        decision.verdict == "permit" and policy_input.needs_steward
     ):
         return None
     citation = PolicyReference(policy_input.policy_digest, ENGINE, decision.policies)

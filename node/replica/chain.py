@@ -160,8 +160,8 @@ class AppendedBlock(msgspec.Struct, frozen=True):
     voters_before: VoterSets
 
 
-GRANT_REQUEST_KINDS = ("grant.request", "grant.amend")
-"""Record kinds that await a decision."""
+GRANT_REQUEST_KINDS = ("grant.request", "grant.amend", "policy.publish")
+"""Record kinds after which a policy may have a grant request to decide."""
 
 
 class Chain:

@@ -26,7 +26,7 @@ class Notifier:
 
     Attributes:
         grant_request_listeners: Called with the first and last height of durable blocks that may
-            contain a grant request.
+            contain a grant request or a new policy.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ class Notifier:
         self._wake(certified=False)
 
     def notify_grant_requests(self, first: int, last: int) -> None:
-        """Report that the durable blocks from `first` to `last` may contain a grant request."""
+        """Report that the durable blocks from `first` to `last` may contain a request or policy."""
         for listener in self.grant_request_listeners:
             listener(first, last)
 

@@ -243,6 +243,10 @@ class TestRunningCity:
         asyncio.run(day.declare_emergency(600))
         review = {"verdict": "unjustified", "findings": "By a visitor."}
         post_as_steward(town, "health", f"/v1/emergencies/{day.emergencies[TESTS]}/review", review)
+        asyncio.run(day.review_emergency())  # the other emergency is still in force
+        ending = {"reason": "It is over."}
+        path = f"/v1/grants/{day.emergencies[EXPOSURES]}/revoke"
+        post_as_steward(town, "transport", path, ending)
         asyncio.run(day.review_emergency())
         assert day.failures == {}
         rides = town["transport"].client("steward").get(f"/v1/grants/{day.emergencies[EXPOSURES]}")

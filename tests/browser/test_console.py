@@ -113,7 +113,7 @@ def test_steward_approves_request_and_sees_active_grant(consoles: Consoles) -> N
     ("decision", "verdict", "other", "status"),
     [
         ("Not justified", "Ruled unjustified", "Ruled justified", "Revoked"),
-        ("Justified", "Ruled justified", "Ruled unjustified", "In force"),
+        ("Justified", "Ruled justified", "Ruled unjustified", "Revoked"),
     ],
 )
 def test_verdict_on_an_emergency_is_shown_with_the_grant(
@@ -126,6 +126,9 @@ def test_verdict_on_an_emergency_is_shown_with_the_grant(
     office, desk = consoles.person("tax-office"), consoles.person("service-desk")
     office.goto(f"/console/requests/{grant_id}")
     decide(office, "Confirm the emergency")
+    expect(office.get_by_label("Justified", exact=True)).to_have_count(0)
+    if decision == "Justified":
+        decide(office, "Revoke the grant", "It is over.")
     decide(office, decision, "The river was measured.")
     desk.goto(f"/console/requests/{grant_id}")
     for page in (office, desk):
@@ -144,10 +147,8 @@ def test_verdict_on_an_emergency_is_shown_with_the_grant(
 
     wait_for(is_listed_with_verdict, "the verdict in the list of grants")
     desk.goto("/console/inbox")
-    if status == "Revoked":
+    if decision == "Not justified":
         expect(desk.locator("#changes")).to_contain_text("emergency was ruled unjustified")
-    else:
-        consoles.ask("tax-office", f"grants/{grant_id}/revoke", reason="It is over.")
 
 
 @pytest.mark.parametrize(

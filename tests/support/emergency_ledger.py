@@ -3,7 +3,7 @@
 import msgspec
 
 import contracts.emergencies as forms
-from contracts.grants import GrantRequest
+from contracts.grants import GrantDecision, GrantRequest
 from contracts.limits import Limits
 from contracts.registry import CONTRACTS
 from ledger.records import Record
@@ -34,6 +34,9 @@ class EmergencyLedger:
                 continue
             confirmation = forms.EmergencyConfirm(start.record_id)
             self.branch.block(self.record("health", "emergency.confirm", confirmation))
+            if name == "justified":
+                ending = GrantDecision(start.record_id, "the flood has ended")
+                self.branch.block(self.record("housing", "grant.withdraw", ending))
             if name != "awaiting-review":
                 review = forms.EmergencyReview(start.record_id, name, "two hundred were found")
                 self.branch.block(self.record("health", "emergency.review", review))

@@ -268,7 +268,7 @@ class SimulatedDay:
                         await owner.confirm_emergency(grant_id)
 
     async def review_emergency(self) -> None:
-        """Review the epidemics that nobody has reviewed, also those of earlier days."""
+        """Review the epidemics that have ended without a review, also those of earlier days."""
         _ = self._translator
         findings = _("The infection was stopped within a day.")
         for dataset in FIELDS:
@@ -280,7 +280,8 @@ class SimulatedDay:
                             grant["emergency"],
                             APPLICATION in grant["applications"],
                         )
-                        if is_ours and emergency and not emergency["verdict"]:
+                        has_ended = not grant["allows_exchange"]
+                        if is_ours and emergency and has_ended and not emergency["verdict"]:
                             with self._counting_failures():
                                 await owner.review_emergency(
                                     grant["grant_id"], "justified", findings

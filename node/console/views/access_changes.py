@@ -28,7 +28,6 @@ _DECISIONS = {
     "suspend": N_("Your grant was suspended"),
     "resume": N_("A suspension of your grant was lifted"),
     "revoke": N_("Your grant was revoked"),
-    "justified": N_("A review has ended your emergency access"),
     "unjustified": N_("Your emergency was ruled unjustified"),
 }
 _PROVIDER_VOTES = {
@@ -43,7 +42,6 @@ _CONSUMER_VOTES = {
 }
 _WITHDRAWN = N_("The dataset was withdrawn")
 _EXPIRED = N_("Your emergency access has expired")
-_UNREVIEWED = N_("Your emergency access is blocked until it is reviewed")
 _ORIGIN_STOPPED = N_("The provider has lost access to a source of this dataset")
 _ORIGIN_RESTORED = N_("A suspension of a source of this dataset was lifted")
 
@@ -92,18 +90,14 @@ class _ChangeFinder:
         view, request, emergency = self._view, grant.request, grant.emergency
         if grant.status == "suspended" or grant.decided.time_ms >= self._now_ms - RECENT_MS:
             for entry in recent_history(view, grant, HISTORY_MAX):
-                is_revoking = grant.status == "revoked" and entry.height == grant.decided.height
-                if entry.kind in _DECISIONS and (entry.kind != "justified" or is_revoking):
+                if entry.kind in _DECISIONS:
                     time_ms = find_block_time(view.reader.get, entry.height) or 0
                     cause = _DECISIONS[entry.kind], entry.department, entry.comment
                     yield AccessChange(time_ms, *cause, is_restoring=entry.kind == "resume")
         if grant.status == "revoked":
             return
-        if emergency is not None:
-            if request.valid_until_ms <= self._now_ms:
-                yield AccessChange(request.valid_until_ms, _EXPIRED)
-            if emergency.review is None and emergency.review_due_ms <= self._now_ms:
-                yield AccessChange(emergency.review_due_ms, _UNREVIEWED)
+        if emergency is not None and request.valid_until_ms <= self._now_ms:
+            yield AccessChange(request.valid_until_ms, _EXPIRED)
         dataset = get_dataset(view, request.provider, request.dataset)
         if dataset is not None and dataset.status == "withdrawn":
             for change in self._find_cause(dataset.changed_height, request.dataset_name):

@@ -67,7 +67,7 @@ def list_emergencies(
     grant_ids = {grant_id for _, grant_id in islice(listed, READ_MAX)}
     is_incomplete = len(grant_ids) == READ_MAX
     for name in get_active_departments(view):  # a flood of declarations must not hide these
-        grant_ids.update(grant_id for grant_id, _ in get_unreviewed(view, name).grants)
+        grant_ids.update(get_unreviewed(view, name).grants)
     if is_incomplete:  # nor the verdicts
         with suppress(StatsNotReady):
             confirmed = get_usage_stats(ctx).confirmed_emergencies(limit=READ_MAX)
@@ -76,13 +76,7 @@ def list_emergencies(
     cells = CellBuilder(ctx, view)
     for grant in filter(None, (get_grant(view, grant_id) for grant_id in grant_ids)):
         assert grant.emergency is not None, "only emergencies are listed"
-        request, review, end_ms = (
-            grant.request,
-            grant.emergency.review,
-            grant.request.valid_until_ms,
-        )
-        if grant.status in ("revoked", "refused", "withdrawn"):
-            end_ms = min(end_ms, grant.decided.time_ms)
+        request, review, end_ms = grant.request, grant.emergency.review, grant.end_ms
         is_reviewed = review is not None and selected.overlaps(*[review.event.time_ms] * 2)
         is_current = selected.kind != "verdicts" and selected.overlaps(
             grant.requested.time_ms, end_ms

@@ -28,6 +28,8 @@ from contracts.grants import (
     intersect_approval,
     needs_consent,
 )
+from contracts.objections import needs_steward
+from contracts.policies import get_policy
 from contracts.services import Operation
 from contracts.state import consumer_grants_list, receipts_list
 from ledger import store_keys
@@ -290,6 +292,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         has_subjects = published is not None and published.subject_field is not None
         is_valid = find_grant_status_refusal(grant, time_ms=now_ms) is None
         can_revoke = is_valid and own_department in get_approvers(view, grant)
+        policy = get_policy(view, grant.request.provider, grant.request.dataset)
         rows = _field_rows(ctx, view, grant, active_grants)
         row_count = _count_shown_rows(rows)
         allowed_terms = _allowed_terms(grant)
@@ -317,6 +320,8 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "has_narrowing_input": any(ctx.form.get(name) for name in NARROWING_FIELDS),
             "unsent": "" if must_act else _unsent_comment(ctx, can_revoke=can_revoke),
             "must_act": must_act,
+            "follows_objection": grant.pending is not None and needs_steward(view, grant),
+            "has_policy": policy is not None and policy.document is not None,
             "is_provider": is_provider,
             "now_ms": now_ms,
             "rows": rows[:row_count],

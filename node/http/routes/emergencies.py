@@ -64,7 +64,7 @@ async def confirm_emergency(
     grant_id: GrantPath,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Confirm an emergency as the provider or a co-approver, which activates the grant."""
+    """Confirm an emergency as the provider, which activates the grant."""
     body = contract.EmergencyConfirm(bytes.fromhex(grant_id))
     return await write(department, token, options, kind="emergency.confirm", body=body)
 
@@ -79,9 +79,8 @@ async def review_emergency(
 ) -> WriteResult | DryRunResult:
     """Review an emergency as a co-approver, or as the provider if there is none.
 
-    An unjustified emergency ends the grant.
-
-    Once the review is overdue, any other department may perform it, which ends the grant.
+    The verdict `unjustified` revokes the grant. `justified` is possible only after the grant has
+    ended. Once the review is overdue, any other department may perform it.
     """
     body = contract.EmergencyReview(bytes.fromhex(grant_id), verdict.verdict, verdict.findings)
     return await write(department, token, options, kind="emergency.review", body=body)

@@ -78,6 +78,21 @@ def test_access_log_shows_exchanges_and_subjects_own_lookups(tmp_path: Path) -> 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
+def test_steward_decides_portals_request_after_revocation(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        access = portal_grants.latest_portal_grant(pair.provider.node, "service-desk", "registry")
+        assert access is not None
+        await _submit(pair.provider, "grant.revoke", GrantDecision(access.grant_id, "misuse"), None)
+        again = await _submit(pair.consumer, "grant.request", access.request, None)
+        await pair.provider.node.read_barrier(timeout_s=5.0)
+        await pair.provider.access_logs.portal_grants.reconcile()
+        requested = get_grant(pair.provider.node.view(), again)
+        assert requested is not None and requested.status == "requested"
+
+    run(tmp_path, scenario)
+
+
 def test_reconcile_ignores_grants_requested_by_other_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -379,7 +379,7 @@ def test_emergency_is_declared_confirmed_and_reviewed(
     dev: DevConsortium, terminal: Terminal
 ) -> None:
     commands = page_section("Get access in an emergency", guide="sharing-data.md")
-    sign_in, declare, *confirm, look_up, review = commands
+    sign_in, declare, *confirm, look_up, withdraw, review = commands
     declared, confirmed = code_blocks("Get access in an emergency", "text", guide="sharing-data.md")
     output = terminal.run([sign_in, declare])
     assert_shows(declared, output)
@@ -391,6 +391,7 @@ def test_emergency_is_declared_confirmed_and_reviewed(
         wait_for(lambda: client.get_grant(grant_id)["allows_exchange"], "the confirmation")
         rows = terminal.run(look_up)
         assert "1990-01-31" in rows and "Ada Example" in rows
+        terminal.run(withdraw)
         terminal.run(review)
         wait_for(lambda: client.get_grant(grant_id)["emergency"]["verdict"], "the review")
         assert client.get_grant(grant_id)["emergency"]["verdict"] == "justified"

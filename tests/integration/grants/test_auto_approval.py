@@ -8,9 +8,10 @@ from typing import Any
 import msgspec
 import pytest
 from support import node_pair
+from support.console_client import console_session
 from support.ledger_checks import replay_decisions
 
-from contracts.grants import Grant, GrantAmend, get_grant
+from contracts.grants import Grant, GrantAmend, GrantApprove, GrantDecision, GrantRequest, get_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
 from node.admin.dev import YEAR_MS, _submit
@@ -155,5 +156,56 @@ def test_policy_replaced_during_decision_is_superseded_by_new_one(
             provider, await _submit(consumer, "grant.request", known.request, None)
         )
         assert replaced and decided.status == "approved"
+
+    run(tmp_path, scenario)
+
+
+async def publish_permissive_policy(provider: DepartmentContext) -> None:
+    """Publish a policy that refuses onward sharing and approves everything else."""
+    text = b"""permit(principal, action, resource);
+    forbid(principal, action, resource) when { context.onward };"""
+    await _submit(provider, "policy.publish", PolicyPublish("residents"), None, document=text)
+
+
+def get_request(department: DepartmentContext, grant_id: bytes) -> GrantRequest:
+    grant = get_grant(department.node.view(), grant_id)
+    assert grant is not None
+    return grant.request
+
+
+def test_new_policy_decides_waiting_request_without_restart(tmp_path: Path) -> None:
+    async def scenario(
+        provider: DepartmentContext, consumer: DepartmentContext, plain: bytes
+    ) -> None:
+        waiting = await _submit(consumer, "grant.request", get_request(provider, plain), None)
+        await publish_permissive_policy(provider)
+        assert (await wait_for_decision(provider, waiting)).status == "approved"
+
+    run(tmp_path, scenario)
+
+
+def test_steward_decides_after_revocation_and_then_policy_again(tmp_path: Path) -> None:
+    async def scenario(
+        provider: DepartmentContext, consumer: DepartmentContext, plain: bytes
+    ) -> None:
+        request = get_request(provider, plain)
+        await publish_permissive_policy(provider)
+        await _submit(provider, "grant.revoke", GrantDecision(plain, "misuse"), None)
+        again = await _submit(consumer, "grant.request", request, None)
+        await publish_permissive_policy(provider)  # scans the waiting requests, like a restart
+
+        # Requests are evaluated in order, so this refusal follows any decision on `again`.
+        onward = msgspec.structs.replace(request, onward=True)
+        await wait_for_decision(provider, await _submit(consumer, "grant.request", onward, None))
+        waiting = get_grant(provider.node.view(), again)
+        assert waiting is not None and waiting.status == "requested"
+        async with console_session(provider, "steward") as visit:
+            page = (await visit(f"/console/requests/{again.hex()}")).text
+            assert "The policy therefore cannot approve this request." in page
+
+        await _submit(provider, "grant.approve", GrantApprove(again, 1), None)
+        later = await _submit(consumer, "grant.request", request, None)
+        decided = await wait_for_decision(provider, later)
+        assert (decided.status, decided.decided.actor) == ("approved", "policy engine")
 
     run(tmp_path, scenario)

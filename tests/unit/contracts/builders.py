@@ -67,12 +67,13 @@ def policy_decision(
     department: str = PROVIDER,
     policies: tuple[str, ...] = ("policy0",),
     kind: str = "grant.permit",
+    version: int = 1,
 ) -> Record:
     """Build an automatic grant decision that cites POLICY."""
     citation = PolicyReference(sha256(POLICY).digest(), "cedarpy/4.12", policies)
-    body: GrantPermit | GrantForbid = GrantPermit(grant_id, 1, citation)
+    body: GrantPermit | GrantForbid = GrantPermit(grant_id, version, citation)
     if kind == "grant.forbid":
-        body = GrantForbid(grant_id, 1, citation, "forbidden by policy")
+        body = GrantForbid(grant_id, version, citation, "forbidden by policy")
     return scenario.sign(department, kind, body)
 
 

@@ -146,8 +146,9 @@ def _append_grant_lifecycles(scenario: GovernanceScenario) -> None:
         scenario.accept(policy_decision(scenario, scenario.add_request(), kind=kind))
     body = PolicyWithdraw(grant_request().dataset, "stewards decide")
     scenario.accept(scenario.sign(PROVIDER, "policy.withdraw", body))
-    for verdict in ("justified", "unjustified"):
-        scenario.accept(review(scenario, add_confirmed_emergency(scenario), verdict=verdict))
+    ended = add_confirmed_emergency(scenario)
+    scenario.accept(scenario.decide(CONSUMER, "withdraw", ended), review(scenario, ended))
+    scenario.accept(review(scenario, add_confirmed_emergency(scenario), verdict="unjustified"))
     stopped = scenario.add_request(dataset=publish_co_approved(scenario))
     for department in (PROVIDER, THIRD_PARTY):
         scenario.accept(scenario.reply(department, "approve", stopped))

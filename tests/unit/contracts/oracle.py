@@ -52,6 +52,7 @@ class PendingVersion:
     sharing: str
     approvers: set[str]
     clock_ms: int
+    requested_ms: int
     stage: str = "received"
     approved: set[str] = field(default_factory=set)
     allowed: Any = None
@@ -72,6 +73,7 @@ class Grant:
     suspended_by: list[str] = field(default_factory=list)
     emergency: bool = False
     confirmed_ms: int | None = None
+    stopped_ms: int | None = None
     reviewed: bool = False
     total: list[int] = field(default_factory=lambda: [0, 0, 0])
     before: list[int] = field(default_factory=lambda: [0, 0, 0])
@@ -80,6 +82,17 @@ class Grant:
     voided: int = 0
     denied: int = 0
     epoch: int = 0
+
+    @property
+    def end_ms(self) -> int:
+        """When the grant expires, unless it was revoked or withdrawn earlier."""
+        until_ms: int = self.request.valid_until_ms
+        return min(until_ms, self.stopped_ms or until_ms)
+
+    @property
+    def parties(self) -> tuple[str, str, str]:
+        """The consumer, the provider and the dataset."""
+        return self.consumer, self.request.provider, self.request.dataset
 
     @property
     def is_exhausted(self) -> bool:
@@ -158,6 +171,9 @@ class Oracle:
     def __init__(self) -> None:
         self.datasets: dict[tuple[str, str], Dataset] = {}
         self.grants: dict[bytes, Grant] = {}
+        self.had_policy: set[tuple[str, str]] = set()
+        self.revoked: set[tuple[str, str, str]] = set()
+        self.objection_changed_ms: dict[tuple[str, str, str], int] = {}
 
     def apply(
         self, kind: str, by: str, body: Any, *, record_id: bytes, time_ms: int, fields: Any = None
@@ -173,6 +189,8 @@ class Oracle:
             codes = self._publish(by, body, fields, time_ms)
         elif kind == "policy.publish":
             codes = self._publish_policy(by, body, fields)
+            if not codes:
+                self.had_policy.add((by, body.dataset))
         elif kind in ("grant.request", "emergency.start"):
             codes = self._request(kind, by, body, record_id, time_ms)
         elif kind == "exchange.receipts":
@@ -267,7 +285,26 @@ class Oracle:
         return codes
 
     def _grant_permit(self, by: str, body: Any, time_ms: int) -> set[str]:
-        return self._check_citation(by, body) or self._grant_approve(by, body, time_ms)
+        if codes := self._check_citation(by, body):
+            return codes
+        grant = self.grants[body.grant_id]
+        is_suspended = any(
+            each.parties == grant.parties and each.status == "suspended"
+            for each in self.grants.values()
+        )
+        if grant.pending is not None and (
+            is_suspended or grant.parties in self.revoked or self._predates_objection(grant)
+        ):
+            return {"steward-required"}
+        return self._grant_approve(by, body, time_ms)
+
+    def _predates_objection(self, grant: Grant) -> bool:
+        assert grant.pending is not None
+        return grant.pending.requested_ms <= self.objection_changed_ms.get(grant.parties, 0)
+
+    def _object(self, grant: Grant, time_ms: int) -> None:
+        self.revoked.add(grant.parties)
+        self.objection_changed_ms[grant.parties] = time_ms
 
     def _grant_forbid(self, by: str, body: Any, time_ms: int) -> set[str]:
         return self._check_citation(by, body) or self._grant_refuse(by, body, time_ms)
@@ -324,8 +361,9 @@ class Oracle:
 
     @staticmethod
     def _new_pending(request: Any, dataset: Dataset, version: int, time_ms: int) -> PendingVersion:
+        approvers = {request.provider} | dataset.approvers
         return PendingVersion(
-            version, request, dataset.sharing, {request.provider} | dataset.approvers, time_ms
+            version, request, dataset.sharing, approvers, clock_ms=time_ms, requested_ms=time_ms
         )
 
     def _grant_amend(self, by: str, body: Any, time_ms: int) -> set[str]:
@@ -417,7 +455,14 @@ class Oracle:
         pending.allowed = allowed
         pending.approved.add(by)
         pending.stage = "in-review"
+        _, provider, name = grant.parties
+        is_stale = (provider, name) in self.had_policy and self._predates_objection(grant)
+        if pending.approved == pending.approvers and by != provider and is_stale:
+            pending.approved.remove(provider)
         if pending.approved == pending.approvers:
+            if grant.parties in self.revoked:
+                self.revoked.remove(grant.parties)
+                self.objection_changed_ms[grant.parties] = time_ms
             grant.request, grant.version, grant.pending = allowed, pending.version, None
             grant.status, grant.approvers = "approved", set(pending.approvers)
             grant.before, grant.windows = list(grant.total), {}
@@ -457,6 +502,8 @@ class Oracle:
             return {"already-decided"}
         codes = self._change_status(by, body, ("approved", "suspended"), "suspended")
         if not codes and grant is not None:
+            if not grant.suspended_by:
+                self.objection_changed_ms[grant.parties] = time_ms
             grant.suspended_by.append(by)
         return codes
 
@@ -467,13 +514,17 @@ class Oracle:
         codes = self._change_status(by, body, ("suspended",), "suspended")
         if not codes and grant is not None:
             grant.suspended_by.remove(by)
-            grant.status = "suspended" if grant.suspended_by else "approved"
+            if not grant.suspended_by:
+                grant.status = "approved"
+                self.objection_changed_ms[grant.parties] = time_ms
         return codes
 
     def _grant_revoke(self, by: str, body: Any, time_ms: int) -> set[str]:
         codes = self._change_status(by, body, ("approved", "suspended"), "revoked")
         if not codes:
-            self.grants[body.grant_id].pending = None
+            grant = self.grants[body.grant_id]
+            grant.pending, grant.stopped_ms = None, time_ms
+            self._object(grant, time_ms)
         return codes
 
     def _grant_withdraw(self, by: str, body: Any, time_ms: int) -> set[str]:
@@ -486,7 +537,9 @@ class Oracle:
         if grant.status in ("refused", "revoked", "withdrawn"):
             codes.add("already-decided")
         if not codes:
-            grant.status, grant.pending = "withdrawn", None
+            if grant.status == "suspended":
+                self._object(grant, time_ms)
+            grant.status, grant.pending, grant.stopped_ms = "withdrawn", None, time_ms
         return codes
 
     # Emergencies.
@@ -500,8 +553,9 @@ class Oracle:
 
     @staticmethod
     def _is_review_overdue(grant: Grant, time_ms: int) -> bool:
-        started = grant.confirmed_ms
-        return started is not None and not grant.reviewed and time_ms >= started + DAY_MS
+        if grant.confirmed_ms is None or grant.reviewed:
+            return False
+        return time_ms >= max(grant.end_ms, grant.confirmed_ms) + DAY_MS
 
     def _emergency_confirm(self, by: str, body: Any, time_ms: int) -> set[str]:
         grant = self.grants.get(body.grant_id)
@@ -510,7 +564,7 @@ class Oracle:
         if not grant.emergency:
             return {"not-an-emergency"}
         codes = set()
-        if by not in grant.approvers:
+        if by != grant.request.provider:
             codes.add("not-the-provider")
         if grant.status != "requested":
             codes.add("already-decided")
@@ -537,10 +591,14 @@ class Oracle:
             codes.add("self-approval")
         if grant.confirmed_ms is None or grant.reviewed:
             codes.add("already-decided")
-        if not codes:
-            grant.reviewed = True
-            ends = body.verdict == "unjustified" or by not in reviewers
-            if ends and grant.status in ("approved", "suspended"):
+        if body.verdict == "justified" and time_ms < grant.end_ms:
+            codes.add("emergency-not-ended")
+        if codes:
+            return codes
+        grant.reviewed = True
+        if body.verdict == "unjustified":
+            self._object(grant, time_ms)
+            if grant.status in ("approved", "suspended"):
                 grant.status = "revoked"
         return codes
 
@@ -561,8 +619,6 @@ class Oracle:
             codes.add("grant-not-started")
         if time_ms >= request.valid_until_ms:
             codes.add("grant-expired")
-        if grant.emergency and self._is_review_overdue(grant, time_ms):
-            codes.add("review-missing")
         if request.limits.hours is not None:
             now = datetime.fromtimestamp(time_ms / 1_000, UTC)
             minute = 60 * now.hour + now.minute

@@ -31,6 +31,12 @@ HOUR_MS = 3_600_000
 # Policies
 
 
+@refused("steward-required")
+def automatic_approval_after_revocation(scenario: Scenario) -> Submission:
+    scenario.accept(policy_record(scenario), scenario.decide(PROVIDER, "revoke"))
+    return policy_decision(scenario, scenario.add_request())
+
+
 @refused("unknown-dataset")
 def policy_for_unknown_dataset(scenario: Scenario) -> Submission:
     return policy_record(scenario, name="pupils")
@@ -190,7 +196,7 @@ def review_before_confirmation(scenario: Scenario) -> Submission:
 @refused("already-decided")
 def second_review(scenario: Scenario) -> Submission:
     grant_id = add_confirmed_emergency(scenario)
-    scenario.accept(review(scenario, grant_id))
+    scenario.accept(review(scenario, grant_id, verdict="unjustified"))
     return review(scenario, grant_id)
 
 
@@ -202,17 +208,15 @@ def confirmation_after_deadline(scenario: Scenario) -> Submission:
     return scenario.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(started.record_id))
 
 
-@refused("review-missing")
-def receipt_while_review_is_overdue(scenario: Scenario) -> Submission:
-    grant_id = add_confirmed_emergency(scenario)
-    scenario.execute(time_ms=scenario.time_ms + DAY_MS - 1_000)
-    return scenario.receipts(grant_id=grant_id)
+@refused("emergency-not-ended")
+def verdict_justified_before_end(scenario: Scenario) -> Submission:
+    return review(scenario, add_confirmed_emergency(scenario))
 
 
 @refused("review-missing")
 def new_emergency_while_review_is_overdue(scenario: Scenario) -> Submission:
     add_confirmed_emergency(scenario)
-    scenario.execute(time_ms=scenario.time_ms + DAY_MS)
+    scenario.execute(time_ms=scenario.time_ms + 3 * DAY_MS)
     return emergency(scenario)
 
 

@@ -42,11 +42,17 @@ def test_unconfirmed_emergency_allows_no_exchange(scenario: Scenario) -> None:
     assert scenario.lists[b"list/acts/" + grant_id][0] == grant_id
 
 
-def test_co_approver_alone_may_confirm(scenario: Scenario) -> None:
+def test_co_approver_cannot_confirm(scenario: Scenario) -> None:
     started = emergency(scenario, dataset=publish_co_approved(scenario))
-    confirmation = EmergencyConfirm(started.record_id)
-    scenario.accept(started, scenario.sign(THIRD_PARTY, "emergency.confirm", confirmation))
-    assert scenario.grant(started.record_id).status == "approved"
+    scenario.accept(started)
+    awaited = get_next_action(
+        scenario.state, scenario.grant(started.record_id), time_ms=scenario.time_ms
+    )
+    assert awaited is not None and awaited.departments == (PROVIDER,)
+    confirmation = scenario.sign(
+        THIRD_PARTY, "emergency.confirm", EmergencyConfirm(started.record_id)
+    )
+    assert scenario.codes(confirmation) == ["not-the-provider"]
 
 
 @pytest.mark.parametrize(
@@ -57,15 +63,16 @@ def test_co_approver_alone_may_confirm(scenario: Scenario) -> None:
         {CONSUMER: "transport", THIRD_PARTY: "transport"},
     ],
 )
-def test_department_that_can_sign_for_consumer_cannot_confirm(hosts: dict[str, str]) -> None:
+def test_department_that_can_sign_for_consumer_cannot_decide(hosts: dict[str, str]) -> None:
     governance = GovernanceScenario()
     started = emergency(governance, dataset=publish_co_approved(governance))
     asked = governance.sign(CONSUMER, "grant.request", grant_request(dataset="births"))
     governance.accept(started, asked)
     governance.accept(*(governance.key_add(guest, host=host) for guest, host in hosts.items()))
     confirmation = EmergencyConfirm(started.record_id)
+    governance.accept(governance.sign(PROVIDER, "emergency.confirm", confirmation))
     late = [
-        governance.sign(THIRD_PARTY, "emergency.confirm", confirmation),
+        review(governance, started.record_id, THIRD_PARTY, "unjustified"),
         governance.reply(THIRD_PARTY, "approve", asked.record_id),
         emergency(governance, dataset="births"),
         governance.sign(
@@ -73,7 +80,6 @@ def test_department_that_can_sign_for_consumer_cannot_confirm(hosts: dict[str, s
         ),
     ]
     assert governance.codes(*late) == ["self-approval"] * len(late)
-    governance.accept(governance.sign(PROVIDER, "emergency.confirm", confirmation))
 
 
 def test_emergency_awaits_confirmation_then_review(scenario: Scenario) -> None:
@@ -89,7 +95,7 @@ def test_emergency_awaits_confirmation_then_review(scenario: Scenario) -> None:
         scenario.state, scenario.grant(known.grant_id), time_ms=scenario.time_ms + 400 * DAY_MS
     )
     assert found is not None and (found.departments, found.action) == ((PROVIDER,), "review")
-    scenario.accept(review(scenario, known.grant_id))
+    scenario.accept(review(scenario, known.grant_id, verdict="unjustified"))
     assert (
         get_next_action(scenario.state, scenario.grant(known.grant_id), time_ms=scenario.time_ms)
         is None
@@ -100,8 +106,6 @@ def test_emergency_expires_and_has_no_decision_deadline(scenario: Scenario) -> N
     grant_id = add_confirmed_emergency(scenario)
     known = scenario.grant(grant_id)
     assert not is_overdue(scenario.state, known, time_ms=scenario.time_ms + 400 * DAY_MS)
-    scenario.accept(review(scenario, grant_id))
-    known = scenario.grant(grant_id)
     ends = known.request.valid_until_ms
     assert find_grant_refusal(scenario.state, known, time_ms=ends - 1) is None
     refusal = find_grant_refusal(scenario.state, known, time_ms=ends)
@@ -110,21 +114,54 @@ def test_emergency_expires_and_has_no_decision_deadline(scenario: Scenario) -> N
     assert scenario.codes(amendment(scenario, grant_id=grant_id)) == ["already-decided"]
 
 
-def test_missing_review_blocks_exchanges_until_reviewed(scenario: Scenario) -> None:
+def get_review_deadline_ms(scenario: Scenario, grant_id: bytes) -> int | None:
+    awaited = get_next_action(scenario.state, scenario.grant(grant_id), time_ms=scenario.time_ms)
+    assert awaited is not None and awaited.action == "review"
+    return awaited.due_ms
+
+
+def test_emergency_is_usable_until_it_expires_and_justified_only_then(scenario: Scenario) -> None:
     grant_id = add_confirmed_emergency(scenario)
-    scenario.execute(time_ms=scenario.time_ms + DAY_MS)
-    assert scenario.codes(scenario.receipts(grant_id=grant_id)) == ["review-missing"]
-    assert scenario.grant(grant_id).status == "approved"
-    scenario.accept(review(scenario, grant_id))
+    end_ms = scenario.grant(grant_id).request.valid_until_ms
+    assert get_review_deadline_ms(scenario, grant_id) == end_ms + DAY_MS
+    scenario.execute(time_ms=end_ms - 3_000)
     scenario.accept(scenario.receipts(grant_id=grant_id))
+    assert scenario.codes(review(scenario, grant_id)) == ["emergency-not-ended"]
+    scenario.accept(review(scenario, grant_id))
+    assert scenario.time_ms == end_ms
+
+
+@pytest.mark.parametrize(("department", "verb"), [(PROVIDER, "revoke"), (CONSUMER, "withdraw")])
+def test_review_deadline_counts_from_early_end(
+    scenario: Scenario, department: str, verb: str
+) -> None:
+    grant_id = add_confirmed_emergency(scenario)
+    scenario.accept(scenario.decide(department, verb, grant_id))
+    assert get_review_deadline_ms(scenario, grant_id) == scenario.time_ms + DAY_MS
+    scenario.execute(time_ms=scenario.time_ms + DAY_MS)
+    assert scenario.codes(emergency(scenario)) == ["review-missing"]
+
+
+def test_withdrawal_after_expiry_does_not_postpone_review(scenario: Scenario) -> None:
+    grant_id = add_confirmed_emergency(scenario)
+    due_ms = get_review_deadline_ms(scenario, grant_id)
+    scenario.execute(time_ms=scenario.time_ms + 2 * DAY_MS)
+    scenario.accept(scenario.decide(CONSUMER, "withdraw", grant_id))
+    assert get_review_deadline_ms(scenario, grant_id) == due_ms
+
+
+def test_suspension_does_not_end_emergency(scenario: Scenario) -> None:
+    grant_id = add_confirmed_emergency(scenario)
+    scenario.accept(scenario.decide(PROVIDER, "suspend", grant_id))
+    assert scenario.codes(review(scenario, grant_id)) == ["emergency-not-ended"]
 
 
 def test_unjustified_emergency_is_revoked_and_verdicts_are_retained(scenario: Scenario) -> None:
     good, bad = add_confirmed_emergency(scenario), add_confirmed_emergency(scenario)
     assert len(get_unreviewed(scenario.state, CONSUMER).grants) == 2
-    scenario.accept(review(scenario, good), review(scenario, bad, verdict="unjustified"))
-    assert scenario.grant(good).status == "approved"
+    scenario.accept(review(scenario, bad, verdict="unjustified"))
     assert scenario.codes(scenario.receipts(grant_id=bad)) == ["grant-revoked"]
+    scenario.accept(scenario.decide(CONSUMER, "withdraw", good), review(scenario, good))
     for grant_id, verdict in ((good, "justified"), (bad, "unjustified")):
         found = scenario.grant(grant_id).emergency
         assert found is not None
@@ -164,20 +201,13 @@ def test_missing_review_does_not_block_consumer_permanently() -> None:
     )
     early = review(governance, grant_id, THIRD_PARTY)
     assert governance.codes(early) == ["not-the-provider"]
-    governance.execute(time_ms=governance.time_ms + DAY_MS)
+    governance.execute(time_ms=governance.time_ms + 3 * DAY_MS)
     elsewhere = {"provider": "transport", "dataset": "buses"}
     assert governance.codes(emergency(governance, **elsewhere)) == ["review-missing"]
     assert governance.codes(review(governance, grant_id, CONSUMER)) == ["self-approval"]
     governance.accept(governance.key_add("transport", host=CONSUMER))
     assert governance.codes(review(governance, grant_id, "transport")) == ["self-approval"]
     governance.accept(review(governance, grant_id, THIRD_PARTY), emergency(governance, **elsewhere))
-
-
-def test_late_review_by_third_party_does_not_restore_access(scenario: Scenario) -> None:
-    grant_id = add_confirmed_emergency(scenario)
-    scenario.execute(time_ms=scenario.time_ms + DAY_MS)
-    scenario.accept(review(scenario, grant_id, THIRD_PARTY, "justified"))
-    assert scenario.codes(scenario.receipts(grant_id=grant_id)) == ["grant-revoked"]
 
 
 def test_emergency_may_cover_dataset_without_subjects(scenario: Scenario) -> None:

@@ -100,6 +100,6 @@ def test_only_co_approver_reviews_emergency(guarded: GovernanceScenario) -> None
     started = emergency(guarded)
     confirmation = EmergencyConfirm(started.record_id)
     guarded.accept(started, guarded.sign(PROVIDER, "emergency.confirm", confirmation))
-    review = EmergencyReview(started.record_id, "justified", "it was")
+    review = EmergencyReview(started.record_id, "unjustified", "no flood")
     assert guarded.codes(guarded.sign(PROVIDER, "emergency.review", review)) == ["not-the-provider"]
     guarded.accept(guarded.sign(THIRD_PARTY, "emergency.review", review))

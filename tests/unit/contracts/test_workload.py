@@ -10,7 +10,7 @@ from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import parse_leaf
 from ledger.types import LeafIndex
-from unit.contracts.workload import Workload
+from unit.contracts.workload import WEIGHTS, Workload
 
 HOUR_MS = 3_600_000
 MONTH_HOURS = 30 * 24
@@ -74,6 +74,23 @@ def test_contracts_match_oracle_over_one_month() -> None:
     exchanges = sum(grant.total[0] for grant in workload.oracle.grants.values())
     refused = workload.refused.total() / workload.record_count
     assert workload.record_count > 1_500 and exchanges > 200 and 0.1 < refused < 0.7
+
+
+def test_contracts_match_oracle_with_frequent_objections_and_emergencies(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Blocks are minutes apart, so that emergencies are confirmed before they lapse."""
+    weights = {"receipts": 5, "settle": 1, "publish": 0.05, "stop": 8, "start-emergency": 6}
+    for name, weight in weights.items():
+        monkeypatch.setitem(WEIGHTS, name, weight)
+    workload = Workload(1)
+    for _ in range(400):
+        for _ in range(6):
+            workload.add_operation()
+        workload.execute_block(HOUR_MS // 4)
+    workload.compare()
+    check(workload)
+    assert workload.refused["steward-required"] and workload.refused["emergency-not-ended"]
 
 
 @pytest.mark.extended

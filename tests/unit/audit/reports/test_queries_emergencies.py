@@ -24,8 +24,11 @@ def test_query_lists_only_emergencies_with_actors_and_reviews(flood: EmergencyLe
 
 
 def test_review_that_revokes_counts_as_revocation(flood: EmergencyLedger) -> None:
-    [row] = query_results(build_tables(flood.branch, flood.branch.genesis), "after-revocation")
-    assert (row["grant_id"], row["event"]) == (flood.ids["unjustified"].hex(), "revoked")
+    rows = query_results(build_tables(flood.branch, flood.branch.genesis), "after-revocation")
+    assert {(row["grant_id"], row["event"]) for row in rows} == {
+        (flood.ids["justified"].hex(), "withdrawn"),
+        (flood.ids["unjustified"].hex(), "revoked"),
+    }
 
 
 def test_missing_review_and_undecided_request_become_overdue() -> None:
