@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from contracts.services import Operation, Parameter
+from contracts.services import Discriminator, Operation, Parameter
 
 _Item = TypeVar("_Item")
 _VARIABLE = re.compile(r"\{([^{}]+)\}")
@@ -47,10 +47,15 @@ def merge_operation(published: Operation, proposed: Operation) -> Operation:
         _extend(published, proposed),
         request_subjects=_unite(published.request_subjects, proposed.request_subjects),
         response_subjects=_unite(published.response_subjects, proposed.response_subjects),
-        discriminator=published.discriminator
-        and (proposed.discriminator or published.discriminator),
+        discriminator=_add_values(published.discriminator, proposed.discriminator),
         soap_action=proposed.soap_action,
     )
+
+
+def _add_values(old: Discriminator | None, new: Discriminator | None) -> Discriminator | None:
+    if old is None or new is None or old.member != new.member:
+        return old
+    return replace(old, values=_unite(old.values, new.values))
 
 
 def _extend(published: Operation, other: Operation) -> Operation:

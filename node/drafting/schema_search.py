@@ -1,23 +1,21 @@
 """Finds the members that a steward named as identifiers in the JSON Schemas of a message."""
 
 import re
-from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from contracts.services import SubjectLocator
-from node.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
-from node.drafting.json_schemas import SchemaReader, append_member
+from node.drafting.identifiers import IdentifierMatcher
+from node.drafting.json_schemas import SchemaReader, Shape, append_member
+from node.drafting.path_search import Member, Path, PathSearch
 from node.protocols.bodies import get_syntax
 
-MEMBERS_MAX = 2_000
-"""Maximum number of members that are visited in one message, the outermost first."""
+_NESTED_ARRAYS_MAX = 3
 
 Content = list[tuple[str, Any]]
 """The media types of a message, each with its schema."""
 
-Path = tuple[str | None, ...]
-"""The names of nested members. None stands for all items of an array or a map."""
+_ShapeKey = frozenset[int]
 
 
 def select_schemas(content: Content, syntax: str) -> list[Any]:
@@ -35,7 +33,8 @@ class SchemaSearch:
     def __init__(self, reader: SchemaReader, matcher: IdentifierMatcher) -> None:
         self._reader = reader
         self._matcher = matcher
-        self._results: dict[frozenset[int], list[Path]] = {}
+        self._shapes: dict[_ShapeKey, Shape] = {}
+        self._paths = PathSearch(self._list_members, matcher, reader.budget, reader.warnings)
 
     def locate(self, content: Content) -> list[SubjectLocator]:
         """Return a locator with the exact path of each identifier in a message."""
@@ -50,46 +49,38 @@ class SchemaSearch:
             for path in paths["form"]
             if not any(path[1:])
         ]
-        locators += [
-            SubjectLocator("xml", xpath) for xpath in map(_to_xpath, paths["xml"]) if xpath
-        ]
+        locators += [SubjectLocator("xml", x) for path in paths["xml"] for x in _to_xpaths(path)]
         return list(dict.fromkeys(locators))
 
     def search(self, schemas: Sequence[Any]) -> list[Path]:
-        """Return the paths of the identifiers. A schema that contains itself is entered twice."""
+        """Return the paths of the identifiers in a value that has any of these schemas."""
         if not schemas or not self._matcher.names:
             return []
-        key = self._reader.get_shape(schemas).key
-        if key not in self._results:
-            self._results[key] = self._walk(schemas)
-        return self._results[key]
+        return self._paths.find(self._get_shape(schemas).key)
 
-    def _walk(self, schemas: Sequence[Any]) -> list[Path]:
-        found: list[Path] = []
-        queue: deque[tuple[Path, Sequence[Any], tuple[frozenset[int], ...]]]
-        queue = deque([((), schemas, ())])
-        for _ in range(MEMBERS_MAX):
-            if not queue or len(found) == LOCATORS_MAX // 2:
+    def _get_shape(self, schemas: Sequence[Any]) -> Shape:
+        shape = self._reader.get_shape(schemas)
+        self._shapes.setdefault(shape.key, shape)
+        return shape
+
+    def _list_members(self, key: _ShapeKey) -> Iterator[Member[_ShapeKey]]:
+        for prefix, container in self._unwrap(self._shapes[key]):
+            self._reader.budget.spend(len(container.members))
+            for name, schemas in container.members.items():
+                shape = self._get_shape(schemas)
+                for suffix, item in self._unwrap(shape):
+                    if item.may_be_identifier:
+                        yield Member(name, (*prefix, name, *suffix), None)
+                if shape.members or shape.items or shape.values:
+                    yield Member(name, (*prefix, name), shape.key)
+
+    def _unwrap(self, shape: Shape) -> Iterator[tuple[Path, Shape]]:
+        """Yield a shape, then that of its items if it is an array or a map, and so on."""
+        for level in range(_NESTED_ARRAYS_MAX + 1):
+            yield (None,) * level, shape
+            if not (shape.items or shape.values):
                 break
-            path, member_schemas, ancestors = queue.popleft()
-            shape = self._reader.get_shape(member_schemas)
-            parent, name = ("", "", *filter(None, path))[-2:]
-            if shape.may_be_identifier and self._matcher.matches(name, parent):
-                found.append(path)
-            if ancestors.count(shape.key) < 2:
-                self._reader.budget.spend(len(shape.members))
-                children: dict[str | None, list[Any]] = {None: shape.items + shape.values}
-                children.update(shape.members.items())
-                queue.extend(
-                    ((*path, step), below, (*ancestors, shape.key))
-                    for step, below in children.items()
-                    if below
-                )
-        if queue:
-            self._reader.warnings.append(
-                "a message is too large to find all its identifiers; check the locators"
-            )
-        return found
+            shape = self._get_shape(shape.items + shape.values)
 
 
 def _to_json_path(path: Path) -> str:
@@ -99,10 +90,11 @@ def _to_json_path(path: Path) -> str:
     return query
 
 
-def _to_xpath(path: Path) -> str | None:
-    """Apply OpenAPI's default mapping, in which only an array at the root is wrapped."""
-    *parents, name = filter(None, path)
-    if not all(re.fullmatch(r"[^\W\d][\w.-]*", each) for each in (*parents, name)):
-        return None
-    start = "/".join(["/*/*" if path[0] is None else "/*", *parents])
-    return f"{start}/{name} | {start}/@{name}"
+def _to_xpaths(path: Path) -> Iterator[str]:
+    """Yield the XPath for arrays without a wrapping element, and then for arrays with one."""
+    if not all(step is None or re.fullmatch(r"[^\W\d][\w.-]*", step) for step in path):
+        return
+    unwrapped = [path[0] or "*", *filter(None, path[1:])]  # An array at the root is always wrapped.
+    for *parents, name in (unwrapped, [step or "*" for step in path]):
+        start = "/".join(["/*", *parents])
+        yield f"{start}/{name}" if path[-1] is None else f"{start}/{name} | {start}/@{name}"

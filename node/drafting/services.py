@@ -181,6 +181,8 @@ def _name_operations(interface: Interface, previous: Description | None) -> list
             interface.skipped.append(SkippedOperation(raw.name, reason))
             continue
         same_route.append(operation)
+        if len(published) > 1:  # Other identifiers must not move values between them.
+            operation = replace(operation, discriminator=None)
         merged = [merge_operation(drafts[each.name].operation, operation) for each in published]
         for each in merged or [operation]:
             names.add(each.name)

@@ -1,13 +1,13 @@
 """Reads the operations of a WSDL 1.1 description that have a SOAP 1.1 or 1.2 binding."""
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from lxml import etree
 from lxml.etree import _Element as Element
 
 from contracts.services import Operation, SubjectLocator
-from node.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
+from node.drafting.identifiers import IdentifierMatcher
 from node.drafting.interfaces import (
     Interface,
     InvalidDescription,
@@ -17,16 +17,16 @@ from node.drafting.interfaces import (
     UnsupportedOperation,
     describe_missing_file,
 )
+from node.drafting.path_search import Member, Path, PathSearch
 
 WSDL = "{http://schemas.xmlsoap.org/wsdl/}"
 XSD = "{http://www.w3.org/2001/XMLSchema}"
 _SOAP = ("{http://schemas.xmlsoap.org/wsdl/soap/}", "{http://schemas.xmlsoap.org/wsdl/soap12/}")
 _DECLARATIONS = (f"{XSD}element", f"{XSD}attribute", f"{WSDL}part")
+_ARRAY_TYPE = f"{WSDL}arrayType"
 
-NODES_MAX = 10_000
-"""Maximum number of schema nodes that are visited in one message, the outermost first."""
-
-_Path = tuple[str, ...]
+_Content = tuple[Element, ...]
+"""The parts of a message, or all the complex types that one element may have."""
 
 
 def read_wsdl(data: bytes, matcher: IdentifierMatcher) -> Interface:
@@ -87,9 +87,11 @@ class _WsdlReader:
                 self._definitions.setdefault(key, []).append(child)
                 if head := _strip_prefix(child.get("substitutionGroup", "")):
                     self._definitions.setdefault(("substitute", head), []).append(child)
-        for extension in root.iter(f"{XSD}extension"):
-            key = ("extension", _strip_prefix(extension.get("base", "")))
-            self._definitions.setdefault(key, []).append(extension)
+                for extension in child.iterfind(f"{XSD}*/{XSD}extension"):
+                    base = _strip_prefix(extension.get("base", ""))
+                    self._definitions.setdefault(("subtype", base), []).append(child)
+        self._types: dict[str, _Content] = {}
+        self._paths = PathSearch(self._list_members, matcher, self._budget, self._warnings)
 
     def read(self) -> Interface:
         address = next(self._root.iter(*(f"{soap}address" for soap in _SOAP)), None)
@@ -160,56 +162,71 @@ class _WsdlReader:
         self, parts: list[Element], message: Element | None, *, is_rpc: bool
     ) -> tuple[SubjectLocator, ...]:
         """Return a locator with the exact path of each identifier in a message of a binding."""
-        if message is None or not self._matcher.names:
+        if not self._matcher.names:
             return ()
-        body = ("Body", "*") if is_rpc else ("Body",)
-        headers = {each.get("part") for each in message.iter(*(f"{s}header" for s in _SOAP))}
-        starts = [(part, ("Header",) if part.get("name") in headers else body) for part in parts]
-        paths = dict.fromkeys("/".join(("/Envelope", *path)) for path in self._walk(starts))
-        return tuple(SubjectLocator("xml", path) for path in paths)[:LOCATORS_MAX]
-
-    def _walk(self, starts: Iterable[tuple[Element, _Path]]) -> Iterator[_Path]:
-        """Yield the paths of the identifiers. A type that contains itself is entered twice."""
-        queue: deque[tuple[Element, _Path, tuple[Element, ...]]]
-        queue = deque((node, path, ()) for node, path in starts)
-        for _ in range(NODES_MAX):
-            if not queue:
-                return
-            node, path, ancestors = queue.popleft()
-            name, array_type = node.get("name", ""), node.get(f"{WSDL}arrayType", "")
-            types = self._look_up("complexType", node.get("type") or array_type.partition("[")[0])
-            if array_type:  # SOAP encoding does not name the items of an array.
-                path = (*path, "*")
-            elif node.tag in _DECLARATIONS and name and "element" not in node.attrib:
-                parent = next(each for each in reversed(path) if each != "*")
-                path = (*path, f"@{name}" if node.tag == f"{XSD}attribute" else name)
-                if self._is_value(node, types) and self._matcher.matches(name, parent):
-                    yield path
-            for used in (*types, *self._list_references(node, is_complex=bool(types))):
-                if ancestors.count(used) < 2:
-                    queue.append((used, path, (*ancestors, used)))
-            children = node.iterchildren(etree.Element)
-            queue += (
-                (each, path, ancestors) for each in children if each.tag != f"{XSD}annotation"
-            )
-        self._warnings.append(
-            "a message is too large to find all its identifiers; check the locators"
+        bound = () if message is None else message.iter(*(f"{soap}header" for soap in _SOAP))
+        headers = tuple(
+            part
+            for header in bound
+            for declared in self._look_up("message", header.get("message"))
+            for part in declared.iterfind(f"{WSDL}part")
+            if part.get("name") == header.get("part")
         )
+        body = tuple(part for part in parts if part not in headers)
+        wrapper = (None,) if is_rpc else ()
+        paths = [("Body", *wrapper, *path) for path in self._paths.find(body, "Body")]
+        paths += [("Header", *path) for path in self._paths.find(headers, "Header")]
+        xpaths = ("/Envelope/" + "/".join(step or "*" for step in path) for path in paths)
+        return tuple(SubjectLocator("xml", xpath) for xpath in dict.fromkeys(xpaths))
 
-    def _list_references(self, node: Element, *, is_complex: bool) -> list[Element]:
-        """Return the definitions that a node includes, or that may stand in for it."""
-        return [
-            *(self._look_up("extension", node.get("type")) if is_complex else ()),
-            *self._look_up("complexType", node.get("base")),
-            *self._look_up("element", node.get("element")),
-            *self._look_up(etree.QName(node).localname, node.get("ref")),
-            *self._look_up("substitute", node.get("ref")),
-        ]
+    def _list_members(self, content: _Content) -> Iterator[Member[_Content]]:
+        """Yield the elements and attributes that definitions declare, inherit or refer to."""
+        queue, seen = deque(content), set()
+        while queue:
+            node = queue.popleft()
+            self._budget.spend()
+            if node in seen or node.tag == f"{XSD}annotation":
+                continue
+            seen.add(node)
+            if node.tag in _DECLARATIONS and node.get("name") and "element" not in node.attrib:
+                yield from self._read_declaration(node)
+                continue
+            queue += node.iterchildren(etree.Element)
+            for kind, attribute in (
+                ("complexType", "base"),
+                ("element", "element"),
+                (etree.QName(node).localname, "ref"),
+                ("substitute", "ref"),
+            ):
+                if attribute in node.attrib:
+                    queue += self._look_up(kind, node.get(attribute))
 
-    def _is_value(self, declaration: Element, types: list[Element]) -> bool:
-        definitions = [*types, *declaration.iterfind(f"{XSD}complexType")]
-        is_simple = all(each.find(f"{XSD}simpleContent") is not None for each in definitions)
-        return is_simple and _strip_prefix(declaration.get("type", "")) != "boolean"
+    def _read_declaration(self, node: Element) -> Iterator[Member[_Content]]:
+        name, type_name = node.get("name", ""), node.get("type", "")
+        path: Path = (f"@{name}" if node.tag == f"{XSD}attribute" else name,)
+        types = (*self._get_types(type_name), *node.iterfind(f"{XSD}complexType"))
+        array = types[0].find(f"*/*/*[@{_ARRAY_TYPE}]") if types else None
+        if array is not None:  # SOAP encoding does not name the items of an array.
+            type_name = array.get(_ARRAY_TYPE, "").partition("[")[0]
+            path, types = (*path, None), self._get_types(type_name)
+        is_simple = all(each.find(f"{XSD}simpleContent") is not None for each in types)
+        if is_simple and _strip_prefix(type_name) != "boolean":
+            yield Member(name, path, None)
+        if types:
+            yield Member(name, path, types)
+
+    def _get_types(self, name: str) -> _Content:
+        """Return a complex type, and all that `xsi:type` may put in its place."""
+        if name not in self._types:
+            queue, found = deque(self._look_up("complexType", name)), dict[Element, None]()
+            while queue:
+                definition = queue.popleft()
+                if definition not in found:
+                    found[definition] = None
+                    queue += self._look_up("subtype", definition.get("name"))
+            self._types[name] = tuple(found)
+        self._budget.spend(len(self._types[name]) // 10)
+        return self._types[name]
 
 
 def _strip_prefix(name: str) -> str:

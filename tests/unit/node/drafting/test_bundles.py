@@ -14,6 +14,7 @@ from support.services import Reply, registry_service
 from node.drafting.bundles import Bundle, load_bundle
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.services import propose_service
+from node.protocols.xml import XmlDocument
 from node.sources.service import DESCRIPTION_BYTES_MAX
 
 XSD = 'xmlns:x="http://www.w3.org/2001/XMLSchema"'
@@ -86,11 +87,10 @@ def test_client_builds_the_same_request_from_the_merged_wsdl(tmp_path: Path) -> 
     original = write(tmp_path / "original", TOWN)
     data = load_bundle(original).data
     assert build_request(write(tmp_path, {"one.wsdl": data.decode()})) == build_request(original)
-    [operation] = propose_service(data).service.operations
-    assert (operation.path, operation.request_subjects[0].expression) == (
-        "{urn:moves}Move",
-        "//ssn",
-    )
+    [operation] = propose_service(data, identifiers=["ssn"]).service.operations
+    [locator] = operation.request_subjects
+    assert operation.path == "{urn:moves}Move"
+    assert XmlDocument(build_request(original)).find_values(locator.expression) == ["1"]
 
 
 def test_single_file_is_left_as_it_is(tmp_path: Path) -> None:

@@ -7,10 +7,12 @@ import pytest
 from support.descriptions import PERSON, content, obj, openapi, ref
 
 from contracts.services import Operation, Parameter, SubjectLocator
+from node.drafting.interfaces import InvalidDescription
+from node.drafting.path_search import PATHS_MAX
 from node.drafting.services import propose_service
-from node.protocols.json import filter_json, find_values
+from node.protocols.json import find_values
+from node.protocols.xml import XmlDocument
 
-ITEM = {"name": "Ada", "nextOfKin": "SECRET"}
 FORM = "application/x-www-form-urlencoded"
 
 
@@ -55,64 +57,17 @@ def test_swagger_2_is_read() -> None:
         },
         "paths": {"/a": {"post": post, "put": {"parameters": [{"$ref": "#/parameters/party"}]}}},
     }
-    proposal = propose_service(json.dumps(document).encode())
+    proposal = propose_service(json.dumps(document).encode(), identifiers=["ssn", "ssns"])
     form, body = proposal.service.operations
     assert proposal.url == "https://town.example/v1"
     assert form.parameters == (
         Parameter("a", delimiter=","),
-        Parameter("b", repeatable=True),
+        Parameter("b"),
         Parameter("c", delimiter="|"),
     )
     assert (form.request_types, body.request_types) == ((FORM,), ("application/json",))
     assert form.request_subjects == (SubjectLocator("json", "$.ssns"),)
     assert form.response_subjects == body.request_subjects == (SubjectLocator("json", "$.ssn"),)
-
-
-PAGES: dict[str, tuple[Any, Any]] = {
-    "HAL": ({"_embedded": {"a": [ITEM]}, "page": {"size": 1}}, {"_links": {"next": "2"}}),
-    "DRF": ({"count": 2, "results": [ITEM], "totalIncome": "SECRET", "next": "2"}, {}),
-    "JSON:API": (
-        {"data": [{"attributes": ITEM}], "included": "SECRET", "meta": {"count": 2, "x": "SECRET"}},
-        {"links": {"next": "2"}},
-    ),
-    "Spring": ({"content": [ITEM], "totalPages": 2, "number": 0}, {"last": False}),
-    "OData 2": ({"d": {"results": [ITEM], "__next": "2"}}, {}),
-    "OData 4": ({"value": [ITEM]}, {"@odata.nextLink": "2", "@odata.count": 2}),
-    "FHIR": ({"resourceType": "Bundle", "entry": [{"resource": ITEM}]}, {"link": [{"url": "2"}]}),
-    "plain": ({"houses": [ITEM]}, {"next": "2", "nextOfKin": "SECRET"}),
-}
-"""The declared and the undeclared members of a page."""
-
-
-@pytest.mark.parametrize("style", PAGES)
-def test_page_keeps_its_links_and_only_the_granted_field(style: str) -> None:
-    declared, undeclared = PAGES[style]
-    operation = propose(content(describe(declared)))
-    paths = {each.name: each.path for each in operation.response_fields if each.path != "$"}
-    keep = [paths.pop("post_a.name"), *operation.paging_members]
-    page = declared | undeclared
-    expected = json.loads(
-        json.dumps(page), object_pairs_hook=lambda pairs: {k: v for k, v in pairs if v != "SECRET"}
-    )
-    assert filter_json(page, keep=keep, remove=list(paths.values())).document == expected
-
-
-@pytest.mark.parametrize("member", ["nextOfKin", "totalIncome", "last", "number"])
-def test_record_with_a_list_is_no_page(member: str) -> None:
-    operation = propose(content(describe({member: "", "children": [ITEM]})))
-    assert operation.paging_members == ()
-    assert operation.response_fields[0].path == f"$.{member}"
-
-
-@pytest.mark.parametrize("media_type", ["application/json", "application/xml"])
-def test_document_type_needs_a_named_person_and_nobody_else(media_type: str) -> None:
-    def list_types(schema: Any, path: str = "/{ssn}") -> tuple[str, ...]:
-        response = {"content": {media_type: {"schema": schema}, "application/pdf": {}}}
-        return propose(response, path=path).document_types
-
-    assert list_types(obj(ssn="string")) == ("application/pdf",)
-    assert list_types(obj(ssn="string"), "/a") == ()
-    assert list_types(PERSON) == list_types({"items": obj(ssn="string")}) == ()
 
 
 @pytest.mark.parametrize("name", ["code", "id", "identifier", "a.id", "编号", "a_b_c_d_e_f_g"])
@@ -121,15 +76,22 @@ def test_given_name_matches_exactly(name: str) -> None:
     assert find_persons(propose(content(describe(record)), name), record) == {"1"}
 
 
-def test_given_name_can_have_a_parent_and_a_value() -> None:
-    record = {"identifier": "1", "patient": {"identifier": [{"system": "s", "value": "2"}]}}
-    assert find_persons(propose(content(describe(record)), "patient.identifier"), record) == {"2"}
+def test_given_name_can_have_a_parent() -> None:
+    record = {"value": "1", "patient": {"identifier": [{"system": "s", "value": "2"}]}}
+    assert find_persons(propose(content(describe(record)), "identifier.value"), record) == {"2"}
 
 
-def test_general_names_are_never_guessed() -> None:
-    schema = describe({"uid": "", "subjectCode": "", "person": {"code": "", "number": ""}})
-    operation = propose(content(schema), path="/persons/{id}")
+def test_no_name_is_built_in() -> None:
+    response = content(describe({"ssn": "", "bsn": "", "身份证号": ""}))
+    operation = propose(response, path="/persons/{ssn}", requestBody=response)
     assert operation.request_subjects == operation.response_subjects == ()
+
+
+@pytest.mark.parametrize("name", ["card", "ss", "children.ssn", "parents", ""])
+def test_unknown_name_is_refused_with_the_candidates(name: str) -> None:
+    with pytest.raises(InvalidDescription, match=f"element named {name}$") as refused:
+        propose(content(PERSON), "ssn", name)
+    assert refused.value.remedy.startswith("It has these names: ssn, name.")
 
 
 @pytest.mark.parametrize(
@@ -137,30 +99,65 @@ def test_general_names_are_never_guessed() -> None:
     [{}, content(None), content(obj(data="object")), content(obj(data=ref("Missing")))],
     ids=["no content", "no schema", "free-form", "broken reference"],
 )
-def test_given_name_is_sought_without_a_schema_but_only_in_responses(response: Any) -> None:
-    operation = propose(response, "card", path="/{card}", requestBody=response)
-    assert find_persons(operation, {"data": [{"card": "1", "kin": {"card": "2"}}]}) == {"1", "2"}
-    assert operation.request_subjects == (SubjectLocator("path", "card"),)
+def test_undeclared_content_gets_no_locator(response: Any) -> None:
+    operation = propose(response, "cards.id", path="/cards/{id}", requestBody=response)
+    assert operation.request_subjects == (SubjectLocator("path", "id"),)
+    assert operation.response_subjects == ()
 
 
-def test_name_that_the_file_lacks_is_sought_in_every_response() -> None:
-    assert find_persons(propose(content(obj(name="string")), "card"), {"card": "1"}) == {"1"}
+def test_arrays_and_maps_get_exact_paths() -> None:
+    homes = {"additionalProperties": obj(SSN="integer")}
+    schema = {"items": obj(ssn={"items": {"type": "string"}}, homes=homes, loop=ref("L"))}
+    operation = propose(content(schema), "ssn", schemas={"L": {"items": ref("L")}})
+    expressions = [each.expression for each in operation.response_subjects]
+    assert expressions == ["$[*].ssn[*]", "$[*].homes[*].SSN"]
 
 
-def test_general_name_counts_if_it_is_described_as_an_identifier() -> None:
-    schema = obj(UID={"description": "Aadhaar number"}, id={"description": "ID number"})
-    assert find_persons(propose(content(schema)), {"UID": "1", "id": "2"}) == {"1"}
+@pytest.mark.parametrize(
+    "xml",
+    [
+        "<p><ssn>1</ssn><parents><ssn>2</ssn></parents><other><ssn>3</ssn></other></p>",
+        '<p ssn="1"><parents><parent ssn="2"/></parents></p>',
+    ],
+    ids=["elements", "attributes and a wrapped array"],
+)
+def test_xml_is_searched_at_exact_paths(xml: str) -> None:
+    locators = propose(content(PERSON, "application/xml"), "ssn").response_subjects
+    document = XmlDocument(xml.encode())
+    assert [v for each in locators for v in document.find_values(each.expression)] == ["1", "2"]
+    assert not any("//" in each.expression for each in locators)
 
 
-def test_document_alone_is_not_searched() -> None:
-    assert propose(content(None, "application/pdf"), "card", path="/{card}").response_subjects == ()
+def test_hundreds_of_operations_share_recursive_schemas() -> None:
+    schemas = {
+        f"T{n}": obj(**{f"m{k}": ref(f"T{(n * 7 + k) % 400}") for k in range(30)}, ssn="string")
+        for n in range(400)
+    }
+    paths = {f"/{n}": {"get": {"responses": {"200": content(ref(n))}}} for n in schemas}
+    proposal = propose_service(openapi(paths, schemas=schemas), identifiers=["ssn"])
+    first = [each.response_subjects[0].expression for each in proposal.service.operations]
+    assert first == ["$.ssn"] * 400
 
 
-def test_many_persons_are_found_by_name_and_make_a_request_a_search() -> None:
-    record = {f"role{number}": {"ssn": str(number)} for number in range(100)}
-    operation = propose(content(describe(record)), requestBody=content(describe(record)))
-    assert len(find_persons(operation, record)) == 100
-    assert operation.request_subjects == ()
+def test_large_schemas_without_identifiers_do_not_hide_a_deep_one() -> None:
+    schemas = {"Wide": obj(**{f"m{n}": ref("Wide") for n in range(100)})}
+    record = {"a": {"b": {"c": {"d": {"ssn": "1"}}}}}
+    schema = obj(wide=ref("Wide"), a=describe(record["a"]))
+    assert find_persons(propose(content(schema), "ssn", schemas=schemas), record) == {"1"}
+
+
+@pytest.mark.parametrize(
+    ("members", "count"),
+    [([f"role{number}" for number in range(100)], PATHS_MAX), (["a" * 600], 1)],
+    ids=["many", "long"],
+)
+def test_paths_that_do_not_fit_are_dropped_with_a_warning(members: list[str], count: int) -> None:
+    schema = obj(**dict.fromkeys(members, obj(ssn="string")), ssn="string")
+    data = openapi({"/a": {"get": {"responses": {"200": content(schema)}}}})
+    proposal = propose_service(data, identifiers=["ssn"])
+    locators = proposal.service.operations[0].response_subjects
+    assert (locators[0].expression, len(locators)) == ("$.ssn", count)
+    assert "check the locators" in proposal.warnings[0]
 
 
 def test_free_form_object_and_odata_paging_are_declared() -> None:
@@ -170,6 +167,5 @@ def test_free_form_object_and_odata_paging_are_declared() -> None:
 
 
 @pytest.mark.parametrize("path", ["a", "/a{?b}", "/a?b={b}", "/a#b"])
-def test_irregular_path_and_header_do_not_prevent_publication(path: str) -> None:
-    operation = propose({"headers": {"Last Modified": {}}}, path=path)
-    assert (operation.path, operation.response_headers) == ("/a", ())
+def test_irregular_path_does_not_prevent_publication(path: str) -> None:
+    assert propose({}, path=path).path == "/a"

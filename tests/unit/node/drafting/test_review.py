@@ -16,23 +16,24 @@ from node.drafting.review import (
 )
 from node.drafting.services import propose_service
 
-PROPOSAL = propose_service(PERSONS)
+PROPOSAL = propose_service(PERSONS, identifiers=["ssn"])
+IMPERSONAL = propose_service(PERSONS, operations=["check"]).description
 REVIEWS = start_review(PROPOSAL)
 
 
 def test_review_file_round_trips() -> None:
     text = format_review(PROPOSAL, REVIEWS)
     assert "[get_person] # GET /persons/{ssn}" in text
-    assert '"json $.parents[*].ssn -> parents"' in text
+    assert '"json $.parents[*].ssn"' in text
     assert parse_review(text.encode()) == REVIEWS
     with pytest.raises(InvalidDescription, match=r"get_person: .*effect"):
         parse_review(text.replace('"read"', '"reed"').encode())
 
 
-def test_omitted_operation_takes_its_fields_and_persons_with_it() -> None:
+def test_omitted_operation_leaves_the_service_about_people() -> None:
     description = apply_review(PROPOSAL, {"check": REVIEWS["check"]})
     assert [field.name for field in description.fields] == ["check"]
-    assert description.subject_field is None
+    assert description.subject_field == "ssn"
 
 
 @pytest.mark.parametrize(
@@ -65,29 +66,7 @@ def test_pattern_that_matches_nothing_is_refused() -> None:
 def test_spellings_of_an_identifier_are_one_person_by_default() -> None:
     steps = apply_review(PROPOSAL, REVIEWS).normalization
     assert [normalize_identifier(each, steps) for each in (" ab1", "0123")] == ["AB1", "123"]
-    assert apply_review(PROPOSAL, {"check": REVIEWS["check"]}).normalization == ()
-
-
-def test_response_field_is_added_where_there_is_no_schema_and_survives() -> None:
-    bulk = BulkCorrections(fields=["POST /ch*.age=$.data[?@.kind=='a'].age"])
-    first = apply_review(PROPOSAL, correct_in_bulk(PROPOSAL, REVIEWS, bulk))
-    assert [field.name for field in first.fields][-2:] == ["check.age", "check.other"]
-    again = propose_service(PERSONS, previous=first)
-    assert again.description == first
-    assert apply_review(again, correct_in_bulk(again, start_review(again), bulk)) == first
-
-
-@pytest.mark.parametrize(
-    ("attribute", "text"),
-    [
-        *(("paging_members", path) for path in ("$", "$.*", "$..next", "$.a[", "next")),
-        *(("fields", text) for text in ("age=$", "other=$.a", "age=$.[")),
-        ("document_types", "pdf"),
-    ],
-)
-def test_invalid_entry_is_refused(attribute: str, text: str) -> None:
-    with pytest.raises(InvalidDescription, match="is not a"):
-        apply_review(PROPOSAL, {"check": replace(REVIEWS["check"], **{attribute: (text,)})})
+    assert IMPERSONAL.normalization == ()
 
 
 @pytest.mark.parametrize(
@@ -98,7 +77,6 @@ def test_invalid_entry_is_refused(attribute: str, text: str) -> None:
     ],
 )
 def test_impossible_change_is_explained(bulk: BulkCorrections, message: str) -> None:
-    previous = apply_review(PROPOSAL, {"check": REVIEWS["check"]})
-    newer = propose_service(PERSONS, previous=previous)
+    newer = propose_service(PERSONS, previous=IMPERSONAL, identifiers=["ssn"])
     with pytest.raises(InvalidDescription, match=message):
         apply_review(newer, correct_in_bulk(newer, start_review(newer), bulk))

@@ -10,12 +10,9 @@ from contracts.catalogue import parse_description
 from contracts.service_rules import find_invalid_service
 from contracts.services import Operation, Parameter, SubjectLocator
 from ledger.codec import encode
-from node.drafting.identifiers import IdentifierMatcher
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import apply_review, start_review
 from node.drafting.services import ServiceProposal, propose_service
-
-REAL = Path(__file__).parents[5] / "shared/data/service-interfaces"
 
 WSDL = """<definitions xmlns="http://schemas.xmlsoap.org/wsdl/" xmlns:t="urn:t"
   xmlns:s="http://schemas.xmlsoap.org/wsdl/soap12/" xmlns:x="http://www.w3.org/2001/XMLSchema">
@@ -44,14 +41,15 @@ WSDL = """<definitions xmlns="http://schemas.xmlsoap.org/wsdl/" xmlns:t="urn:t"
 def propose(data: bytes, **options: Any) -> ServiceProposal:
     """Propose a service, and check that the ledger and the review would accept it unchanged."""
     proposal = propose_service(data, **options)
-    assert find_invalid_service(parse_description(encode(proposal.description)), "nodes") is None
+    assert find_invalid_service(parse_description(encode(proposal.description))) is None
     if proposal.previous is None:
         assert apply_review(proposal, start_review(proposal)) == proposal.description
     return proposal
 
 
-def propose_one(node: dict[str, Any], method: str = "get", **components: Any) -> Operation:
-    [operation] = propose(openapi({"/a": {method: node}}, **components)).service.operations
+def propose_one(node: dict[str, Any], *identifiers: str, **components: Any) -> Operation:
+    data = openapi({"/a": {"get": node}}, **components)
+    [operation] = propose(data, identifiers=identifiers).service.operations
     return operation
 
 
@@ -59,24 +57,16 @@ def expressions(locators: tuple[SubjectLocator, ...]) -> list[str]:
     return [each.expression for each in locators]
 
 
-def test_relatives_are_limited_to_their_response_field() -> None:
-    proposal = propose(PERSONS)
+def test_identifier_is_located_in_requests_and_responses() -> None:
+    proposal = propose(PERSONS, identifiers=["ssn"])
     person, check = proposal.service.operations
     assert (person.name, person.effect, check.effect) == ("get_person", "read", "write")
     assert proposal.description.subject_field == "ssn"
     assert person.request_subjects == (SubjectLocator("path", "ssn"),)
     assert person.response_subjects == (
         SubjectLocator("json", "$.ssn"),
-        SubjectLocator("json", "$.parents[*].ssn", ("get_person.parents",)),
+        SubjectLocator("json", "$.parents[*].ssn"),
     )
-    assert [each.path for each in person.response_fields] == ["$.ssn", "$.name", "$.parents", "$"]
-
-
-def test_only_person_of_a_response_is_tagged_whatever_is_granted() -> None:
-    schema = obj(total="integer", data={"items": obj(owner=obj(bsn="string"), address="string")})
-    operation = propose_one({"responses": {"200": content(schema)}})
-    assert operation.response_subjects == (SubjectLocator("json", "$.data[*].owner.bsn"),)
-    assert operation.response_fields[1].path == "$.data[*].address"
 
 
 def test_parameters_are_named_as_they_are_sent_and_credentials_are_left_out() -> None:
@@ -91,11 +81,11 @@ def test_parameters_are_named_as_they_are_sent_and_credentials_are_left_out() ->
     ]
     schemes = {"key": {"type": "apiKey", "in": "header", "name": "x-key"}}
     data = openapi({"/a/{x}.json": {"parameters": parameters, "put": {}}}, securitySchemes=schemes)
-    [operation] = propose(data).service.operations
+    [operation] = propose(data, identifiers=["x-aadhaar-number"]).service.operations
     assert operation.parameters == (
         Parameter("a"),
         Parameter("filter[a]"),
-        Parameter("ids", repeatable=True),
+        Parameter("ids"),
         Parameter("list", delimiter=","),
     )
     assert (
@@ -108,16 +98,16 @@ def test_discriminator_separates_lookups_from_searches() -> None:
     body = {"oneOf": [ref("ById"), ref("ByName")], "discriminator": {"propertyName": "type"}}
     schemas = {"ById": obj(bsn="string"), "ByName": obj(name="string")}
     data = openapi({"/a:search": {"post": {"requestBody": content(body)}}}, schemas=schemas)
-    lookup, search = propose(data).service.operations
+    lookup, search = propose(data, identifiers=["bsn"]).service.operations
     assert lookup.discriminator and lookup.discriminator.values == ("ById",)
     assert (expressions(lookup.request_subjects), search.request_subjects) == (["$.bsn"], ())
     assert lookup.effect == search.effect == "write"
 
 
-def test_recursive_schema_is_covered_at_every_depth() -> None:
+def test_recursive_schema_is_entered_twice() -> None:
     schemas = {"P": obj(身份证号="string", mother=ref("P"), loop=ref("L")), "L": ref("L")}
-    operation = propose_one({"responses": {"200": content(ref("P"))}}, schemas=schemas)
-    assert '$.mother..["身份证号"]' in expressions(operation.response_subjects)
+    operation = propose_one({"responses": {"200": content(ref("P"))}}, "身份证号", schemas=schemas)
+    assert expressions(operation.response_subjects) == ['$["身份证号"]', '$.mother["身份证号"]']
 
 
 def test_names_are_made_unique_and_unfit_operations_are_skipped_with_a_reason() -> None:
@@ -144,12 +134,11 @@ def test_yaml_bombs_and_odd_keys_are_harmless() -> None:
     lines = ["openapi: 3.0.3", "? [a]\n: b", "a0: &a0 {properties: {no: {}, 1: {}, ssn: {}}}"]
     for n in range(1, 40):
         below = f"*a{n - 1} "
-        lines.append(
-            f"a{n}: &a{n} {{<<: [{below}, {below}], properties: {{x: {below}, y: {below}}}}}"
-        )
+        members = f"x: {below}, y: {below}, ssn: {{}}"
+        lines.append(f"a{n}: &a{n} {{<<: [{below}, {below}], properties: {{{members}}}}}")
     lines.append("paths: {/a: {get: {responses: {200: {content: {a/json: {schema: *a39 }}}}}}}")
-    [operation] = propose("\n".join(lines).encode()).service.operations
-    assert expressions(operation.response_subjects) == ["$..ssn"]
+    [operation] = propose("\n".join(lines).encode(), identifiers=["ssn"]).service.operations
+    assert expressions(operation.response_subjects)[:3] == ["$.ssn", "$.x.ssn", "$.y.ssn"]
 
 
 @pytest.mark.parametrize(
@@ -172,16 +161,6 @@ def test_hostile_or_unsupported_description_is_refused(data: bytes, message: str
         propose_service(data)
 
 
-def test_largest_responses_lose_their_fields_first() -> None:
-    def returning(count: int) -> dict[str, Any]:
-        schema = obj(**{f"m{number}": "string" for number in range(count)})
-        return {"get": {"responses": {"200": content(schema)}}}
-
-    proposal = propose(openapi({"/a": returning(200), "/b": returning(100)}))
-    assert [len(each.response_fields) for each in proposal.service.operations] == [0, 101]
-    assert "no room for the response fields of get_a" in proposal.warnings[0]
-
-
 def test_newer_description_keeps_corrections() -> None:
     first = propose(PERSONS, identifiers=["who"])
     paths = {
@@ -196,41 +175,31 @@ def test_newer_description_keeps_corrections() -> None:
 
 
 def test_wsdl_with_document_and_rpc_operations() -> None:
-    proposal = propose(WSDL.encode(), identifiers=["person.code"])
+    proposal = propose(WSDL.encode(), identifiers=["person.code", "isikukood", "pesel", "ssn"])
     find, move = proposal.service.operations
     assert (find.path, find.soap_action, find.effect) == ("{urn:t}Find", "urn:f", "write")
-    assert expressions(find.request_subjects) == ["//isikukood"]
-    assert expressions(find.response_subjects) == ["//@pesel", "//person/code"]
-    assert (move.path, expressions(move.request_subjects)) == ("{urn:r}move", ["//ssn"])
+    assert expressions(find.request_subjects) == ["/Envelope/Body/Find/isikukood"]
+    assert expressions(find.response_subjects) == [
+        f"/Envelope/Body/Reply/person/{path}"
+        for path in ("@pesel", "code", "person/@pesel", "person/code")
+    ]
+    assert (move.path, expressions(move.request_subjects)) == (
+        "{urn:r}move",
+        ["/Envelope/Body/*/ssn"],
+    )
     assert [each.label for each in proposal.skipped] == ["same"]
     assert "file:///etc/passwd is not in the file" in proposal.warnings[0]
-
-
-def test_persons_are_found_by_a_plural_or_by_the_name_of_their_type() -> None:
-    text = {"type": "string"}
-    many = {"type": "array", "items": text}
-    body = obj(codiciFiscali=many, ssns=many, holder={"allOf": [ref("Bsn")]}, note=ref("Text"))
-    node = {"requestBody": content(body)}
-    operation = propose_one(node, "post", schemas={"Bsn": text, "Text": text})
-    expected = {"$.codiciFiscali[*]", "$.ssns[*]", "$.holder"}
-    assert set(expressions(operation.request_subjects)) == expected
 
 
 def test_suffix_that_fastapi_generates_is_removed_from_the_name() -> None:
     assert propose_one({"operationId": "list_permits_a_get"}).name == "list_permits"
 
 
-def test_identifiers_are_recognized_by_whole_words() -> None:
-    matches = IdentifierMatcher().matches
-    assert all(map(matches, ["inpBsn", "codiceFiscalePadre", "national_id", "公民身份号码"]))
-    assert not any(map(matches, ["className", "uid", "nationalIdType", "id", "hasSsn"]))
-
-
-@pytest.mark.skipif(not REAL.is_dir(), reason="the real descriptions are not on this machine")
-def test_every_operation_of_the_real_descriptions_fits() -> None:
-    files = [*REAL.glob("*/*.yaml"), *REAL.glob("*/*.wsdl")]
+def test_every_operation_of_the_real_descriptions_fits(shared: Path) -> None:
+    real = shared / "data/service-interfaces"
+    files = [*real.glob("*/*.yaml"), *real.glob("*/*.wsdl")]
     proposals = {file.parent.name: propose(file.read_bytes()) for file in files}
     assert not any(proposal.skipped for proposal in proposals.values())
-    lookup, _ = proposals["nl-brp-personen"].service.operations
-    parents = "$.personen[*].ouders[*].burgerservicenummer"
-    assert SubjectLocator("json", parents, ("personen_lookup.ouders",)) in lookup.response_subjects
+    data = (real / "nl-brp-personen/openapi.yaml").read_bytes()
+    lookup, _ = propose(data, identifiers=["burgerservicenummer"]).service.operations
+    assert "$.personen[*].ouders[*].burgerservicenummer" in expressions(lookup.response_subjects)
