@@ -435,7 +435,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         caveat=_MY_DATA_CAVEAT,
     ),
     "flows": NamedQuery(
-        "The lookups, searches and exports from each provider to each consumer.",
+        "The lookups, searches, exports and service calls from each provider to each consumer.",
         f"""SELECT provider, consumer, count(DISTINCT dataset) AS datasets, {_BY_MODE}
             FROM {_DATA_LINES} l GROUP BY ALL ORDER BY exchanges DESC, provider, consumer""",
         has_period=True,

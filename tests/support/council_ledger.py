@@ -22,7 +22,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from contracts.calendars import DAY_MS, Calendar
-from contracts.catalogue import AccessMode, DatasetOffer, Description, Field
+from contracts.catalogue import AccessMode, DatasetOffer, Description, Field, ReceiptMode
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.exchanges import (
     Denial,
@@ -87,7 +87,12 @@ class CouncilLedger(SampleLedger):
         return grant_id
 
     def serve(
-        self, provider: str, grant_id: bytes, mode: AccessMode, rows: Sequence[int], people: int = 0
+        self,
+        provider: str,
+        grant_id: bytes,
+        mode: ReceiptMode,
+        rows: Sequence[int],
+        people: int = 0,
     ) -> tuple[bytes, bytes]:
         """Record a receipt for each number of rows, which is 0 if it is unknown.
 
@@ -165,11 +170,11 @@ def _use_grants(ledger: CouncilLedger) -> None:
     ledger.serve("civil-affairs", ledger.allow("tourism", RESIDENTS, "lookup"), "lookup", [150])
     ledger.serve("health", ledger.allow("housing", PATIENTS, "export"), "export", [4_000])
     ledger.serve("health", ledger.allow("tourism", PATIENTS, "export"), "export", [0, 5])
-    ledger.serve("tourism", ledger.allow("housing", GUESTS, "search"), "search", [1], people=700)
+    ledger.serve("tourism", ledger.allow("housing", GUESTS, "call"), "read", [1], people=700)
     my_data = ledger.allow("housing", ACCESS_LOG, "lookup")
     ledger.serve("health", my_data, "lookup", [1] * 5)
     ledger.deny("health", my_data, "housing", "sign-in-expired")
     ledger.allow("transport", PATIENTS, "lookup")
-    request = ledger.build_request(GUESTS, modes=("search",))
+    request = ledger.build_request(GUESTS, modes=("call",))
     refused = ledger.send("health", "grant.request", request)
     ledger.send("tourism", "grant.refuse", GrantReply(refused, reason="not needed", version=1))

@@ -80,9 +80,10 @@ class Access(GrantRow):
     last_ms: int
 
     @property
-    def is_bulk_lookup(self) -> bool:
-        """Whether a single lookup may have returned more than `BULK_LOOKUP_ROWS` results."""
-        return self.mode == "lookup" and (self.largest_at_most or 0) > BULK_LOOKUP_ROWS
+    def is_bulk(self) -> bool:
+        """Whether one lookup or service call may have had more than `BULK_LOOKUP_ROWS` results."""
+        is_lookup_or_call = self.mode in ("lookup", "read", "write")
+        return is_lookup_or_call and (self.largest_at_most or 0) > BULK_LOOKUP_ROWS
 
 
 @dataclass(frozen=True, slots=True)

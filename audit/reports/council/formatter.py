@@ -140,6 +140,6 @@ class Formatter:
             return self.labels(row.outcome)
         if row.emergency:
             return _("Emergency")
-        if row.is_bulk_lookup:
+        if row.is_bulk:
             return _("Some with over %(count)s results", count=BULK_LOOKUP_ROWS)
         return None

@@ -1,4 +1,4 @@
-"""Selects the exports, emergencies, searches and bulk lookups for the report's first page."""
+"""Selects the exports, emergencies, searches and bulk accesses for the report's first page."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -23,7 +23,7 @@ def select_highlights(content: Content) -> tuple[list[Highlight], int]:
         _alternate_with_uncounted([row for row in accesses if row.mode == "export"]),
         emergencies,
         _alternate_with_uncounted([row for row in accesses if row.mode == "search"]),
-        [row for row in accesses if row.is_bulk_lookup],
+        [row for row in accesses if row.is_bulk],
     ]
     return _select_evenly(groups, HIGHLIGHTS_MAX), sum(map(len, groups))
 

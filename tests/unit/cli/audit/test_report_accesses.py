@@ -86,11 +86,11 @@ def test_readers_state_no_bound_that_the_ledger_lacks(mirror: Path) -> None:
         "tourism": (None, None),
     }
     [call] = query(mirror, "readers", "--dataset", GUESTS)
-    assert (call["mode"], call["rows_at_most"], call["people_at_most"]) == ("search", None, 1_000)
+    assert (call["mode"], call["rows_at_most"], call["people_at_most"]) == ("read", None, 1_000)
 
 
 def test_other_queries_count_exports_and_omit_my_data(mirror: Path) -> None:
-    expected = {"exchanges": 12, "lookups": 4, "searches": 4, "exports": 4}
+    expected = {"exchanges": 12, "lookups": 4, "searches": 3, "exports": 4, "calls": 1}
     for name in ("flows", "volumes"):
         rows = query(mirror, name)
         assert {column: sum(row[column] for row in rows) for column in expected} == expected
@@ -116,15 +116,21 @@ def test_export_states_no_number_of_people(tmp_path: Path) -> None:
 
 
 def test_first_page_lists_exports_searches_and_emergencies(page: html.HtmlElement) -> None:
-    assert read_figures(page) == ["11", "4", "4", "1"]
+    assert read_figures(page) == ["11", "3", "4", "1"]
     rows = [(row[0], row[1], row[2].split()[0], *row[4:]) for row in read_rows(page, "highlights")]
     assert rows == [
         ("Export", "Housing Bureau", "Patients", "1", "up to 5,000 rows"),
         ("Export", "Culture and Tourism Bureau", "Patients", "2", "Not counted"),
         ("Export", "Housing Bureau", "Residents", "1", "up to 500 rows"),
         ("Emergency Not justified", "Transport Bureau", "Residents", "2", "up to 20 rows"),
-        ("Search by conditions", "Housing Bureau", "Guests", "1", "up to 1,000 identified people"),
         ("Search by conditions", "Health Commission", "Residents", "3 1 voided", "up to 70 rows"),
+        (
+            "Service call that reads Some with over 100 results",
+            "Housing Bureau",
+            "Guests",
+            "1",
+            "up to 1,000 identified people",
+        ),
         (
             "Lookup Some with over 100 results",
             "Culture and Tourism Bureau",
@@ -133,6 +139,13 @@ def test_first_page_lists_exports_searches_and_emergencies(page: html.HtmlElemen
             "up to 200 rows",
         ),
     ]
+
+
+def test_flows_have_a_column_for_service_calls(page: html.HtmlElement) -> None:
+    [table] = page.xpath("//table[thead//th[5][text()='Exports']]")
+    assert table.xpath(".//th[6]/text()") == ["Service calls"]
+    rows = [[cell.text_content() for cell in row] for row in table.xpath(".//tr[td]")]
+    assert ["Culture and Tourism Bureau", "Housing Bureau", "0", "0", "0", "1"] in rows
 
 
 def test_first_page_adds_up_exports_under_several_grants(tmp_path: Path) -> None:
@@ -201,7 +214,7 @@ def test_chart_has_a_description_and_its_data_is_in_the_workbook(
     chart = write_report(mirror, tmp_path, *AUTUMN).get_element_by_id("volumes")
     assert not chart.xpath(".//table")
     assert "The highest bar is 12 (30 Sept)" in chart.find(".//figcaption").text_content()
-    assert [12, 4, 4, 4] in [row[1:] for row in read_sheet(tmp_path, "Exchanges over time")]
+    assert [12, 4, 3, 4, 1] in [row[1:] for row in read_sheet(tmp_path, "Exchanges over time")]
 
 
 def test_emergency_is_listed_in_the_period_of_its_use(mirror: Path) -> None:
