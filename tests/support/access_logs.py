@@ -21,11 +21,11 @@ from audit.usage_index import (
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     RETENTION_DEFAULT_MS,
-    AccessMode,
     DatasetOffer,
     Description,
     Field,
     FieldType,
+    ReceiptMode,
     normalize_identifier,
 )
 from contracts.exchanges import (
@@ -48,6 +48,7 @@ from ledger.vrf import VrfKey
 from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import GRANT_TERMS, grant_request
+from support.service_operations import PERSONS
 
 UNTIL_MS = START_MS - START_MS % DAY_MS + DAY_MS
 
@@ -116,11 +117,18 @@ class PatientRegister:
         self._write("health", "grant.approve", GrantApprove(grant_id, 1))
         return grant_id
 
+    def add_service_grant(self) -> bytes:
+        """Publish the service `persons`, and return the id of a grant on `get` and `move`."""
+        offer = DatasetOffer("persons", "personal", "conditional", True)
+        document = encode(msgspec.structs.replace(PERSONS, normalization=NORMALIZATION))
+        self._write("health", "dataset.publish", offer, document=document)
+        return self.add_grant(dataset="persons", fields=("get", "move"), modes=("call",))
+
     def exchange(
         self,
         grant_id: bytes,
         fields_by_person: Mapping[str, Sequence[str]],
-        mode: AccessMode = "lookup",
+        mode: ReceiptMode = "lookup",
         *,
         opened: bool = True,
     ) -> None:

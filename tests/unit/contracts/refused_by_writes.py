@@ -35,9 +35,9 @@ def prepare_write(scenario: Scenario, *, receipts: int = 3, **changes: Any) -> W
     service = Service("rest", fake_id("description"), OPERATIONS)
     document = encode(Description("Hotel", "Bookings.", fields, "person", service=service))
     scenario.accept(scenario.sign(PROVIDER, "dataset.publish", offer("hotel"), document=document))
-    grant_id = scenario.add_grant(dataset="hotel", fields=("book", "list", "move"))
+    grant_id = scenario.add_grant(dataset="hotel", fields=("book", "list", "move"), modes=("call",))
     if receipts:
-        scenario.accept(scenario.receipts(receipts, grant_id=grant_id))
+        scenario.accept(scenario.receipts(receipts, grant_id=grant_id, mode="write"))
     body = WriteRequest(
         write_id=fake_id("write"),
         grant_id=grant_id,

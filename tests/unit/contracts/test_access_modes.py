@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from support.provider_pipeline import MARRIAGES
 
-from contracts.access_modes import ALL_MODES, classify_query, find_query_refusal, named_subjects
+from contracts.access_modes import TABLE_MODES, classify_query, find_query_refusal, named_subjects
 from contracts.catalogue import Description, Field, Query, parse_query, source_fields
 from ledger.codec import encode
 from unit.contracts.harness import PROVIDER, Scenario, grant_request, offer
@@ -58,7 +58,7 @@ def test_grant_restricts_modes_and_identifiers(modes: Any, where: Any, is_allowe
 
 def test_grant_counts_searches_and_exports() -> None:
     scenario = Scenario()
-    grant_id = scenario.add_grant(modes=ALL_MODES, exchanges_max=0, rows_max=0)
+    grant_id = scenario.add_grant(modes=TABLE_MODES, exchanges_max=0, rows_max=0)
     scenario.accept(scenario.receipts(2, grant_id=grant_id, mode="export"))
     exported_ms = scenario.time_ms
     scenario.accept(scenario.receipts(3, grant_id=grant_id, mode="search"))

@@ -2,35 +2,50 @@
 
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
-from support.service_operations import FIND, GET, GET_FIELDS, MOVE, PERSONS, describe, varied
+from support.service_operations import FIND, GET, MOVE, PERSONS, describe, varied
 
 from audit.cedar import evaluate_policy
-from contracts.access_modes import default_modes
+from contracts.access_modes import TABLE_MODES, default_modes
 from contracts.catalogue import Dataset, Description, Field, get_dataset
 from contracts.grants import GrantAmend, GrantApprove
+from contracts.reports import Report, classify_report
 from contracts.row_filters import RowCondition
 from contracts.service_rules import find_invalid_service
 from contracts.services import (
+    USE_HTTP_TABLE,
     Call,
     Discriminator,
     Operation,
     Parameter,
-    ResponseField,
     SubjectLocator,
     encode_call,
-    expand_fields,
     parse_call,
 )
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.records import Record
-from unit.contracts.harness import CONSUMER, PROVIDER, Scenario, description, grant_request, offer
+from unit.contracts.builders import amendment, emergency
+from unit.contracts.harness import (
+    CONSUMER,
+    DATASET,
+    PROVIDER,
+    Scenario,
+    description,
+    grant_request,
+    offer,
+)
 
 SOAP = Operation(
     "get", "read", "POST", "{urn:a}get", request_subjects=(SubjectLocator("xml", "//id"),)
 )
+EVERYTHING: dict[str, Any] = {
+    "dataset": "persons",
+    "fields": ("find", "get", "move"),
+    "modes": ("call",),
+}
 
 
 def write(scenario: Scenario, verb: str, described: Description, **terms: Any) -> Record:
@@ -48,21 +63,21 @@ def persons(scenario: Scenario) -> Dataset:
 
 
 def grant_everything(scenario: Scenario) -> bytes:
-    fields = ("find", *GET_FIELDS, "move")
-    return scenario.add_grant(dataset="persons", fields=fields, modes=("lookup", "search"))
+    return scenario.add_grant(**EVERYTHING)
 
 
 @pytest.mark.parametrize(
     "described",
     [
         PERSONS,
+        describe(FIND),
         varied(FIND, discriminator=None),
         describe(SOAP, replace(SOAP, name="again", soap_action="again"), protocol="soap"),
         describe(GET, xroad_id="EE/GOV/70000001/population/persons"),
     ],
 )
 def test_valid_service(described: Description) -> None:
-    assert find_invalid_service(described, "nodes") is None
+    assert find_invalid_service(described) is None
 
 
 @pytest.mark.parametrize(
@@ -70,10 +85,12 @@ def test_valid_service(described: Description) -> None:
     [
         (replace(PERSONS, service=None), "only a service has"),
         (replace(PERSONS, fields=PERSONS.fields[1:]), "must include get with"),
-        (replace(PERSONS, fields=(*PERSONS.fields, Field("age", "text", ""))), "age is neither"),
+        (
+            replace(PERSONS, fields=(*PERSONS.fields, Field("age", "text", ""))),
+            "age is not an operation",
+        ),
         (replace(PERSONS, subject_field="find"), "cannot be a field"),
         (replace(PERSONS, subject_field=None), "need a subject_field"),
-        (describe(FIND), "must say where they appear"),
         (describe(GET, GET), "occurs twice"),
         (
             describe(GET, replace(FIND, method="GET", path="/persons/{x}", discriminator=None)),
@@ -85,42 +102,41 @@ def test_valid_service(described: Description) -> None:
         (varied(FIND, path="/a/../b"), "must be a template"),
         (varied(FIND, path="/a?b=1"), "must be a template"),
         (varied(FIND, headers=("X-Person",)), "lowercase"),
-        (varied(FIND, response_fields=(ResponseField("move.id", "$.id"),)), "must begin with find"),
         (varied(GET, request_subjects=(SubjectLocator("path", "ssn"),)), "the path 'ssn'"),
         (varied(GET, request_subjects=(SubjectLocator("query", "id"),)), "the query 'id'"),
         (varied(GET, request_subjects=(SubjectLocator("json", "$.id"),)), "the json '$.id'"),
         (varied(GET, response_subjects=(SubjectLocator("path", "id"),)), "its response cannot"),
-        (varied(GET, response_fields=()), "not one of its response fields"),
-        (varied(GET, paging_members=("$",)), "a part of the response"),
         (describe(GET, unpublished_paths=("export",)), "each unpublished path"),
         (describe(GET, protocol="soap"), "SOAP needs"),
         (describe(GET, xroad_id="EE/GOV/1/population"), "xroad_id"),
     ],
 )
 def test_invalid_service(described: Description, error: str) -> None:
-    assert error in (find_invalid_service(described, "nodes") or "")
+    assert error in (find_invalid_service(described) or "")
 
 
 def test_contract_refuses_invalid_service(scenario: Scenario) -> None:
-    assert scenario.codes(write(scenario, "publish", describe(FIND))) == ["invalid-dataset"]
+    assert scenario.codes(write(scenario, "publish", describe(GET, GET))) == ["invalid-dataset"]
+
+
+def test_personal_service_needs_no_locator(scenario: Scenario) -> None:
+    scenario.accept(write(scenario, "publish", describe(FIND)))
+    grant_id = scenario.add_grant(**EVERYTHING | {"fields": ("find",)})
+    scenario.accept(scenario.receipts(grant_id=grant_id, mode="read"))
+    assert scenario.grant(grant_id).calls == 1
 
 
 ADDITIONS = (
     varied(GET, parameters=(Parameter("on"), Parameter("expand"))),
-    varied(GET, parameters=(Parameter("on", repeatable=True),)),
     varied(GET, headers=("x-expand",)),
-    varied(GET, response_headers=("x-address",)),
     varied(FIND, request_types=("application/json", "text/xml")),
-    varied(GET, paging_members=("$.next",)),
-    varied(GET, document_types=("application/pdf",)),
 )
 UNSAFE_CHANGES = (
     varied(MOVE, effect="read"),
     varied(FIND, discriminator=Discriminator("type", ("address", "name", "parent"))),
-    varied(GET, response_fields=(GET.response_fields[0], ResponseField("get.parents", "$.*"))),
-    varied(FIND, response_fields=(ResponseField("find.other", "$"),)),
     varied(GET, request_subjects=()),
     varied(GET, response_subjects=()),
+    varied(GET, response_subjects=(SubjectLocator("json", "$.parents[*].ssn"),)),
 )
 
 
@@ -185,10 +201,10 @@ def test_change_cannot_widen_a_grant_or_stop_tagging(scenario: Scenario) -> None
 def test_operation_is_pinned_from_its_request_until_an_amendment_drops_it(
     scenario: Scenario,
 ) -> None:
-    grant_id = scenario.add_request(dataset="persons", fields=(*GET_FIELDS, "move"))
+    grant_id = scenario.add_request(**EVERYTHING)
     widened = varied(MOVE, effect="read")
     assert scenario.codes(write(scenario, "change", widened)) == ["incompatible-change"]
-    amendment = GrantAmend(grant_id, grant_request(dataset="persons", fields=GET_FIELDS))
+    amendment = GrantAmend(grant_id, grant_request(**EVERYTHING | {"fields": ("get",)}))
     scenario.accept(scenario.sign(PROVIDER, "grant.approve", GrantApprove(grant_id, 1)))
     scenario.accept(scenario.sign(CONSUMER, "grant.amend", amendment))
     assert scenario.codes(write(scenario, "change", widened)) == ["incompatible-change"]
@@ -207,7 +223,7 @@ def test_identity_of_an_operation_never_changes(scenario: Scenario) -> None:
             PROVIDER,
             "dataset.change",
             offer("persons"),
-            document=description([f.name for f in PERSONS.fields if "." not in f.name], "get"),
+            document=description([f.name for f in PERSONS.fields], "get"),
         ),
     ]
     assert scenario.codes(*changes) == ["incompatible-change"] * len(changes)
@@ -223,9 +239,9 @@ def test_identity_of_an_operation_never_changes(scenario: Scenario) -> None:
             replace(FIND, name="count", path="/count"),
             description_digest=b"1" * 32,
         ),
-        varied(GET, response_subjects=(SubjectLocator("json", "$.parents[*].ssn"),)),
+        varied(GET, response_subjects=(SubjectLocator("json", "$.id"), *GET.response_subjects)),
+        varied(GET, request_subjects=(*GET.request_subjects, SubjectLocator("query", "on"))),
         varied(FIND, response_subjects=(SubjectLocator("json", "$[*].id"),)),
-        varied(GET, response_fields=(*GET.response_fields, ResponseField("get.faith", "$.faith"))),
         varied(FIND, effect="write", discriminator=Discriminator("type", ("name",))),
     ],
 )
@@ -235,48 +251,125 @@ def test_granted_service_can_be_corrected(scenario: Scenario, described: Descrip
     scenario.accept(write(scenario, "change", described))
 
 
+def test_granted_parameter_keeps_splitting_its_persons(scenario: Scenario) -> None:
+    def delimited(delimiter: Any) -> Description:
+        located = (SubjectLocator("query", "on"),)
+        return varied(GET, parameters=(Parameter("on", delimiter),), request_subjects=located)
+
+    scenario.accept(write(scenario, "publish", delimited("")))
+    grant_everything(scenario)
+    scenario.accept(write(scenario, "change", delimited(",")))
+    changes = [write(scenario, "change", delimited(each)) for each in ("", "|")]
+    assert scenario.codes(*changes) == ["incompatible-change"] * 2
+
+
 @pytest.mark.usefixtures("persons")
-def test_grant_must_fit_the_operations(scenario: Scenario) -> None:
-    def codes(**terms: Any) -> list[str | None]:
-        body = grant_request(dataset="persons", **{"fields": GET_FIELDS, **terms})
-        return scenario.codes(scenario.sign(CONSUMER, "grant.request", body))
+@pytest.mark.parametrize(
+    ("terms", "code"),
+    [
+        ({"modes": ("lookup",)}, "invalid-modes"),
+        ({"modes": ("call", "search")}, "invalid-modes"),
+        ({"modes": ()}, "invalid-modes"),
+        ({"dataset": DATASET, "fields": ("person",)}, "invalid-modes"),
+        ({"fields": ("parents",)}, "unknown-field"),
+        ({"row_filter": (RowCondition("get", "=", ("1",)),)}, "invalid-row-filter"),
+    ],
+)
+def test_grant_must_fit_the_dataset(scenario: Scenario, terms: dict[str, Any], code: str) -> None:
+    request = scenario.sign(CONSUMER, "grant.request", grant_request(**EVERYTHING | terms))
+    assert scenario.codes(request) == [code]
 
-    assert codes(modes=("export", "lookup")) == ["invalid-modes"]
-    assert codes(modes=("search",)) == codes(modes=("lookup", "search")) == []
-    assert codes(fields=("find",)) == ["invalid-modes"]
-    assert codes(fields=("get.other",)) == ["unknown-field"]
-    assert codes(row_filter=(RowCondition("get", "=", ("1",)),)) == ["invalid-row-filter"]
-    both = scenario.add_request(
-        dataset="persons", fields=("find", *GET_FIELDS), modes=("lookup", "search")
+
+@pytest.mark.usefixtures("persons")
+def test_partial_approval_can_drop_operations_but_not_change_the_mode(scenario: Scenario) -> None:
+    grant_id = scenario.add_request(**EVERYTHING)
+    assert len(scenario.codes(scenario.approve_part(PROVIDER, grant_id, modes=("lookup",)))) == 1
+    scenario.accept(scenario.approve_part(PROVIDER, grant_id, fields=("get",)))
+
+
+def assert_points_to_http_tables(scenario: Scenario, record: Record, code: str) -> None:
+    [refused] = scenario.execute(record).refused
+    assert refused.refusal.code == code
+    assert refused.refusal.detail.endswith(USE_HTTP_TABLE)
+
+
+@pytest.mark.usefixtures("persons")
+@pytest.mark.parametrize(
+    ("terms", "code"),
+    [
+        ({"legal_basis": "dpv:Consent"}, "consent-not-applicable"),
+        ({"subjects_max": 5}, "invalid-limits"),
+    ],
+)
+def test_consent_and_a_limit_on_persons_are_refused(
+    scenario: Scenario, terms: dict[str, Any], code: str
+) -> None:
+    request = scenario.sign(CONSUMER, "grant.request", grant_request(**EVERYTHING | terms))
+    assert_points_to_http_tables(scenario, request, code)
+    change = amendment(scenario, grant_id=grant_everything(scenario), **EVERYTHING | terms)
+    assert_points_to_http_tables(scenario, change, code)
+
+
+@pytest.mark.usefixtures("persons")
+def test_partial_approval_cannot_add_a_limit_on_persons(scenario: Scenario) -> None:
+    approval = scenario.approve_part(PROVIDER, scenario.add_request(**EVERYTHING), subjects_max=5)
+    assert_points_to_http_tables(scenario, approval, "invalid-limits")
+
+
+@pytest.mark.usefixtures("persons")
+def test_emergency_is_refused_only_for_a_service_about_people(scenario: Scenario) -> None:
+    assert_points_to_http_tables(scenario, emergency(scenario, **EVERYTHING), "emergency-too-broad")
+    document = encode(replace(describe(FIND), subject_field=None))
+    maps = offer("maps", classification="internal")
+    scenario.accept(scenario.sign(PROVIDER, "dataset.publish", maps, document=document))
+    scenario.accept(emergency(scenario, dataset="maps", fields=("find",), modes=("call",)))
+
+
+@pytest.mark.usefixtures("persons")
+def test_receipts_of_a_service_read_or_write_and_count_as_calls(scenario: Scenario) -> None:
+    grant_id = grant_everything(scenario)
+    refused = [scenario.receipts(grant_id=grant_id, mode=mode) for mode in TABLE_MODES]
+    refused += [scenario.receipts(mode=mode) for mode in ("read", "write")]
+    assert scenario.codes(*refused) == ["mode-not-granted"] * 5
+    scenario.accept(
+        scenario.receipts(2, grant_id=grant_id, mode="read"),
+        scenario.receipts(grant_id=grant_id, mode="write"),
+        scenario.receipts(4),
     )
-    assert scenario.codes(
-        scenario.approve_part(PROVIDER, both, modes=("lookup",)),
-        scenario.approve_part(PROVIDER, both, fields=("get.other",)),
-    ) == ["invalid-modes", "unknown-field"]
-    scenario.accept(scenario.approve_part(PROVIDER, both, fields=GET_FIELDS[:2], modes=("lookup",)))
+    grants = (scenario.grant(grant_id), scenario.grant())
+    assert [(each.calls, each.lookups, each.searches) for each in grants] == [(3, 0, 0), (0, 4, 0)]
 
 
-def test_defaults_follow_from_the_operations(persons: Dataset) -> None:
-    assert persons.service is not None
-    assert expand_fields(persons.service, ["get", "typo"]) == (*GET_FIELDS, "typo")
-    assert expand_fields(persons.service, ["get.parents"]) == ("get", "get.parents")
-    for dataset, fields, modes in (
-        (persons, ["get", "move"], ("lookup",)),
-        (persons, ["find"], ("search",)),
-        (persons, ["find", "get"], ("lookup", "search")),
-        (replace(persons, subject_field=None), ["find"], ("lookup",)),
-    ):
-        assert default_modes(dataset, limits_subjects=False, fields=fields) == modes
+@pytest.mark.parametrize(
+    ("report", "granted", "mode"),
+    [
+        ({}, ("find", "get"), "read"),
+        ({}, ("get", "move"), "write"),
+        ({"fields": ["get"]}, ("get", "move"), "read"),
+        ({"fields": ["move"], "subjects": ["1"]}, ("get", "move"), "write"),
+        ({"mode": "read"}, ("get", "move"), "read"),
+    ],
+)
+def test_reported_call_is_a_write_if_any_of_its_operations_is(
+    report: dict[str, Any], granted: tuple[str, ...], mode: str
+) -> None:
+    parsed = msgspec.convert({"grant_id": "0" * 64, **report}, Report)
+    assert classify_report(PERSONS, parsed, granted) == mode
+
+
+def test_default_mode_is_call(persons: Dataset) -> None:
+    for dataset in (persons, replace(persons, subject_field=None)):
+        assert default_modes(dataset, limits_subjects=False) == ("call",)
 
 
 def test_policy_sees_operations_and_writes(persons: Dataset) -> None:
     policy = """permit (principal, action, resource)
-    when { !context.writes && !context.fields.contains("get.parents") };"""
+    when { !context.writes && !context.fields.contains("find") };"""
     verdicts = [
         evaluate_policy(
             policy, consumer=CONSUMER, request=grant_request(fields=fields), dataset=persons
         ).verdict
-        for fields in (GET_FIELDS[:2], GET_FIELDS, ("move",))
+        for fields in (("get",), ("find", "get"), ("move",))
     ]
     assert verdicts == ["permit", "steward", "steward"]
 

@@ -16,6 +16,7 @@ from audit.openings import (
 )
 from audit.reports.subject_counts import Recount
 from contracts import exchanges as forms
+from contracts.catalogue import ReceiptMode
 from contracts.exchanges import TagGroup, commitment, subjects_root
 from contracts.grants import GrantAmend, GrantApprove
 from contracts.limits import round_up_count
@@ -54,6 +55,7 @@ class Provider:
         query: str | None = None,
         version: int = 1,
         epoch: int = 1,
+        mode: ReceiptMode = "lookup",
         **changes: Any,
     ) -> None:
         """Record one exchange about these subjects. By default, `query` identifies exactly them."""
@@ -78,7 +80,7 @@ class Provider:
         items = (encode(receipt),)
         counts = (1, receipt.rows, receipt.size_bytes)
         right = (version, *GRANT_TERMS[1:])
-        line = forms.ReceiptLine(self.book.grant, *right, *counts, items_root(items), epoch)
+        line = forms.ReceiptLine(self.book.grant, *right, *counts, items_root(items), epoch, mode)
         record = self.book.record("health", "exchange.receipts", forms.Receipts((line,)), items)
         self.book.branch.block(record)
         self.shown[value] = Opening(

@@ -65,6 +65,21 @@ def test_proven_accesses_are_followed_by_what_concerns_everybody(sample: Sample)
     assert rows[0].purpose.startswith("purpose 0; ") and "dpv:" not in rows[0].purpose + rows[0].law
 
 
+def test_service_calls_are_listed_where_found_and_counted_for_everybody(tmp_path: Path) -> None:
+    register = PatientRegister()
+    grant_id = register.add_service_grant()
+    register.exchange(grant_id, {"ADA": ("move",)}, "write")
+    register.exchange(grant_id, {}, "read")
+    register.publish_index()
+    with open_branch_mirror(register.branch, tmp_path) as mirror:
+        rows = audit_ada(mirror, respond(register.build_log("ada"))).list_accesses()
+    assert [(row.evidence, row.mode) for row in rows] == [
+        ("proven", "write"),
+        ("everybody", "call"),
+    ]
+    assert rows[1].remark.startswith("2 in total")
+
+
 def test_forged_log_is_a_finding(sample: Sample) -> None:
     register, mirror = sample
     log, other = register.build_log("ada"), register.build_log("ben")

@@ -12,7 +12,7 @@ from support.factories import START_MS
 from support.ledger_checks import recount_all
 from support.mirrors import mirror_branch
 from support.mutations import find_misleading_mutations
-from support.service_operations import FIND, GET, GET_FIELDS, MOVE, describe
+from support.service_operations import FIND, GET, MOVE, describe
 
 from audit.openings import (
     OPENING_BYTES_MAX,
@@ -21,10 +21,10 @@ from audit.openings import (
 )
 from audit.reports.subject_counts import Recount
 from cli.main import main
-from contracts.catalogue import RETENTION_DEFAULT_MS
+from contracts.catalogue import RETENTION_DEFAULT_MS, ReceiptMode
 from contracts.periods import period_end_ms, period_of
 from contracts.retention import RetentionExpire
-from contracts.services import Call, ResponseField, encode_call
+from contracts.services import Call, encode_call
 from contracts.subjects import SubjectsKey
 from ledger import store_keys
 from ledger.codec import encode
@@ -296,38 +296,34 @@ def test_command_prints_counts_and_sets_exit_code(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("operation", "named", "tagged", "codes"),
+    ("operation", "mode", "named", "tagged", "codes"),
     [
-        ("get", ["S1"], ["S1"], []),
-        ("get", ["S1"], ["S1", "S2"], []),
-        ("move", ["S1"], ["S1", "S2"], []),  # an error can quote S2
-        ("filtered", ["S1"], ["S1", "S2"], ["subjects-outside-query"]),  # its errors are replaced
-        ("get", ["S1", "S2"], ["S1"], ["subjects-omitted"]),
-        ("get", [], ["S1"], ["query-not-allowed"]),
-        ("find", ["S1"], ["S1"], ["query-not-allowed"]),
+        ("get", "read", ["S1"], ["S1"], []),
+        ("get", "read", ["S1"], ["S1", "S2"], []),  # its response has a locator
+        ("get", "read", [], [], []),
+        ("move", "write", ["S1"], ["S1"], []),
+        ("move", "write", ["S1"], ["S1", "S2"], ["subjects-outside-query"]),
+        ("move", "read", ["S1"], ["S1"], ["mode-misreported"]),
+        ("get", "read", ["S1", "S2"], ["S1"], ["subjects-omitted"]),
+        ("find", "read", ["S1"], ["S1"], ["query-not-allowed"]),
     ],
 )
 def test_service_calls_are_checked_like_queries(
-    operation: str, named: list[str], tagged: list[str], codes: list[str]
+    operation: str, mode: ReceiptMode, named: list[str], tagged: list[str], codes: list[str]
 ) -> None:
     provider = Provider(subjects_max=5)
-    filtered = msgspec.structs.replace(
-        MOVE,
-        name="filtered",
-        path="/moves",
-        response_fields=(ResponseField("filtered.other", "$"),),
-    )
-    book, document = provider.book, encode(describe(GET, FIND, MOVE, filtered))
+    book, document = provider.book, encode(describe(GET, FIND, MOVE))
     book.branch.block(
         book.consortium.record("health", "dataset.publish", offer("persons"), document=document)
     )
-    terms = request_grant(subjects_max=5)
     terms = msgspec.structs.replace(
-        terms, dataset="persons", fields=("filtered", *GET_FIELDS, "move"), modes=("lookup",)
+        request_grant(), dataset="persons", fields=("get", "move"), modes=("call",)
     )
     book.asked = book.record("housing", "grant.request", terms, ())
     book.branch.block(book.asked)
     book.approve()
     call = Call(operation, "GET", "/", "", (), "", 0, tuple(named))
-    provider.answer(0, tagged, query=encode_call(call).decode())
-    assert [code for code, _ in reported(provider.counted())] == codes
+    provider.answer(0, tagged, query=encode_call(call).decode(), mode=mode)
+    found = provider.counted()
+    assert [code for code, _ in reported(found)] == codes
+    assert sum(grant.opened for grant in found.grants) == 1

@@ -12,18 +12,18 @@ TITLE, MEANING = (("zh-Hans", "收入"),), (("zh-Hans", "去年的收入"),)
 
 
 def test_access_to_a_service_is_described_by_the_titles_of_its_operations() -> None:
-    labels = list_meanings(PERSONS, ["move", "get.parents"], Language("en"))
-    assert labels == ["Get a person (parents)", "Move a person"]
+    labels = list_meanings(PERSONS, ["move", "get"], Language("en"))
+    assert labels == ["Get a person", "Move a person"]
 
 
 def test_operation_is_described_in_the_language_of_the_reader() -> None:
-    chinese = {"get": "查询人员", "get.parents": "父母"}
+    chinese = {"get": "查询人员"}
     fields = tuple(
         replace(field, meaning_translations=(("zh-Hans", chinese.get(field.name, "其他")),))
         for field in PERSONS.fields
     )
-    labels = list_meanings(replace(PERSONS, fields=fields), ["get.parents"], Language("zh-Hans"))
-    assert labels == ["查询人员（父母）"]
+    labels = list_meanings(replace(PERSONS, fields=fields), ["get"], Language("zh-Hans"))
+    assert labels == ["查询人员"]
 
 
 @pytest.mark.parametrize(

@@ -1,11 +1,8 @@
 """Tests of finding the root part of a multipart/related message."""
 
-import tracemalloc
-from itertools import chain, repeat
-
 import pytest
 
-from node.protocols.multipart import InvalidMultipart, parse_root, stream_root
+from node.protocols.multipart import InvalidMultipart, parse_first_part, parse_root
 
 TYPE = 'multipart/related; start-info="a; action=\\"b\\""; boundary="edge"; start="<root>"'
 START = (
@@ -17,13 +14,12 @@ MESSAGE = START + b"\x00\xff" + END
 
 
 @pytest.mark.parametrize("message", [MESSAGE, b"\r\n" + MESSAGE, MESSAGE.replace(b"\r", b"")])
-def test_the_root_is_found_however_the_message_is_split(message: bytes) -> None:
+def test_the_root_is_found_without_the_end_of_the_message(message: bytes) -> None:
     root = parse_root(TYPE, message)
     assert (root.headers["content-type"], root.body) == ("text/xml; charset=utf-8", b"<a/>")
-    for size in range(1, len(message) + 1):
-        chunks = (message[offset : offset + size] for offset in range(0, len(message), size))
-        streamed, body = stream_root(TYPE, chunks, root_bytes_max=100)
-        assert (streamed, b"".join(body)) == (root, message)
+    assert parse_first_part(TYPE, message[:-15]) == root
+    with pytest.raises(InvalidMultipart, match="incomplete"):
+        parse_first_part(TYPE, message[: message.index(b"<a/>")])
 
 
 @pytest.mark.parametrize(
@@ -71,22 +67,3 @@ def test_an_ambiguous_body_is_refused(old: bytes, new: bytes) -> None:
 def test_an_ambiguous_content_type_is_refused(parameters: str) -> None:
     with pytest.raises(InvalidMultipart):
         parse_root(f"multipart/related; {parameters}", MESSAGE)
-
-
-def test_a_gigabyte_attachment_streams_in_constant_memory() -> None:
-    chunks = chain([START], repeat(bytes(2**20), 1024), [END])
-    tracemalloc.start()
-    try:
-        _, body = stream_root(TYPE, chunks, root_bytes_max=1000)
-        assert sum(map(len, body)) == len(START) + 2**30 + len(END)
-        assert tracemalloc.get_traced_memory()[1] < 2**23
-    finally:
-        tracemalloc.stop()
-
-
-def test_an_endless_root_and_a_truncated_attachment_are_refused() -> None:
-    with pytest.raises(InvalidMultipart, match="too large"):
-        stream_root(TYPE, chain([b"--edge\r\n"], repeat(b"x")), root_bytes_max=1000)
-    _, body = stream_root(TYPE, iter([START, b"cut"]), root_bytes_max=1000)
-    with pytest.raises(InvalidMultipart, match="closing boundary"):
-        list(body)

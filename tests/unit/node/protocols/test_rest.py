@@ -4,7 +4,6 @@ import httpx2
 import pytest
 from msgspec.structs import replace
 
-from contracts.access_modes import classify_call
 from contracts.services import Discriminator, Operation, Parameter, SubjectLocator
 from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
@@ -25,7 +24,7 @@ OPERATIONS = (
         "read",
         "GET",
         "/persons",
-        parameters=(Parameter("id"), Parameter("ids", True, ","), Parameter("name")),
+        parameters=(Parameter("id"), Parameter("ids", ","), Parameter("name")),
         headers=("authorization", "x-person"),
         request_subjects=(
             SubjectLocator("query", "id"),
@@ -100,6 +99,8 @@ def multipart(*parts: str) -> str:
         ("GET /persons/010101%2B123A", "", JSON, "get", ("010101+123A",)),
         ("GET /persons/756.1234.5678.97", "", JSON, "get", ("756.1234.5678.97",)),
         ("GET /persons/all", "", JSON, "everybody", ()),
+        ("GET /persons/1.json", "", JSON, "get", ("1",)),
+        ("GET /persons?name=a;id=1", "", JSON, "list", ("1",)),
         ("GET /files/7-2026.pdf", "", JSON, "pdf", ("7",)),
         ("GET /persons?name=de+Vries%3B%25&", "", JSON, "list", ()),
         ("GET /persons?ids=1,2&ids=3%2C4&%69d=5", "", JSON, "list", ("1", "2", "3", "4", "5")),
@@ -170,38 +171,18 @@ def test_upload_names_the_person_in_its_form() -> None:
         "/persons/rebuild",
         "/a/b",
         "persons/1",
-        "/persons/1.json",
-        "/persons/1,2",
         "/persons/+1",
         "/persons/%2B1",
         "/persons/1e3",
         "/persons/123.0",
         "/persons/0x7b",
-        "/persons/%EF%BC%91",
-        "/persons/%D9%A1",
-        "/persons/1%20",
-        "/persons/1*",
-        "/persons/1%E2%80%8B",
         "/persons/é",
-        "/persons?id=1&id=2",
-        "/persons?id=1&%69d=2",
-        "/persons?ID=1",
-        "/persons?id[]=1",
-        "/persons?name=a;id=1",
-        "/persons?ids=1&ids=",
-        "/persons/1?id=2",
         "/persons?x=1;_method=DELETE",
         "/persons?_HttpMethod=DELETE",
         "/persons?_url=/persons/all",
         "/persons?access_token=1",
-        "/persons?id=urn:a%7C1%7C2",
         "/a/1%2F..%2F..%2Fpersons",
         "/a/1%2Fnotes",
-        "/persons?id=1,2",
-        "/persons?ids=1,,2",
-        "/persons?id=1+2",
-        "/persons?ids=1|2",
-        "/persons?id=%2531",
         "/persons?name=%00",
         "/persons?_method=DELETE",
         pytest.param("/persons?name=a" + "&" * 1000 + "id=1", id="ignored-by-express"),
@@ -253,27 +234,12 @@ def test_wrong_method_or_slash_is_told_the_closest_operation(line: str) -> None:
         '"\u0131ds":["1"]',
         '"ids\\u0000x":["1"]',
         '"spouse":{"person_id":"1"}',
-        '"spouse":[{"personId":"1"}]',
-        '"ids":"1"',
         '"x":NaN',
         '"_method":"DELETE"',
         '"x":1}{"ids":["1"]',
         pytest.param('"x":' + "[" * 200 + "]" * 200, id="deep"),
         pytest.param('"x":' + "[" * 50_000 + "]" * 50_000, id="deeper than the parser's stack"),
         pytest.param('"x":[' + "0," * 200_000 + "0]", id="wide"),
-        *(
-            f'"ids":[{value}]'
-            for value in [
-                "1e3",
-                "123.0",
-                "-0",
-                "9007199254740993",
-                "true",
-                '"1,2"',
-                "{}",
-                '[["1"]]',
-            ]
-        ),
     ],
 )
 def test_ambiguous_json_is_refused(members: str) -> None:
@@ -288,7 +254,6 @@ def test_ambiguous_json_is_refused(members: str) -> None:
         ("POST /persons/rebuild", "a=1;%5Fmethod=DELETE", FORM),
         ("POST /persons/rebuild", '<!DOCTYPE a SYSTEM "b"><a/>'.encode("utf-16"), "text/plain"),
         ("POST /persons?type=ByName", '{"type":"ById"}', JSON),
-        ("POST /persons/1/photo", "Id=2", FORM),
         ("POST /persons/1/photo", "_method=DELETE", FORM),
         ("POST /notices", '\ufeff{"id":"1"}', JSON),
         ("POST /notices", '{"id":"1"}'.encode("utf-16"), JSON),
@@ -300,11 +265,7 @@ def test_ambiguous_json_is_refused(members: str) -> None:
         ("POST /notices", '{"id":"1","+AGk-d":"2"}', f'{JSON}; x="; charset=utf-7;"'),
         ("POST /notices?sort=%2BAGk-ncome", "", f"{JSON}; charset=utf-7"),
         ("POST /notices", '"{\\"id\\":\\"1\\"}"', JSON),
-        ("POST /notices", '[{"id":"1"}]', JSON),
-        ("POST /notices", '{"id":"1","x":"&id=2&"}', FORM),
-        ("POST /notices", "id[]=1", FORM),
         ("POST /notices", "ID=1", FORM),
-        ("POST /notices", multipart('name="id"; filename=""\r\n\r\n1'), MULTIPART),
         ("POST /notices", multipart('name="x"; name="id"\r\n\r\n1'), MULTIPART),
         ("POST /notices", multipart("name=x; name*=utf-8''id\r\n\r\n1"), MULTIPART),
         ("POST /notices", multipart("name=x\r\n\r\n\n--b\nx"), MULTIPART),
@@ -375,12 +336,10 @@ def test_only_declared_headers_are_forwarded_and_never_credentials() -> None:
         ("POST /persons/1/photo", "x", ""),
     ],
 )
-def test_request_that_could_name_others_is_a_search_and_keeps_its_person(
+def test_request_that_could_name_others_keeps_its_person(
     line: str, body: str, media_type: str
 ) -> None:
-    call = parse(line, body, media_type).call
-    assert classify_call(DATASET, call) == "search"
-    assert "1" in call.subjects
+    assert "1" in parse(line, body, media_type).call.subjects
 
 
 @pytest.mark.parametrize("path", ["/a/export", "/a/Export.csv", "/a/1%2Fhistory"])
@@ -394,6 +353,5 @@ def test_variable_does_not_reach_an_unpublished_path(path: str) -> None:
 
 
 @pytest.mark.parametrize("value", ["urn:passport|7", "Practitioner/7", "/persons/7/"])
-def test_qualified_identifier_is_tagged_but_does_not_use_a_consent(value: str) -> None:
-    parsed = parse(f"GET /persons?id={value}")
-    assert (parsed.call.subjects, parsed.raw_identifiers) == (("7",), {value})
+def test_qualified_identifier_is_unwrapped(value: str) -> None:
+    assert parse(f"GET /persons?id={value}").call.subjects == ("7",)

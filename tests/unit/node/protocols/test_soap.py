@@ -1,7 +1,6 @@
 """Tests of reading SOAP calls, mostly attempts to make node and service read them differently."""
 
 import itertools
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,11 +19,10 @@ from support.soap import (
 from contracts.catalogue import Dataset, DatasetOffer
 from contracts.services import Service, SubjectLocator
 from node.protocols import calls
-from node.protocols.messages import CallRefused, HttpRequest, InvalidResponse, ParsedRequest
-from node.protocols.responses import ResponseReader
+from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from node.protocols.responses import find_subjects
 from node.protocols.soap import NAMESPACES, Version, encode_fault
 from node.protocols.xroad import XRoadHeader
-from unit.node.protocols.datasets import restrict
 
 SOAP_12 = "application/soap+xml"
 XROAD = build_xroad_header()
@@ -45,24 +43,14 @@ def parse(
     return calls.parse_request(build_dataset(service), HttpRequest("POST", "", "", headers, body))
 
 
-def respond(body: bytes, content_type: str = "text/xml", status: int = 200) -> set[str]:
+def respond(body: bytes, content_type: str = "text/xml") -> set[str]:
     """Check that a response is released unchanged, and return the persons in it."""
-    subjects: calls.Subjects = {}
-    assert b"".join(release(body, content_type, status, subjects)) == body
-    return set(subjects)
-
-
-def release(
-    body: bytes, content_type: str, status: int, subjects: calls.Subjects, by_consent: bool = False
-) -> Iterator[bytes]:
-    parsed = parse(build_envelope())
-    restrictions = restrict(
-        build_dataset(SERVICE), parsed.operation, ("person_details",), by_consent=by_consent
-    )
-    reader = ResponseReader(restrictions, parsed, parse_bytes_max=4000)
-    reader.subjects = subjects
     chunks = (body[offset : offset + 100] for offset in range(0, len(body), 100))
-    return reader.read(status, [("content-type", content_type)], chunks).body
+    subjects, released = find_subjects(
+        build_dataset(SERVICE), SERVICE.operations[2], content_type, chunks, parse_bytes_max=4000
+    )
+    assert b"".join(released) == body
+    return subjects
 
 
 def attach(envelope: bytes, root_type: str = 'application/xop+xml; type="text/xml"') -> bytes:
@@ -116,9 +104,6 @@ def test_xroad_headers_give_client_case_and_official() -> None:
         ('<p:personDetails xmlns:p="urn:other"/>', "", "no operation"),
         ("", "", "no operation"),
         ("<?x y?>" + DETAILS, "", "processing instructions"),
-        (DETAILS.replace("12", "12<!---->"), "", "plain text"),
-        (DETAILS.replace("1235", "1235 1236"), "", "without spaces"),
-        ("<p:personDetails/>", "<p:ssn>1235</p:ssn>", "Header only"),
         (DETAILS, "<a:Action>urn:listPeople</a:Action>", "does not match"),
         (DETAILS, "<a:Action>urn:personDetails</a:Action><a:Action>x</a:Action>", "several"),
         (DETAILS, "<a:To>http://host/People/listPeople</a:To>", "another operation"),
@@ -209,43 +194,9 @@ def test_a_locator_may_point_into_the_header() -> None:
 
 def test_responses_faults_and_root_parts_are_searched() -> None:
     fault = build_envelope("<s:Fault><detail><ssn>7</ssn></detail></s:Fault>")
-    assert respond(fault, status=500) == {"7"}
+    assert respond(fault) == {"7"}
     assert respond(attach(build_envelope(version="1.2")), MTOM) == {"1235"}
-    assert respond(b"", "", 202) == set()
-
-
-@pytest.mark.parametrize("status", [200, 500])
-def test_a_fault_is_searched_by_name_or_replaced_under_consent(status: int) -> None:
-    fault = build_envelope('<s:Fault><detail><other SSN="secret"/></detail></s:Fault>')
-    assert respond(fault, status=status) == {"secret"}
-    assert respond(attach(fault), MTOM, status) == {"secret"}
-    replaced = b"".join(release(fault, "text/xml", status, {}, by_consent=True))
-    assert b"soap:Server.withheld" in replaced and b"secret" not in replaced
-
-
-@pytest.mark.parametrize(
-    ("body", "content_type"),
-    [
-        (b"<html>1235</html>", "text/html"),
-        (build_envelope()[:-1], "text/xml"),
-        (build_envelope(" " * 4000), "text/xml"),
-        (build_envelope('<p:r href="#a"/><multiRef id="a">1235</multiRef>'), "text/xml"),
-        (attach(b"1235"), MTOM),
-        (attach(build_envelope()), MTOM.replace("root", "file")),
-    ],
-    ids=itertools.count(),
-)
-def test_a_response_without_a_readable_envelope_releases_nothing(
-    body: bytes, content_type: str
-) -> None:
-    with pytest.raises(InvalidResponse):
-        next(release(body, content_type, 200, {}))
-    assert not list(release(body, content_type, 500, {}))
-
-
-def test_a_truncated_attachment_fails_the_response() -> None:
-    with pytest.raises(InvalidResponse):
-        respond(attach(build_envelope())[:-20], MTOM)
+    assert respond(b"", "") == set()
 
 
 def test_real_xroad_messages_pass_unchanged(shared: Path) -> None:

@@ -25,10 +25,14 @@ DATASET = build_dataset(
 )
 
 
-@pytest.mark.parametrize(("path", "query"), [("/jobs/1", ""), ("/notices", "id=1")])
-def test_unseen_body_cannot_select_another_operation_or_person(path: str, query: str) -> None:
-    request = HttpRequest("POST", path, query, HEADERS, b"")
-    assert parse_subrequest(DATASET, request, has_body=False).path == path
+def test_unseen_body_does_not_hide_the_person_in_the_query() -> None:
+    request = HttpRequest("POST", "/notices", "id=1", HEADERS, b"")
+    assert parse_subrequest(DATASET, request, has_body=True).subjects == ("1",)
+
+
+def test_unseen_body_cannot_select_another_operation() -> None:
+    request = HttpRequest("POST", "/jobs/1", "", HEADERS, b"")
+    assert parse_subrequest(DATASET, request, has_body=False).operation == "plain"
     with pytest.raises(CallRefused, match="not-enforceable"):
         parse_subrequest(DATASET, request, has_body=True)
 

@@ -2,22 +2,24 @@
 
 import pytest
 
-from node.protocols.xml import InvalidXml, XmlDocument
+from node.protocols.xml import InvalidXml, XmlDocument, read_text
 
 XSI = 'xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"'
 
 
-def find(xml: str, expression: str = "//id", *, strict: bool = True) -> list[str]:
-    return XmlDocument(xml.encode()).find_identifiers(expression, strict=strict)
+def find(xml: str, expression: str = "//id") -> list[str]:
+    return XmlDocument(xml.encode()).find_values(expression)
 
 
 @pytest.mark.parametrize(
     ("xml", "expression", "expected"),
     [
         ('<a xmlns="urn:a"><id>1</id><b:id xmlns:b="urn:b">2</b:id></a>', "/a/id", ["1", "2"]),
-        ("<a><id>\n &#49;2\n</id></a>", "//id/text()", ["\n 12\n"]),
+        ("<a><id>\n &#49;2\n</id></a>", "//id/text()", ["12"]),
         ('<a xmlns:b="urn:b" b:id="1"/>', "/a/@id", ["1"]),
         (f'<a {XSI}><id xsi:nil="true"/></a>', "//id", []),
+        ("<a><id> 1<!-- --><![CDATA[2]]></id><id> </id></a>", "//id", ["12"]),
+        ("<id>1<b>2</b></id>", "//id", []),
         ("<a><id/><note><![CDATA[<!DOCTYPE html>]]></note></a>", "//id", []),
     ],
 )
@@ -27,41 +29,37 @@ def test_identifiers_are_found_without_namespaces(
     assert find(xml, expression) == expected
 
 
-@pytest.mark.parametrize("expression", ["//id", "//id/text()"])
+@pytest.mark.parametrize(
+    "xml",
+    [
+        '<a><b href="#x"/><multiRef id="x">1</multiRef></a>',
+        '<a xmlns:e="http://www.w3.org/2003/05/soap-encoding"><id e:ref="x"/></a>',
+        '<a xmlns:b="urn:b" id="1" b:id="2"/>',
+    ],
+)
+def test_a_document_that_no_locator_can_read_is_refused(xml: str) -> None:
+    with pytest.raises(InvalidXml):
+        find(xml)
+
+
 @pytest.mark.parametrize(
     "xml",
     [
         "<id>1<!-- -->2</id>",
-        "<id><!-- -->2</id>",
-        "<id>1<?x?>2</id>",
         "<id>1<b>2</b></id>",
         "<id>1<![CDATA[2]]></id>",
-        "<id><![CDATA[1]]><![CDATA[2]]></id>",
-        '<id>1<xop:Include xmlns:xop="http://www.w3.org/2004/08/xop/include" href="cid:a"/></id>',
         '<id href="cid:a">1</id>',
-        '<a href="cid:a"><id>1</id></a>',
-        '<a><b href="#x"/><multiRef id="x">1</multiRef></a>',
-        '<a xmlns:e="http://www.w3.org/2003/05/soap-encoding"><id e:ref="x"/></a>',
         f'<id {XSI} xsi:nil="true">1</id>',
-        f'<a {XSI} xsi:nil=" 1"><id>1</id></a>',
-        "<a><id>1</id><id> </id></a>",
-        '<a xmlns:b="urn:b" id="1" b:id="2"/>',
     ],
 )
-def test_an_identifier_with_two_readings_is_refused(xml: str, expression: str) -> None:
+def test_a_header_with_two_readings_is_refused(xml: str) -> None:
+    root = XmlDocument(xml.encode()).root
     with pytest.raises(InvalidXml):
-        find(xml, expression)
+        read_text(root)
 
 
-def test_a_response_may_have_cdata_and_empty_identifiers_but_no_references() -> None:
-    assert find("<a><id> 1<!-- --><![CDATA[2]]></id><id/></a>", strict=False) == ["12"]
-    for xml in ('<id href="#x"/>', '<id href="cid:x"/>', "<id><Include/></id>"):
-        with pytest.raises(InvalidXml):
-            find(xml, strict=False)
-
-
-@pytest.mark.parametrize("expression", ["string(//id)", "//[", "//x:id", "//namespace::*"])
-def test_an_expression_must_select_elements_attributes_or_text(expression: str) -> None:
+@pytest.mark.parametrize("expression", ["string(//id)", "//[", "//x:id"])
+def test_an_expression_must_select_nodes(expression: str) -> None:
     with pytest.raises(InvalidXml, match="steward"):
         find("<id>1</id>", expression)
 
@@ -95,9 +93,8 @@ def test_a_document_that_is_slow_to_search_is_refused() -> None:
         "<a>" * 257 + "</a>" * 257,
         f"<a {attributes}/>",
         f"<a {attributes}/>".replace(" a", " xmlns:a"),
-        "<a>" + "<id>1</id>" * 10_001 + "</a>",
     ):
-        with pytest.raises(InvalidXml, match=r"too many|at most"):
+        with pytest.raises(InvalidXml, match="too many"):
             find(xml)
     assert len(find("<a>" + '<id xmlns="urn:a">1</id>' * 1000 + "</a>")) == 1000
 

@@ -31,8 +31,6 @@ FORM = {
     "effect.check": "read",
     "request.check": "json $.who",
     "closed": "check",
-    "paging_members.check": "$.next",
-    "fields.check": "age=$.age",
     "normalization": "unpad",
 }
 
@@ -41,14 +39,14 @@ async def upload_and_publish(visit: ConsoleClient) -> str:
     """Publish one corrected operation, and return the entry for node.toml."""
     page = await visit(PAGE, name="persons", upload=b'{"swagger": "1.2"}')
     assert page.status_code == 422 and "is not an OpenAPI 3" in page.text
-    page = await visit(PAGE, name="persons", upload=PERSONS)
-    assert "json $.parents[*].ssn -> parents" in unescape(page.text)
+    page = await visit(PAGE, name="persons", upload=PERSONS, identifier="bsn")
+    assert page.status_code == 422 and re.search("It has these names: .*who", page.text)
+    page = await visit(PAGE, name="persons", upload=PERSONS, identifier="ssn")
+    assert "json $.parents[*].ssn" in unescape(page.text)
     assert 'value="unpad" checked' in page.text
     [file] = re.findall('name="file" value="([^"]+)"', page.text)
     page = await visit(PAGE, **FORM | {"file": file, "request.check": "json $.["})
     assert page.status_code == 422 and "is not a valid JSONPath" in page.text
-    page = await visit(PAGE, **FORM | {"file": file, "request.check": ""})
-    assert page.status_code == 422 and re.search("The file has these names: .*who", page.text)
     page = await visit(PAGE, **FORM, file=file)
     assert ">Published</span></h1>" in page.text
     [entry] = re.findall("<pre><code>(.*?)</code>", page.text, re.DOTALL)
@@ -81,8 +79,7 @@ def test_service_is_published_and_only_its_published_file_is_served(
             assert dataset is not None and dataset.service is not None
             [check] = dataset.service.operations
             assert (check.effect, check.request_subjects[0].expression) == ("read", "$.who")
-            assert check.closed and check.paging_members == ("$.next",)
-            assert [field.path for field in check.response_fields] == ["$.age", "$"]
+            assert check.closed
             assert dataset.normalization == ("unpad",)
             assert await fetch_service_file(department.node, dataset) == PERSONS
             async with console_session(department, "auditor", name="bo") as visit:

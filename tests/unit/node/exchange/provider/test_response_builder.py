@@ -13,7 +13,7 @@ from hypothesis import given, note, settings
 from hypothesis import strategies as st
 from support.provider_pipeline import FIELDS, Outcome, Pipeline, write_source
 
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import TABLE_MODES
 from contracts.limits import Limits
 from contracts.row_filters import RowCondition
 from node.exchange.spool import SpooledResult, SpoolFull
@@ -56,7 +56,7 @@ def test_incremental_export_is_an_export_within_the_row_filter(
     ("terms", "error"),
     [
         ({"modes": ("lookup", "search")}, "not export"),
-        ({"modes": ALL_MODES, "fields": ("person",)}, "since needs the field 'income'"),
+        ({"modes": TABLE_MODES, "fields": ("person",)}, "since needs the field 'income'"),
     ],
 )
 def test_incremental_export_needs_the_mode_and_the_field(
@@ -109,7 +109,7 @@ def error_code(outcome: Outcome) -> str | None:
 def test_each_person_is_tagged_with_only_her_fields(
     pipeline: Pipeline, directory: Path, fields: list[str], query: Any, mode: str, tagged: Any
 ) -> None:
-    with pipeline.session(new_source(directory), modes=ALL_MODES) as session:
+    with pipeline.session(new_source(directory), modes=TABLE_MODES) as session:
         outcome = session.request(fields, query)
     assert (outcome.error, outcome.mode, outcome.tagged) == (None, mode, tagged)
 
@@ -193,7 +193,7 @@ def test_error_response_of_source_has_receipt(
 ) -> None:
     source = new_source(directory)
     monkeypatch.setattr(source, "stream", Mock(side_effect=SourceQueryFailed("status 403")))
-    with pipeline.session(source, modes=ALL_MODES) as session:
+    with pipeline.session(source, modes=TABLE_MODES) as session:
         outcome = session.request(["person"], {"where": where})
     assert (error_code(outcome), outcome.mode) == ("source-unavailable", mode)
     assert set(outcome.tagged) == ({"AX"} if mode == "lookup" else set())
@@ -335,7 +335,9 @@ def find_differences(
 
 
 @settings(max_examples=max(25, settings().max_examples))
-@given(rng=st.randoms(use_true_random=True), modes=st.sets(st.sampled_from(ALL_MODES), min_size=1))
+@given(
+    rng=st.randoms(use_true_random=True), modes=st.sets(st.sampled_from(TABLE_MODES), min_size=1)
+)
 @pytest.mark.slow
 def test_no_difference_is_visible_without_tag_search_or_export(
     pipeline: Pipeline, directory: Path, rng: Random, modes: set[str]
