@@ -8,9 +8,6 @@ import click
 
 from cli.client import connect, node_options
 from cli.dataset_add import (
-    OFFER_TERMS,
-    ask_class,
-    fill_common_terms,
     offer_options,
     publish_offer,
 )
@@ -122,30 +119,10 @@ def dataset_add_service(
         suggested_url=proposal.url,
         prompter=prompter,
     )
-    _complete_offer(offer, published, options, prompter)
+    service_source.complete_offer(offer, published, options, prompter)
     offer["name"] = name
     operations = len(offer["service"]["operations"])
     contents = {"Operations": [str(operations)], "Delivery": [offer["delivery"]]}
     publish_offer(client, plan, offer, contents, prompter, output, is_change=bool(published))
     if plan.configured is None and offer["delivery"] == "nodes":
         output.note("if the service needs credentials, add them to its source and reload the node")
-
-
-def _complete_offer(
-    offer: dict[str, Any],
-    published: dict[str, Any] | None,
-    options: dict[str, Any],
-    prompter: Prompter,
-) -> None:
-    """Add the terms to a service's description. A published service keeps its own by default."""
-    from node.drafting.review import add_subject_field  # imports DuckDB
-
-    fill_common_terms(offer, options, prompter)
-    if published:
-        offer |= {key: options.get(key) or published[key] for key in OFFER_TERMS}
-    else:
-        offer |= {key: ask_class(key, options, prompter) for key in ("classification", "sharing")}
-        offer["delivery"] = options["delivery"] or "nodes"
-    add_subject_field(offer)
-    if options["normalize"]:
-        offer["normalization"] = [step for step in options["normalize"] if step != "none"]

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.client import Client
+from cli.dataset_add import OFFER_TERMS, ask_class, fill_common_terms
 from cli.file_source import RELOAD_PATH, SourcePlan, command_errors, locate_file
 from cli.output import CommandError, console, error_console, print_table
 from cli.prompts import Prompter
@@ -298,6 +299,24 @@ def confirm_reviews(
             print_reviews(proposal, reviews)
     with command_errors():
         return dict(to_jsonable(review.apply_review(proposal, reviews)))
+
+
+def complete_offer(
+    offer: dict[str, Any],
+    published: dict[str, Any] | None,
+    options: dict[str, Any],
+    prompter: Prompter,
+) -> None:
+    """Add the terms to a service's description. A published service keeps its own by default."""
+    fill_common_terms(offer, options, prompter)
+    if published:
+        offer |= {key: options.get(key) or published[key] for key in OFFER_TERMS}
+    else:
+        offer |= {key: ask_class(key, options, prompter) for key in ("classification", "sharing")}
+        offer["delivery"] = options["delivery"] or "nodes"
+    review.add_subject_field(offer)
+    if options["normalize"]:
+        offer["normalization"] = [step for step in options["normalize"] if step != "none"]
 
 
 def _ask_review(operation: Operation, old: OperationReview, prompter: Prompter) -> OperationReview:
