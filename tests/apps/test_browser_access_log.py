@@ -341,3 +341,15 @@ def test_check_command_reports_a_missing_period_in_its_exit_code(tmp_path: Path)
         proof.write_bytes(register.prove(log))
         command = ["audit", "check", str(proof), "--genesis", str(genesis)]
         assert CliRunner().invoke(main, command).exit_code == exit_code
+
+
+def test_service_calls_are_counted_and_the_log_is_not_complete(project: Path) -> None:
+    register = PatientRegister()
+    grant_id = register.add_service_grant()
+    register.exchange(grant_id, {"ADA": ("move",)}, "write")
+    register.exchange(grant_id, {}, "read")
+    register.publish_index(confirmed=True)
+    facts = show_in_both(project, register, register.prove(register.build_log("ADA")))
+    assert [each["mode"] for each in facts["accesses"]] == ["write"]
+    assert [each["calls"] for each in facts["notices"]] == [2]
+    assert (facts["has_all_lookups"], facts["is_complete"]) == (True, False)

@@ -31,7 +31,7 @@ SECTIONS = {
     "volumes": Section(
         title=N_("Exchanges over time"),
         introduction=N_(
-            "Each lookup, search or export counts as one exchange, however much data it returns."
+            "Each query or service call counts as one exchange, however much data it returns."
         ),
         empty=_NO_EXCHANGES,
     ),
