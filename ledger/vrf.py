@@ -7,6 +7,10 @@ computed nor distinguished from random bytes. Anyone with the public key can ver
 Keys and proofs must be canonically encoded, and every point in them must be of prime order. This is
 stricter than RFC 9381 for the proof's point. An honest prover always satisfies it, and it rules out
 a second proof with the same output but a different point.
+
+All arithmetic on the private scalar and on nonces uses libsodium's constant-time functions. Hashing
+a message to the curve is not constant-time: the number of attempts depends on the public key and
+the message (RFC 9381 §7.5).
 """
 
 from hashlib import sha512
@@ -35,22 +39,28 @@ _times_base = nacl.bindings.crypto_scalarmult_ed25519_base_noclamp
 _times = nacl.bindings.crypto_scalarmult_ed25519_noclamp
 """Rejects points that are not canonical or not of prime order."""
 
+_add_scalars = nacl.bindings.crypto_core_ed25519_scalar_add
+_multiply_scalars = nacl.bindings.crypto_core_ed25519_scalar_mul
+_reduce_scalar = nacl.bindings.crypto_core_ed25519_scalar_reduce
+"""Takes 64 bytes. Scalars have 32 bytes, and both are little-endian."""
+
+_COFACTOR = (8).to_bytes(32, "little")
+
 
 class VrfKey:
     """A VRF private key, derived from an RFC 8032 seed."""
 
-    __slots__ = ("_cleared", "_prefix", "_scalar", "_secret", "public_key")
+    __slots__ = ("_cleared", "_prefix", "_scalar", "public_key")
 
     def __init__(self, seed: bytes) -> None:
         """Derive the key from 32 random bytes. Raises ValueError for any other length."""
         if len(seed) != SEED_BYTES:
             raise ValueError(f"a private key's seed has {SEED_BYTES} bytes")
-        expanded = sha512(seed).digest()
-        low = int.from_bytes(expanded[:32], "little")
-        self._secret = (low & (2**254 - 8) | 2**254) % _ORDER
-        self._scalar = _scalar(self._secret)
-        self._cleared = _scalar(8 * self._secret)
-        self._prefix = expanded[32:]
+        # The conversion hashes the seed and clamps the first half, as in RFC 8032 §5.1.5.
+        clamped = nacl.bindings.crypto_sign_ed25519_sk_to_curve25519(seed + bytes(32))
+        self._scalar = _reduce_scalar(clamped + bytes(32))
+        self._cleared = _multiply_scalars(_COFACTOR, self._scalar)
+        self._prefix = sha512(seed).digest()[32:]
         self.public_key = _times_base(self._scalar)
 
     def __repr__(self) -> str:
@@ -67,13 +77,12 @@ class VrfKey:
         """Return the proof for a message, 80 bytes. `output_of` extracts the output from it."""
         hashed = _to_curve(self.public_key, message)
         point = _times(self._scalar, hashed)
-        nonce = int.from_bytes(sha512(self._prefix + hashed).digest(), "little") % _ORDER
-        nonce_scalar = _scalar(nonce)
+        nonce = _reduce_scalar(sha512(self._prefix + hashed).digest())
         challenge = _challenge(
-            self.public_key, hashed, point, _times_base(nonce_scalar), _times(nonce_scalar, hashed)
+            self.public_key, hashed, point, _times_base(nonce), _times(nonce, hashed)
         )
-        response = nonce + int.from_bytes(challenge, "little") * self._secret
-        return point + challenge + _scalar(response)
+        response = _add_scalars(nonce, _multiply_scalars(challenge + bytes(16), self._scalar))
+        return point + challenge + response
 
 
 def output_of(proof: bytes) -> bytes:
@@ -97,10 +106,6 @@ def verify_proof(public_key: bytes, message: bytes, proof: bytes) -> bytes | Non
     if _challenge(public_key, hashed, point, u, v) != challenge:
         return None
     return _output(point)
-
-
-def _scalar(number: int) -> bytes:
-    return (number % _ORDER).to_bytes(32, "little")
 
 
 def _times_cofactor(point: bytes) -> bytes:
