@@ -30,7 +30,8 @@ from node.sources.file_tables import InvalidFile
 from node.sources.files import SPREADSHEET_KINDS, FileSource
 from node.sources.layouts import Record
 from node.sources.locale_formats import DATES, NUMBERS, to_plain
-from node.sources.spreadsheets import measure_sheets, read_sheet
+from node.sources.spreadsheets import iter_records, measure_sheet, read_sheet, read_sheets
+from node.sources.workbooks.sheet import Sheet
 
 HEAD_LINES, TAIL_LINES = 500, 100
 """Number of lines examined at the start and at the end of a file."""
@@ -81,7 +82,8 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
         if settings["kind"] == "csv":
             outline = layouts.suggest_layout(settings, _read_text(path, settings))
         elif settings["kind"] in SPREADSHEET_KINDS:
-            outline = layouts.suggest_layout(settings, _read_workbook(path, settings))
+            sheet = _read_workbook(path, settings)  # the source reuses it while it is held here
+            outline = layouts.suggest_layout(settings, _find_ends(iter_records(sheet)))
         elif settings["kind"] == "json" and "rows" not in settings:
             choices = find_row_paths(path)
             if len(choices) > 1:
@@ -170,15 +172,17 @@ def _read_text(path: Path, settings: dict[str, Any]) -> FileEnds:
     return replace(ends, last_line=max(ends.last_line, last_line))  # a record may span lines
 
 
-def _read_workbook(path: Path, settings: dict[str, Any]) -> FileEnds:
-    """Complete the sheet, and return its first and its last rows."""
-    if "sheet" not in settings:
-        sizes = measure_sheets(path)
-        tables = {name: f"{size[0]} rows" for name, size in sizes.items() if size[0] > 1}
-        if len(tables) > 1:
-            raise AmbiguousSetting("sheet", tables)
-        settings["sheet"] = next(iter(tables), max(sizes, key=sizes.__getitem__))
-    return _find_ends(read_sheet(path, settings["sheet"]))
+def _read_workbook(path: Path, settings: dict[str, Any]) -> Sheet:
+    """Complete the setting `sheet`, and return that sheet."""
+    if "sheet" in settings:
+        return read_sheet(path, settings["sheet"])
+    sheets = read_sheets(path)
+    sizes = {name: measure_sheet(sheet) for name, sheet in sheets.items()}
+    tables = {name: f"{size[0]} rows" for name, size in sizes.items() if size[0] > 1}
+    if len(tables) > 1:
+        raise AmbiguousSetting("sheet", tables)
+    settings["sheet"] = next(iter(tables), max(sizes, key=sizes.__getitem__))
+    return sheets[settings["sheet"]]
 
 
 def _find_ends(records: Iterable[Record]) -> FileEnds:

@@ -101,8 +101,14 @@ def quote_literal(text: object) -> str:
     return parts[0] if len(parts) == 1 else f"({' || chr(0) || '.join(parts)})"
 
 
-def create_database(handle: FileHandle) -> duckdb.DuckDBPyConnection:
-    """Create an in-memory database that can read only this file. This takes about 0.1 s."""
+def create_database(
+    handle: FileHandle, *, memory_bytes_max: int | None = None
+) -> duckdb.DuckDBPyConnection:
+    """Create an in-memory database that can read only this file. This takes about 0.1 s.
+
+    Args:
+        memory_bytes_max: The limit for all concurrent statements together.
+    """
     database = duckdb.connect(
         ":memory:",
         config={
@@ -113,6 +119,8 @@ def create_database(handle: FileHandle) -> duckdb.DuckDBPyConnection:
             "threads": "1",
         },
     )
+    if memory_bytes_max is not None:
+        database.execute(f"SET memory_limit = '{memory_bytes_max}B'")
     database.execute("SET allowed_paths = [?]", [handle.path])
     database.execute("SET enable_external_access = false")
     database.execute("SET GLOBAL TimeZone = 'UTC'")  # or 9999 could overflow into 10000

@@ -57,7 +57,7 @@ from node.sources.file_tables import (
 from node.sources.json_documents import parse_location
 from node.sources.json_files import load_json
 from node.sources.layouts import Layout
-from node.sources.parquet_files import get_field_type, open_parquet
+from node.sources.parquet_files import compute_memory_limit, get_field_type, open_parquet
 from node.sources.snapshots import FileSnapshot, SnapshotColumn
 from node.sources.spreadsheets import load_sheet
 
@@ -351,7 +351,7 @@ class FileSource(Source):
     def _read_table(self) -> tuple[FileTable, duckdb.DuckDBPyConnection]:
         if self._kind == "parquet":
             handle = FileHandle(os.open(self._path, os.O_RDONLY))
-            database = create_database(handle)
+            database = create_database(handle, memory_bytes_max=compute_memory_limit(handle))
             return open_parquet(database, handle), database
         if self._kind == "csv":
             table = csv_files.load_csv(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 
 import duckdb
@@ -9,6 +10,12 @@ import duckdb
 from contracts.catalogue import FieldType
 from node.sources.file_filters import INTEGER_TYPES
 from node.sources.file_tables import DIGITS_MAX, FileHandle, FileTable, quote_literal
+
+MEMORY_BASE_BYTES, MEMORY_PER_FILE_BYTE = 128 * 1024 * 1024, 100
+"""The memory that reading any file may take, and what each byte of the file adds to that."""
+
+MEMORY_BYTES_MAX = 2 * 1024 * 1024 * 1024
+"""The memory that reading no file may exceed."""
 
 PRINTED_TYPES = r'ENUM.*|UUID|JSON|TIME(_NS| WITH TIME ZONE)?|"NULL"'
 """A pattern for the types that are served as text, as DuckDB prints them."""
@@ -27,6 +34,12 @@ def get_field_type(declared: str) -> FieldType | None:
     """Return the field type that a DuckDB type maps to without conversion, or None."""
     kinds = (kind for pattern, kind in _FIELD_TYPES.items() if re.fullmatch(pattern, declared))
     return next(kinds, None)
+
+
+def compute_memory_limit(handle: FileHandle) -> int:
+    """Return DuckDB's limit in bytes for a file, of which a few kB can unpack to gigabytes."""
+    file_bytes = os.fstat(handle.descriptor).st_size
+    return min(MEMORY_BASE_BYTES + MEMORY_PER_FILE_BYTE * file_bytes, MEMORY_BYTES_MAX)
 
 
 def open_parquet(connection: duckdb.DuckDBPyConnection, handle: FileHandle) -> FileTable:

@@ -5,21 +5,27 @@ The package `workbooks` reads and checks the sheet. Each cell becomes the string
 
 from __future__ import annotations
 
-import io
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import date, timedelta
+from hashlib import sha256
 from pathlib import Path
-from zipfile import ZipFile
+from weakref import WeakValueDictionary
 
 from node.sources.file_tables import FileTable, InvalidFile
 from node.sources.layouts import Layout, Record
-from node.sources.memory_tables import TextRow, encode_batches, store_table
+from node.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
+from node.sources.workbooks.archives import Archive
 from node.sources.workbooks.grid import Grid
-from node.sources.workbooks.ods import OdsWorkbook
-from node.sources.workbooks.sheet import Cell, Sheet, Workbook, name_cell
+from node.sources.workbooks.ods import read_ods
+from node.sources.workbooks.sheet import Cell, MemoryBudget, Sheet, name_cell
 from node.sources.workbooks.xlsx import XlsxWorkbook
+
+TABLE_COLUMNS_MAX = 1_024
+"""Maximum width of a table. DuckDB needs about 100 kB to store each column."""
+
+_SHEETS: WeakValueDictionary[tuple[bytes, str | None], Sheet] = WeakValueDictionary()
+"""The sheets that a caller still holds, by the file's hash and their name."""
 
 
 def load_sheet(path: Path, name: str | None, layout: Layout) -> FileTable:
@@ -29,12 +35,14 @@ def load_sheet(path: Path, name: str | None, layout: Layout) -> FileTable:
         InvalidFile: The file is not a workbook, it does not have the sheet or a header, or the
             table is not a plain grid of values.
     """
-    sheet = _read(path, name)
+    sheet = read_sheet(path, name)
     names, rows = _find_table(sheet, layout)
     has_header = layout.column_names is None
     grid = Grid(sheet, layout.header_lines if has_header else None, rows)
     grid.check()
     columns = grid.columns if has_header else range(len(names))
+    if len(columns) > TABLE_COLUMNS_MAX:
+        raise InvalidFile(f"the table has more than {TABLE_COLUMNS_MAX} columns; delete some")
     batches = encode_batches(_to_row(row, sheet.rows[row]) for row in rows)
     table = store_table([names[each] for each in columns], columns, batches, has_typed_cells=True)
     return replace(table, faults=dict(enumerate(map(grid.find_faults, columns))))
@@ -74,54 +82,76 @@ def _to_records(sheet: Sheet, rows: Iterable[int]) -> Iterator[Record]:
     return (Record(row + 1, [_to_text(cell) for cell in sheet.rows[row]]) for row in rows)
 
 
-def read_sheet(path: Path, name: str | None) -> Iterator[Record]:
-    """Return the text of all cells from A1 on, without checking them. Raises InvalidFile."""
-    sheet = _read(path, name)
+def iter_records(sheet: Sheet) -> Iterator[Record]:
+    """Return the text of all cells from A1 on, without checking them."""
     return _to_records(sheet, range(len(sheet.rows)))
 
 
-def measure_sheets(path: Path) -> dict[str, tuple[int, int]]:
-    """Return each sheet's number of rows and of columns with content. Raises InvalidFile."""
-    sizes = {}
-    with _open_workbook(path) as workbook:
-        for name in workbook.names:
-            rows = [row for row in workbook.read(name).rows if row]
-            columns = {index for row in rows for index, cell in enumerate(row) if cell != ""}
-            sizes[name] = len(rows), len(columns)
-    return sizes
+def measure_sheet(sheet: Sheet) -> tuple[int, int]:
+    """Return the number of rows and of columns with content."""
+    rows = [row for row in sheet.rows if row.count("") < len(row)]
+    columns = {index for row in rows for index, cell in enumerate(row) if cell != ""}
+    return len(rows), len(columns)
 
 
-def _read(path: Path, name: str | None) -> Sheet:
-    with _open_workbook(path) as workbook:
-        sheet = workbook.read(_choose_sheet(workbook.names, name))
-    sheet.pad()
+def read_sheet(path: Path, name: str | None) -> Sheet:
+    """Read a sheet, by default the only one. Raises InvalidFile.
+
+    While the caller holds the result, `load_sheet` does not parse the same file again.
+    """
+    content = path.read_bytes()
+    sheet = _SHEETS.get((sha256(content).digest(), name))
+    if sheet is None:
+        sheets = _read(content, lambda index, each: index == 0 if name is None else each == name)
+        sheet = sheets[_choose_sheet(list(sheets), name)]
+    assert sheet is not None, "the chosen sheet was wanted"
     return sheet
 
 
-@contextmanager
-def _open_workbook(path: Path) -> Iterator[Workbook]:
-    """Open a workbook by its content, and translate the errors of reading it."""
-    content = path.read_bytes()
+def read_sheets(path: Path) -> dict[str, Sheet]:
+    """Read all sheets by name, like `read_sheet`. They share the limits of one workbook."""
+    sheets = _read(path.read_bytes(), lambda _index, _name: True)
+    return {name: sheet for name, sheet in sheets.items() if sheet is not None}
+
+
+def _read(content: bytes, is_wanted: Callable[[int, str], bool]) -> dict[str, Sheet | None]:
+    """Parse a workbook, translate its errors, and register the sheets that were read."""
     try:
-        workbook = _parse_workbook(content)
-        if not workbook.names:
-            raise InvalidFile("it has no sheet with cells; save the table as XLSX or CSV")
-        yield workbook
+        sheets = _parse_workbook(content, is_wanted)
     except (InvalidFile, ImportError):
         raise
     except Exception:  # noqa: BLE001 - damaged files raise almost any type, and it may quote a cell
         raise InvalidFile(
             "it cannot be opened as a workbook; save it again, without a password"
         ) from None
+    if not sheets:
+        raise InvalidFile("it has no sheet with cells; save the table as XLSX or CSV")
+    digest = sha256(content).digest()
+    for name, sheet in sheets.items():
+        if sheet is not None:
+            sheet.pad()
+            _SHEETS[digest, name] = sheet
+    return sheets
 
 
-def _parse_workbook(content: bytes) -> Workbook:
-    if not content.startswith(b"PK"):
+def _parse_workbook(
+    content: bytes, is_wanted: Callable[[int, str], bool]
+) -> dict[str, Sheet | None]:
+    budget = MemoryBudget(len(content))
+    workbook: XlsxWorkbook | XlsWorkbook
+    if content.startswith(b"PK"):
+        archive = Archive(content, budget)
+        if "content.xml" in archive.names:
+            return read_ods(archive, budget, is_wanted)
+        workbook = XlsxWorkbook(archive, budget)
+    else:
         from node.sources.workbooks.xls import XlsWorkbook  # few nodes need to load xlrd
 
-        return XlsWorkbook(content)
-    archive = ZipFile(io.BytesIO(content))
-    return OdsWorkbook(archive) if "content.xml" in archive.namelist() else XlsxWorkbook(archive)
+        workbook = XlsWorkbook(content, budget)
+    return {
+        name: workbook.read(name) if is_wanted(index, name) else None
+        for index, name in enumerate(workbook.names)
+    }
 
 
 def _choose_sheet(names: Sequence[str], sheet: str | None) -> str:
@@ -136,6 +166,8 @@ def _choose_sheet(names: Sequence[str], sheet: str | None) -> str:
 
 def _to_row(index: int, cells: Sequence[Cell]) -> TextRow:
     texts = [_to_text(cell) or None for cell in cells]
+    if sum(map(len, filter(None, texts))) > ROW_BYTES_MAX:  # before JSON's escapes multiply it
+        raise InvalidFile(f"row {index + 1} has more than {ROW_BYTES_MAX} bytes; shorten it")
     return TextRow(index + 1, texts, [isinstance(cell, float) for cell in cells])
 
 

@@ -12,7 +12,7 @@ Errors name a cell, but never its content.
 import re
 from bisect import bisect_left
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 
 from node.sources.file_tables import ColumnFault, InvalidFile
 from node.sources.workbooks.sheet import Sheet, Unreadable, name_cell
@@ -74,13 +74,18 @@ class Grid:
 
     def _check_merged_cells(self) -> None:
         """Accept cells that are merged only with empty rows or columns, as in printed reports."""
+        unmerged = len(self._all_rows) * len(self.columns)
         for area in self._sheet.merged:
             top, left = area.rows.start, area.columns.start
             rows, columns = _within(self._all_rows, area.rows), _within(self.columns, area.columns)
-            covered = [(row, column) for row in rows for column in columns]
-            if covered in ([], [(top, left)]):
+            covered = len(rows) * len(columns)
+            unmerged -= covered
+            if unmerged < 0:  # otherwise each of many areas could cost a pass over the table
+                raise InvalidFile("merged cells overlap; unmerge them")
+            if covered == 0 or (covered == 1 and (rows[0], columns[0]) == (top, left)):
                 continue
-            if not any(self._is_filled(*cell) for cell in [(top, left), *covered]):
+            cells = product(rows, columns)
+            if not self._is_filled(top, left) and not any(self._is_filled(*each) for each in cells):
                 continue
             remedy = (
                 "unmerge them and give each its value. Delete headings between the rows, and skip "

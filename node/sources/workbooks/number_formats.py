@@ -9,10 +9,14 @@ from datetime import datetime, time, timedelta
 from functools import lru_cache
 from typing import Literal
 
+from node.sources.file_tables import InvalidFile
 from node.sources.workbooks.sheet import INVALID_DATE, ROUNDED, Cell, Unreadable
 
 EXACT_MAX = 10**15 - 1
 """The largest number whose whole digits a spreadsheet keeps."""
+
+CODE_CHARACTERS_MAX = 1_024
+"""Maximum length of a format code, four times what Excel allows."""
 
 BUILT_IN = {
     **dict.fromkeys([*range(14, 23), *range(27, 37), *range(50, 59), *range(71, 82)], "yyyy-mm-dd"),
@@ -38,7 +42,12 @@ def interpret(number: float, code: str, *, is_1904: bool) -> Cell:
 
     Args:
         is_1904: Whether the workbook counts days from 1904 instead of 1900.
+
+    Raises:
+        InvalidFile: The code is too long.
     """
+    if len(code) > CODE_CHARACTERS_MAX:
+        raise InvalidFile(f"a number format has over {CODE_CHARACTERS_MAX} characters; delete it")
     kind = _classify(code)
     if kind in ("date", "time", "duration"):
         try:

@@ -1,79 +1,91 @@
 """Reads ODS workbooks (OpenDocument 1.3 part 3, §9.1)."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable
 from datetime import datetime, time, timedelta
 from itertools import product
-from xml.etree.ElementTree import Element, iterparse
-from zipfile import ZipFile
+from xml.etree.ElementTree import Element
 
+from node.sources.file_tables import InvalidFile
+from node.sources.workbooks.archives import Archive
 from node.sources.workbooks.formulas import is_total
 from node.sources.workbooks.number_formats import EXACT_MAX
 from node.sources.workbooks.sheet import (
-    COLUMNS_MAX,
     INVALID_DATE,
     ROUNDED,
     UNSAVED,
     Area,
     Cell,
+    MemoryBudget,
     Sheet,
     to_error,
 )
 
 SPACES_MAX = 32_767
-"""Maximum number of spaces that one element may stand for."""
+"""Maximum number of repeated spaces in a cell."""
 
-_OFFICE = "{urn:oasis:names:tc:opendocument:xmlns:office:1.0}"
-_TABLE = "{urn:oasis:names:tc:opendocument:xmlns:table:1.0}"
-_TEXT = "{urn:oasis:names:tc:opendocument:xmlns:text:1.0}"
-_CALC = "{urn:org:documentfoundation:names:experimental:calc:xmlns:calcext:1.0}"
+_PREFIXES = {
+    "urn:oasis:names:tc:opendocument:xmlns:office:1.0": "office",
+    "urn:oasis:names:tc:opendocument:xmlns:table:1.0": "table",
+    "urn:oasis:names:tc:opendocument:xmlns:text:1.0": "text",
+    "urn:org:documentfoundation:names:experimental:calc:xmlns:calcext:1.0": "calcext",
+}
+"""The prefixes that spreadsheet programs use. A file with others is refused."""
 
-_CHARACTERS = {f"{_TEXT}s": " ", f"{_TEXT}tab": "\t", f"{_TEXT}line-break": "\n"}
+_CHARACTERS = {"text:s": " ", "text:tab": "\t", "text:line-break": "\n"}
 _DURATION = re.compile(r"(-?)P(?:(\d+)D)?T?(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?")
 _ERROR = re.compile(r"#N/A|#[A-Z/0]+[!?]|Err:[0-9]+")
 _CODE = re.compile(r"([A-Z]+-?)?0[ -]?[0-9][0-9 ./-]*|[0-9.]+(-[0-9]+)+")
 
 
-class OdsWorkbook:
-    """An ODS file. `names` lists its sheets."""
+def read_ods(
+    archive: Archive, budget: MemoryBudget, is_wanted: Callable[[int, str], bool]
+) -> dict[str, Sheet | None]:
+    """Return all sheets by name in one pass, with None for those that are not wanted.
 
-    def __init__(self, archive: ZipFile) -> None:
-        self._archive = archive
-        self.names = list(dict.fromkeys(name for name, _ in self._iter_rows_and_columns() if name))
-
-    def read(self, name: str) -> Sheet:
-        """Read one of the sheets."""
-        sheet = Sheet()
-        rows = columns = range(0)
-        for owner, element in self._iter_rows_and_columns():
-            if owner != name:
-                continue
-            is_hidden = element.get(f"{_TABLE}visibility", "visible") != "visible"
-            if element.tag == f"{_TABLE}table-column":
+    Args:
+        is_wanted: Takes a sheet's index and name.
+    """
+    sheets: dict[str, Sheet | None] = {}
+    sheet: Sheet | None = None
+    rows = columns = range(0)
+    for element in archive.iter_elements(
+        "content.xml",
+        whole=("table:table-row",),
+        empty=("office:document-content", "table:table", "table:table-column"),
+        keep_prefixes=True,
+    ):
+        is_hidden = element.get("table:visibility", "visible") != "visible"
+        match element.tag:
+            case "office:document-content":
+                _check_prefixes(element)
+            case "table:table":
+                sheet, rows, columns = None, range(0), range(0)
+                name = element.get("table:name")
+                if name in sheets:
+                    raise ValueError("two sheets have one name")
+                if name:
+                    sheet = sheets[name] = Sheet(budget) if is_wanted(len(sheets), name) else None
+            case "table:table-column" if sheet is not None:
                 columns = _get_range(element, "columns-repeated", columns.stop)
                 if is_hidden:
-                    sheet.hidden_columns.update(range(COLUMNS_MAX)[columns.start : columns.stop])
-            else:
+                    sheet.hide_columns(columns.start, columns.stop)
+            case "table:table-row" if sheet is not None:
                 rows = _get_range(element, "rows-repeated", rows.stop)
                 _read_row(sheet, rows, element)
                 if is_hidden:
                     sheet.hidden_rows.update(range(rows.start, len(sheet.rows)))
-        return sheet
+    return sheets
 
-    def _iter_rows_and_columns(self) -> Iterator[tuple[str, Element]]:
-        """Yield each with the name of its sheet, and free it afterwards."""
-        name, table, wanted = "", f"{_TABLE}table", (f"{_TABLE}table-row", f"{_TABLE}table-column")
-        with self._archive.open("content.xml") as file:
-            for event, element in iterparse(file, ("start", "end")):  # noqa: S314 - expat limits entity expansion
-                if element.tag == table:
-                    name = element.get(f"{_TABLE}name", "")
-                elif event == "end" and element.tag in wanted:
-                    yield name, element
-                    element.clear()
+
+def _check_prefixes(root: Element) -> None:
+    for attribute, uri in root.items():
+        if uri in _PREFIXES and attribute != f"xmlns:{_PREFIXES[uri]}":
+            raise ValueError("unusual prefix")
 
 
 def _get_range(element: Element, count: str, start: int) -> range:
-    return range(start, start + max(1, int(element.get(f"{_TABLE}number-{count}", 1))))
+    return range(start, start + max(1, int(element.get(f"table:number-{count}", 1))))
 
 
 def _read_row(sheet: Sheet, rows: range, parent: Element) -> None:
@@ -85,8 +97,8 @@ def _read_row(sheet: Sheet, rows: range, parent: Element) -> None:
             _get_range(element, "rows-spanned", top), _get_range(element, "columns-spanned", left)
         )
         if len(area.rows) > 1 or len(area.columns) > 1:
-            sheet.merged.append(area)
-        formula = element.get(f"{_TABLE}formula")
+            sheet.merge(area)
+        formula = element.get("table:formula")
         if formula and is_total(_to_a1_notation(formula), top, left):
             sheet.totals.setdefault(top, left)
         cell = _read_cell(element, has_formula=bool(formula))
@@ -99,30 +111,36 @@ def _read_row(sheet: Sheet, rows: range, parent: Element) -> None:
 def _to_a1_notation(formula: str) -> str:
     """Convert `of:=SUM([.B2:.B6];[Other.B2])` to `SUM(B2:B6;Other!B2)`."""
     local = re.sub(r"(?<=[\[:])\.", "", formula.partition("=")[2])
-    return re.sub(r"\[([^]]*)\]", lambda match: match[1].replace(".", "!"), local)
+    return re.sub(r"\[([^][]*)\]", lambda match: match[1].replace(".", "!"), local)
 
 
 def _read_cell(element: Element, *, has_formula: bool) -> Cell:
-    paragraphs = [child for child in element if child.tag in (f"{_TEXT}p", f"{_TEXT}h")]
+    if sum(map(_count_repeats, element.iter("text:s"))) > SPACES_MAX:
+        raise InvalidFile(f"a cell has more than {SPACES_MAX} repeated spaces; delete them")
+    paragraphs = [child for child in element if child.tag in ("text:p", "text:h")]
     shown = "\n".join(map(_read_text, paragraphs))
-    kind = element.get(f"{_OFFICE}value-type")
-    is_error = "error" in (kind, element.get(f"{_CALC}value-type"))
+    kind = element.get("office:value-type")
+    is_error = "error" in (kind, element.get("calcext:value-type"))
     if is_error or (has_formula and _ERROR.fullmatch(shown)):
         return to_error(shown)
     match kind:
         case "float" if shown in ("TRUE", "FALSE"):  # how LibreOffice saves a comparison
             return shown == "TRUE"
-        case "float" | "percentage" | "currency" if value := element.get(f"{_OFFICE}value"):
+        case "float" | "percentage" | "currency" if value := element.get("office:value"):
             return _to_number(float(value), shown)
-        case "boolean" if value := element.get(f"{_OFFICE}boolean-value"):
+        case "boolean" if value := element.get("office:boolean-value"):
             return value.lower() in ("true", "1")
-        case "date" if value := element.get(f"{_OFFICE}date-value"):
+        case "date" if value := element.get("office:date-value"):
             return _to_date(value)
-        case "time" if value := element.get(f"{_OFFICE}time-value"):
+        case "time" if value := element.get("office:time-value"):
             return _to_duration(value)
         case "string":
-            return element.get(f"{_OFFICE}string-value") or shown
+            return element.get("office:string-value") or shown
     return UNSAVED if has_formula and not paragraphs else shown
+
+
+def _count_repeats(element: Element) -> int:
+    return max(0, int(element.get("text:c", 1))) if element.tag == "text:s" else 1
 
 
 def _read_text(element: Element) -> str:
@@ -130,11 +148,8 @@ def _read_text(element: Element) -> str:
     parts = [element.text or ""]
     for child in element:
         if child.tag in _CHARACTERS:
-            count = int(child.get(f"{_TEXT}c", 1))
-            if count > SPACES_MAX:
-                raise ValueError("too many spaces")
-            parts.append(_CHARACTERS[child.tag] * count)
-        elif child.tag.startswith(_TEXT) and child.tag != f"{_TEXT}ruby-text":
+            parts.append(_CHARACTERS[child.tag] * _count_repeats(child))
+        elif child.tag.startswith("text:") and child.tag != "text:ruby-text":
             parts.append(_read_text(child))
         parts.append(child.tail or "")
     return "".join(parts)

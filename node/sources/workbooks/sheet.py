@@ -1,17 +1,45 @@
 """The cells and the structure of a sheet, whatever its file format. Indexes start at 0."""
 
+import re
+import sys
 from dataclasses import dataclass, field
 from datetime import date, timedelta
 from functools import lru_cache
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from node.sources.file_tables import InvalidFile
 
-CELLS_MAX = 20_000_000
-"""Maximum size of the rectangle from A1 to the last cell with content. It is held in memory."""
+MEMORY_BASE_BYTES, MEMORY_PER_FILE_BYTE = 64 * 1024 * 1024, 100
+"""The memory that any workbook may take, and what each byte of its file adds to that."""
+
+MEMORY_BYTES_MAX = 1024 * 1024 * 1024
+"""The memory that no workbook may exceed."""
+
+ITEM_BYTES, SLOT_BYTES = 128, 16
+"""The estimated memory of a row or similar object, and of a position in a row."""
+
+TOO_LARGE = (
+    "it is too large when unpacked; delete stray cells far from the table, or save the table as CSV"
+)
 
 COLUMNS_MAX = 16_384
 """The width of a sheet in Excel and LibreOffice."""
+
+_CONTROL = re.compile(r"[\x00-\x08\x0b\x0e-\x1f]")
+
+
+class MemoryBudget:
+    """Limits the estimated memory of what is read from a workbook, in proportion to its file."""
+
+    def __init__(self, file_bytes: int) -> None:
+        allowed = MEMORY_BASE_BYTES + MEMORY_PER_FILE_BYTE * file_bytes
+        self._remaining_bytes = min(allowed, MEMORY_BYTES_MAX)
+
+    def spend(self, size_bytes: int) -> None:
+        """Deduct an amount. Raises InvalidFile if it exceeds what remains."""
+        self._remaining_bytes -= size_bytes
+        if self._remaining_bytes < 0:
+            raise InvalidFile(TOO_LARGE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +84,11 @@ class Area(NamedTuple):
     columns: range
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, weakref_slot=True)
 class Sheet:
     """A sheet from A1 to its last cell with content.
+
+    The methods that add to it raise InvalidFile if the budget is exhausted.
 
     Attributes:
         rows: Each ends at its last cell with content, until `pad` is called.
@@ -66,6 +96,7 @@ class Sheet:
         totals: For each row that aggregates other rows, the first column that does so.
     """
 
+    budget: MemoryBudget
     rows: list[list[Cell]] = field(default_factory=list)
     width: int = 0
     merged: list[Area] = field(default_factory=list)
@@ -74,17 +105,34 @@ class Sheet:
     totals: dict[int, int] = field(default_factory=dict)
 
     def put(self, row: int, column: int, cell: Cell) -> None:
-        """Store a cell. Raises InvalidFile if the sheet would exceed `CELLS_MAX`."""
+        """Store a cell. Shared or repeated text is charged each time, as the table will copy it."""
         if cell == "":
             return
+        self.budget.spend(_estimate_bytes(cell))
         if row >= len(self.rows) or column >= self.width:
-            self.width = max(self.width, column + 1)
-            if max(len(self.rows), row + 1) * self.width > CELLS_MAX:
-                raise InvalidFile(f"the sheet spans more than {CELLS_MAX} cells; save it as CSV")
-            self.rows.extend([] for _ in range(row + 1 - len(self.rows)))
+            self._grow(max(len(self.rows), row + 1), max(self.width, column + 1))
         cells = self.rows[row]
         cells.extend([""] * (column + 1 - len(cells)))
         cells[column] = cell
+
+    def _grow(self, height: int, width: int) -> None:
+        if width > COLUMNS_MAX:
+            raise InvalidFile(f"the sheet has more than {COLUMNS_MAX} columns; delete some")
+        new_rows, new_slots = height - len(self.rows), height * width - len(self.rows) * self.width
+        self.budget.spend(new_rows * ITEM_BYTES + new_slots * SLOT_BYTES)
+        self.rows.extend([] for _ in range(new_rows))
+        self.width = width
+
+    def merge(self, area: Area) -> None:
+        """Record merged cells."""
+        self.budget.spend(sum(map(sys.getsizeof, (area, *area, area.rows.stop, area.columns.stop))))
+        self.merged.append(area)
+
+    def hide_columns(self, start: int, stop: int) -> None:
+        """Record that the columns with start <= index < stop are hidden."""
+        columns = range(COLUMNS_MAX)[start:stop]
+        self.budget.spend(len(columns) * ITEM_BYTES)
+        self.hidden_columns.update(columns)
 
     def pad(self) -> None:
         """Give all rows the sheet's width."""
@@ -92,14 +140,12 @@ class Sheet:
             cells.extend([""] * (self.width - len(cells)))
 
 
-class Workbook(Protocol):
-    """An open file. `names` lists its sheets."""
-
-    names: list[str]
-
-    def read(self, name: str) -> Sheet:
-        """Read one of the sheets."""
-        ...
+def _estimate_bytes(cell: Cell) -> int:
+    if not isinstance(cell, str | Unreadable):
+        return sys.getsizeof(cell)
+    text = str(cell)
+    # On its way into the table, a control character is escaped as six characters.
+    return sys.getsizeof(text) * (6 if _CONTROL.search(text) else 1)
 
 
 def name_cell(row: int, column: int) -> str:
@@ -113,7 +159,9 @@ def name_cell(row: int, column: int) -> str:
 
 @lru_cache(COLUMNS_MAX)
 def parse_column(letters: str) -> int:
-    """Return the index of a column such as AB."""
+    """Return the index of a column such as AB. Raises ValueError for more than three letters."""
+    if len(letters) > 3:
+        raise ValueError("not a column")
     number = 0
     for letter in letters.upper():
         number = number * 26 + ord(letter) - ord("A") + 1

@@ -3,15 +3,18 @@
 import io
 
 import xlrd
+from xlrd import compdoc
 
 from node.sources.workbooks import number_formats
-from node.sources.workbooks.sheet import Area, Cell, Sheet, to_error
+from node.sources.workbooks.sheet import ITEM_BYTES, Area, Cell, MemoryBudget, Sheet, to_error
 
 
 class XlsWorkbook:
     """An XLS file. `names` lists its sheets."""
 
-    def __init__(self, content: bytes) -> None:
+    def __init__(self, content: bytes, budget: MemoryBudget) -> None:
+        _check_sector_chains(content)
+        self._budget = budget
         self._book = xlrd.open_workbook(
             file_contents=content,
             formatting_info=True,
@@ -29,11 +32,15 @@ class XlsWorkbook:
     def read(self, name: str) -> Sheet:
         """Read one of the sheets."""
         source = self._book.sheet_by_name(name)
-        sheet = Sheet(
-            merged=[Area(range(*each[:2]), range(*each[2:])) for each in source.merged_cells],
-            hidden_rows={row for row, info in source.rowinfo_map.items() if info.hidden},
-            hidden_columns={column for column, info in source.colinfo_map.items() if info.hidden},
-        )
+        self._book.unload_sheet(name)
+        sheet = Sheet(self._budget)
+        sheet.hidden_rows = {row for row, info in source.rowinfo_map.items() if info.hidden}
+        self._budget.spend(len(sheet.hidden_rows) * ITEM_BYTES)
+        for top, bottom, left, right in source.merged_cells:
+            sheet.merge(Area(range(top, bottom), range(left, right)))
+        for column, info in source.colinfo_map.items():
+            if info.hidden:
+                sheet.hide_columns(column, column + 1)
         for row, cells in enumerate(source.get_rows()):
             for column, cell in enumerate(cells):
                 sheet.put(row, column, self._read_cell(cell))
@@ -49,3 +56,18 @@ class XlsWorkbook:
             case xlrd.XL_CELL_ERROR:
                 return to_error(xlrd.error_text_from_code.get(cell.value, "#N/A"))
         return str(cell.value)
+
+
+def _check_sector_chains(content: bytes) -> None:
+    """Raise ValueError for a cycle of mini sectors (MS-CFB §2.4), which xlrd would read forever."""
+    if not content.startswith(compdoc.SIGNATURE):
+        return
+    document = compdoc.CompDoc(content, logfile=io.StringIO())
+    remaining = len(document.SSAT)
+    for entry in document.dirlist:
+        is_small = entry.tot_size < document.min_size_std_stream
+        sector = entry.first_SID if is_small and entry.name.lower() in ("workbook", "book") else -1
+        while sector >= 0:
+            sector, remaining = document.SSAT[sector], remaining - 1
+            if remaining < 0:
+                raise ValueError("a sector is used twice")

@@ -2,18 +2,20 @@
 
 import posixpath
 import re
-from collections.abc import Iterator
+import sys
+from collections import defaultdict
+from collections.abc import Iterable
 from contextlib import suppress
-from xml.etree.ElementTree import Element, iterparse
-from zipfile import ZipFile
+from xml.etree.ElementTree import Element
 
 from node.sources.workbooks import number_formats
+from node.sources.workbooks.archives import Archive
 from node.sources.workbooks.formulas import is_total
 from node.sources.workbooks.sheet import (
-    COLUMNS_MAX,
     UNSAVED,
     Area,
     Cell,
+    MemoryBudget,
     Sheet,
     parse_column,
     to_error,
@@ -27,41 +29,45 @@ _ESCAPE = re.compile("_x([0-9A-Fa-f]{4})_")
 class XlsxWorkbook:
     """An XLSX file. `names` lists its sheets."""
 
-    def __init__(self, archive: ZipFile) -> None:
-        self._archive = archive
-        self._members = {name.replace("\\", "/").lower(): name for name in archive.namelist()}
+    def __init__(self, archive: Archive, budget: MemoryBudget) -> None:
+        self._archive, self._budget = archive, budget
+        self._members = {_fold_name(name): name for name in archive.names}
         self._parts: dict[str, str] = {}
         self._is_1904 = self._needs_calculation = False
-        worksheets = self._find_related(_WORKBOOK, "worksheet")
-        for tag, element in self._iter_elements(_WORKBOOK, "sheet", "workbookPr", "calcPr"):
+        related = self._find_related(_WORKBOOK)
+        worksheets = related["worksheet"]
+        tags = ("sheet", "workbookPr", "calcPr")
+        for element in archive.iter_elements(self._members[_WORKBOOK], empty=tags):
             self._is_1904 |= element.get("date1904") in _TRUE
             self._needs_calculation |= element.get("fullCalcOnLoad") in _TRUE
             for key, value in element.items():
-                if tag == "sheet" and key.endswith("}id") and value in worksheets:
+                if element.tag == "sheet" and key.endswith(":id") and value in worksheets:
                     self._parts[_unescape(element.attrib["name"])] = worksheets[value]
         self.names = list(self._parts)
-        self._formats = self._read_formats()
-        self._strings = [
-            _read_string(element)
-            for part in self._find_related(_WORKBOOK, "sharedStrings").values()
-            for _, element in self._iter_elements(part, "si")
-        ]
+        self._formats = self._read_formats(related["styles"].values())
+        self._strings: list[str] = []
+        for part in related["sharedStrings"].values():
+            for element in archive.iter_elements(part, whole=("si",)):
+                self._strings.append(_read_string(element))
+                budget.spend(sys.getsizeof(self._strings[-1]))
 
     def read(self, name: str) -> Sheet:
         """Read one of the sheets."""
-        sheet, row = Sheet(), -1
+        sheet, row, part = Sheet(self._budget), -1, self._parts[name]
         shared_totals: set[str] = set()
-        for tag, element in self._iter_elements(self._parts[name], "row", "col", "mergeCell"):
-            if tag == "row":
+        for element in self._archive.iter_elements(
+            part, whole=("row",), empty=("col", "mergeCell")
+        ):
+            if element.tag == "row":
                 row = int(element.get("r", row + 2)) - 1
                 self._read_row(sheet, row, element, shared_totals)
-            elif tag == "mergeCell":
-                sheet.merged.append(_parse_area(element.attrib["ref"]))
+            elif element.tag == "mergeCell":
+                sheet.merge(_parse_area(element.attrib["ref"]))
             elif _is_hidden(element, "width"):
                 first, last = int(element.attrib["min"]), int(element.attrib["max"])
-                sheet.hidden_columns.update(range(COLUMNS_MAX)[first - 1 : last])
-        for part in self._find_related(self._parts[name], "table").values():
-            for _, table in self._iter_elements(part, "table"):
+                sheet.hide_columns(first - 1, last)
+        for table_part in self._find_related(part)["table"].values():
+            for table in self._archive.iter_elements(table_part, empty=("table",)):
                 if int(table.get("totalsRowCount", 0)):
                     area = _parse_area(table.attrib["ref"])
                     sheet.totals.setdefault(area.rows[-1], area.columns[0])
@@ -72,23 +78,25 @@ class XlsxWorkbook:
             raise ValueError("rows are numbered from 1")
         if _is_hidden(element, "ht"):
             sheet.hidden_rows.add(row)
-        namespace, column = element.tag.removesuffix("row"), -1
-        for cell in element.findall(f"{namespace}c"):
+        column = -1
+        for cell in element.findall("c"):
             letters = cell.get("r", "").rstrip("0123456789")
             column = parse_column(letters) if letters else column + 1
-            formula = cell.find(f"{namespace}f")
+            formula = cell.find("f")
             if formula is not None:
                 group = formula.get("si")  # only the first cell of a shared formula has its text
                 if group in shared_totals or is_total(formula.text or "", row, column):
                     sheet.totals.setdefault(row, column)
-                    shared_totals.update([group] if group else [])
-            sheet.put(row, column, self._read_cell(cell, namespace, formula is not None))
+                    if group and group not in shared_totals:
+                        self._budget.spend(sys.getsizeof(group))
+                        shared_totals.add(group)
+            sheet.put(row, column, self._read_cell(cell, formula is not None))
 
-    def _read_cell(self, cell: Element, namespace: str, has_formula: bool) -> Cell:
-        inline = cell.find(f"{namespace}is")
+    def _read_cell(self, cell: Element, has_formula: bool) -> Cell:
+        inline = cell.find("is")
         if inline is not None:
             return _read_string(inline)
-        kind, text = cell.get("t"), cell.findtext(f"{namespace}v")
+        kind, text = cell.get("t"), cell.findtext("v")
         if has_formula:
             # Libraries that cannot calculate save nothing or 0, and ask the next program to do it.
             is_stub = self._needs_calculation and text == "0" and kind != "s"
@@ -112,42 +120,40 @@ class XlsxWorkbook:
             return number_formats.interpret(float(text), code, is_1904=self._is_1904)
         return text  # some libraries omit the type of a string
 
-    def _read_formats(self) -> dict[int, str]:
+    def _read_formats(self, parts: Iterable[str]) -> dict[int, str]:
         """Return the number format's code by the index of the cell style."""
         codes = dict(number_formats.BUILT_IN)
         used: list[int] = []
-        for part in self._find_related(_WORKBOOK, "styles").values():
-            for tag, parent in self._iter_elements(part, "numFmts", "cellXfs"):
-                for child in parent:
-                    key = int(child.get("numFmtId", 0))
-                    if tag == "numFmts":
-                        codes[key] = child.get("formatCode", "")
-                    else:
-                        used.append(key)
+        section = ""
+        tags = ("numFmts", "dxfs", "cellStyleXfs", "cellXfs", "numFmt", "xf")
+        for part in parts:
+            for element in self._archive.iter_elements(part, empty=tags):
+                key = int(element.get("numFmtId", 0))
+                if element.tag not in ("numFmt", "xf"):
+                    section = element.tag
+                elif section == "numFmts":
+                    codes[key] = element.get("formatCode", "")
+                elif section == "cellXfs":
+                    used.append(key)
         return {style: codes.get(key, "") for style, key in enumerate(used)}
 
-    def _find_related(self, part: str, kind: str) -> dict[str, str]:
-        """Return the existing parts of one kind that a part refers to, by relationship ID."""
-        folder, name = posixpath.split(part)
-        relationships = f"{folder}/_rels/{name}.rels"
-        if relationships not in self._members:
-            return {}
-        related = {}
-        for _, element in self._iter_elements(relationships, "Relationship"):
+    def _find_related(self, part: str) -> defaultdict[str, dict[str, str]]:
+        """Return the existing parts that a part refers to, by kind and relationship ID."""
+        related: defaultdict[str, dict[str, str]] = defaultdict(dict)
+        folder, name = posixpath.split(_fold_name(part))
+        relationships = self._members.get(f"{folder}/_rels/{name}.rels")
+        if relationships is None:
+            return related
+        for element in self._archive.iter_elements(relationships, empty=("Relationship",)):
             path = posixpath.normpath(posixpath.join(folder, element.get("Target", "")))
-            target = path.lstrip("/").lower()
-            if element.get("Type", "").endswith(f"/{kind}") and target in self._members:
-                related[element.attrib["Id"]] = target
+            if target := self._members.get(path.lstrip("/").lower()):
+                kind = element.get("Type", "").rpartition("/")[2]
+                related[kind][element.attrib["Id"]] = target
         return related
 
-    def _iter_elements(self, part: str, *tags: str) -> Iterator[tuple[str, Element]]:
-        """Yield the elements with these local names, and free each afterwards."""
-        with self._archive.open(self._members[part]) as file:
-            for _, element in iterparse(file):  # noqa: S314 - expat limits entity expansion
-                tag = element.tag.rpartition("}")[2]
-                if tag in tags:
-                    yield tag, element
-                    element.clear()
+
+def _fold_name(part: str) -> str:
+    return part.replace("\\", "/").lower()
 
 
 def _is_hidden(element: Element, size: str) -> bool:
@@ -155,7 +161,7 @@ def _is_hidden(element: Element, size: str) -> bool:
 
 
 def _parse_area(reference: str) -> Area:
-    corners = re.findall(r"([A-Za-z]+)\$?([0-9]+)", reference)
+    corners = re.findall(r"([A-Za-z]{1,4})\$?([0-9]+)", reference)
     (left, top), (right, bottom) = corners[0], corners[-1]
     columns = range(parse_column(left), parse_column(right) + 1)
     return Area(range(int(top) - 1, int(bottom)), columns)
@@ -163,8 +169,8 @@ def _parse_area(reference: str) -> Area:
 
 def _read_string(element: Element) -> str:
     """Join the runs of rich text, without the phonetic guides (§18.4.6)."""
-    runs = [child for child in element if not child.tag.endswith("}rPh")]
-    texts = [node.text or "" for run in runs for node in run.iter() if node.tag.endswith("}t")]
+    runs = [child for child in element if child.tag != "rPh"]
+    texts = [node.text or "" for run in runs for node in run.iter("t")]
     return "".join(map(_unescape, texts))
 
 

@@ -225,7 +225,8 @@ def test_number_rounded_by_spreadsheet_fails_every_query(
     source = csv_source(tmp_path, f"{field.name};x\n{cell};1\n", delimiter=";")
     for wanted in (123456789012, 7):
         value = wanted if field is NUMBER else str(wanted)
-        for query in ({}, {"where": {field.name: value}}, {"where": {field.name: {">=": value}}}):
+        other = {"in": [value]} if field.type == "text" else {">=": value}
+        for query in ({}, {"where": {field.name: value}}, {"where": {field.name: other}}):
             with pytest.raises(
                 SourceDataError, match="in the original, give the column the format 0"
             ):
@@ -287,6 +288,16 @@ def test_parquet_column_may_be_named_file_row_number(tmp_path: Path) -> None:
     assert read(source, TEXT, {}) == ["Anna", "Zoe"]
     with pytest.raises(SourceDataError, match="row 1 of the file"):
         read(source, SourceField("name", "integer"), {})
+
+
+def test_small_parquet_file_cannot_unpack_without_limit(tmp_path: Path) -> None:
+    path = tmp_path / "table.parquet"
+    with duckdb.connect() as connection:
+        rows = "SELECT repeat('x', 100_000) AS name FROM range(2_048)"
+        connection.execute(f"COPY ({rows}) TO '{path}' (FORMAT parquet, COMPRESSION zstd)")
+    source = FileSource("table", path=path, file_format="parquet")
+    with pytest.raises(SourceDataError, match="its rows are too large"):
+        source.read(fields=[TEXT], query=Query(), rows_max=9_999, bytes_max=10**6, timeout_s=30)
 
 
 def test_parquet_int96_timestamp_is_rejected(tmp_path: Path) -> None:

@@ -71,7 +71,7 @@ def test_one_of_several_sheets_must_be_declared(tmp_path: Path) -> None:
         ({}, 'several sheets; set sheet = "Empty" or "2025"'),
         ({"sheet": "2024"}, "no sheet 2024"),
         ({"sheet": "Empty"}, "row 1 has no column names"),
-        ({"sheet": "Huge"}, "spans more than"),
+        ({"sheet": "Huge"}, "too large when unpacked"),
     ):
         with pytest.raises(SourceDataError, match=reason):
             open_workbook(tmp_path, None, **settings).probe()
