@@ -359,6 +359,13 @@ QUERY_KEYS = ("where", "all", "since", "limit", "format")
 
 OPERATORS: tuple[Operator, ...] = ("=", "<", "<=", ">", ">=", "in")
 
+TEXT_RANGE_ERROR = (
+    "%(field)s is text, which has no order, so use = or in. If it holds numbers or dates, the "
+    "provider must publish it with that type, using the options --type, --null-values, "
+    "--decimal-sign and --dates as needed"
+)
+"""Why a query or row filter is refused. As text, 9000 would be greater than 150000."""
+
 
 class QueryRefused(Exception):
     """The query has an unknown field or operator or a wrong type, or its result is too large."""
@@ -409,6 +416,7 @@ class Condition(NamedTuple):
     """One condition of a query. Conditions are combined with AND.
 
     Attributes:
+        operator: Only `=` or `in` if the field is text.
         value: A tuple if the operator is `in`, otherwise a single value. Text is in the form of
             `normalize_text`. `=` with None selects nulls in the change column. No request can
             express that: it is for the provider's own use.
@@ -567,6 +575,8 @@ def _parse_condition(field: SourceField, operator: str, value: object) -> Condit
         if not isinstance(value, list) or not 1 <= len(value) <= VALUES_MAX:
             raise QueryRefused(f"{field.name}: in needs a list of 1 to {VALUES_MAX} values")
         return Condition(field, "in", tuple(_parse_value(field, item) for item in value))
+    if operator != "=" and field.type == "text":
+        raise QueryRefused(TEXT_RANGE_ERROR % {"field": field.name})
     return Condition(field, cast("Operator", operator), _parse_value(field, value))
 
 

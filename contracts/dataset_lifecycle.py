@@ -176,7 +176,7 @@ def _find_changed_tags(current: Dataset, description: Description) -> str | None
 def _find_changed_filter(current: Dataset, types: Mapping[str, str]) -> str | None:
     """Describe why a row filter could match other rows, or return None.
 
-    As text, for example, 9 is greater than 18, and 01067 differs from 1067.
+    Text, for example, has no order, and in it 01067 differs from 1067.
     """
     old_types = dict(current.fields)
     for name, grants in current.pinned:

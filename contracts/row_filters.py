@@ -2,7 +2,8 @@
 
 A row is released only if it satisfies all conditions, and a null value satisfies none. A condition
 may use a field that is not granted. It may not use a subject field, because grants are visible to
-all members, nor a field about another person than the primary subject.
+all members, nor a field about another person than the primary subject. Text has no order, so it
+takes only `=` and `in`.
 
 The ledger accepts only the canonical form that `normalize_row_filter` returns. In that form, a
 field has either one set of values, or at most one lower and one upper bound. Two filters are
@@ -23,6 +24,7 @@ from msgspec import Meta
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
     INTEGER,
+    TEXT_RANGE_ERROR,
     Condition,
     Dataset,
     FieldName,
@@ -77,6 +79,7 @@ ROW_FILTER_ERRORS = {
     "subject-field": "%(field)s identifies people, and all members can read a row filter",
     "other-person": "%(field)s is about another person than the primary subject",
     "value": "%(field)s needs a valid value of its type, such as %(example)s",
+    "text-range": TEXT_RANGE_ERROR,
     "time-zones": "give a time zone in all values of %(field)s or in none",
     "no-match": "no value of %(field)s satisfies all conditions on it",
 }
@@ -213,6 +216,8 @@ def _merge_conditions(field: SourceField, conditions: Sequence[RowCondition]) ->
     for condition in conditions:
         if condition.operator != "in" and len(condition.values) != 1:
             raise InvalidRowFilter("several-values", field=field.name)
+        if condition.operator in _BOUNDS and field.type == "text":
+            raise InvalidRowFilter("text-range", field=field.name)
         operands = dict(_parse_operand(field, text) for text in condition.values)
         texts |= operands
         if condition.operator in _BOUNDS:

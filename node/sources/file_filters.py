@@ -55,14 +55,11 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
         rounded = rounded if may_be_rounded else ""
         non_ascii = f"strlen({column}) <> length({column})"
         if condition.field.normalization:
-            return _identifier_clause(column, operator, operands, f"{non_ascii}{rounded}")
-        if operator not in ("=", "in"):
-            return Clause(f"{column} {operator} ? OR {non_ascii}{rounded}", operands)
+            return _identifier_clause(column, operands, f"{non_ascii}{rounded}")
         variants, is_complete = unicode_variants(operands)
         clause = f"{column} IN ({', '.join('?' * len(variants))}){rounded}"
         return Clause(clause if is_complete else f"{clause} OR {non_ascii}", variants)
-    is_equality = operator in ("=", "in")
-    if condition.field.type == "text" and is_equality and INTEGER_TYPES.fullmatch(declared):
+    if condition.field.type == "text" and INTEGER_TYPES.fullmatch(declared):
         return Clause(f"CAST({column} AS VARCHAR) IN ({', '.join('?' * len(operands))})", operands)
     if condition.field.type in ("integer", "decimal"):
         if condition.field.type == "integer" and INTEGER_TYPES.fullmatch(declared):
@@ -97,12 +94,8 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
     return None
 
 
-def _identifier_clause(
-    column: str, operator: str, identifiers: Sequence[str], also_accepted: str
-) -> Clause | None:
+def _identifier_clause(column: str, identifiers: Sequence[str], also_accepted: str) -> Clause:
     """Build a clause that accepts every spelling of normalized identifiers."""
-    if operator not in ("=", "in"):
-        return None
     folded = fold_identifiers(identifiers)
     placeholders = ", ".join("?" * len(folded))
     compact = column

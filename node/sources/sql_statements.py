@@ -4,7 +4,7 @@ Each condition becomes a `Predicate` that accepts at least the rows that match u
 `coercion`: all Unicode variants of a string, nearly equal floats, and times within a day if the
 zone is unknown. If a column's type is too vague, the condition is evaluated only in Python. Every
 collation treats identical strings as equal, so `=` and `in` use the column's own collation and
-index. Strings are ordered by their bytes.
+index. Text has no other operators.
 
 A value of the wrong type might be the requested one, such as the number 37 in a text column.
 SQLite can store such values, so its predicates accept all of them.
@@ -81,8 +81,6 @@ def push_down(
     values = condition.value if operator == "in" else (condition.value,)
     if dialect == "postgresql" and any("\0" in str(value) for value in values):
         # PostgreSQL can neither store nor receive a NUL.
-        if operator not in ("=", "in"):
-            return None
         values = tuple(value for value in values if "\0" not in value)
     match condition.field.type:
         case "boolean" if kind == "bit":
@@ -91,9 +89,9 @@ def push_down(
             return Predicate(column, operator, values, is_exact=True)
         case _ if kind in ("bit", "bits_or_year"):
             return None
-        case "text" if kind in INTEGER_KINDS and operator in ("=", "in"):
+        case "text" if kind in INTEGER_KINDS:
             return _integer_code_predicate(dialect, column, values)
-        case "text" if kind == "uuid" and operator in ("=", "in"):
+        case "text" if kind == "uuid":
             return _uuid_predicate(dialect, column, values)
         case "integer" if kind == "integer":
             return Predicate(column, operator, values, is_exact=dialect != "sqlite")
@@ -111,10 +109,9 @@ def push_down(
             "boolean",
         ):
             is_untyped = (dialect, kind) == ("sqlite", "other")  # an ordinary index is of no use
-            is_lookup = condition.field.is_subject and operator in ("=", "in")
-            if condition.field.normalization or (is_untyped and is_lookup):
-                return _identifier_predicate(dialect, operator, column, kind, values)
-            return _text_predicate(dialect, operator, column, kind, values, charset)
+            if condition.field.normalization or (is_untyped and condition.field.is_subject):
+                return _identifier_predicate(dialect, column, kind, values)
+            return _text_predicate(dialect, column, kind, values, charset)
         case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted
             return None
         case "integer" | "decimal" if kind in NUMBER_KINDS:
@@ -132,28 +129,17 @@ def push_down(
 
 
 def _text_predicate(
-    dialect: str,
-    operator: str,
-    column: str,
-    kind: ColumnKind,
-    values: Sequence[str],
-    charset: Charset,
+    dialect: str, column: str, kind: ColumnKind, values: Sequence[str], charset: Charset
 ) -> Predicate | None:
     is_supported = dialect in _SUPPORTED_DIALECTS
     can_cast = dialect == "postgresql" or (dialect == "sqlite" and kind == "other")
-    if kind in ("long", "uuid", "other") and not can_cast:
+    if kind in ("long", "other") and not can_cast:
         return None
     if not is_supported and "" in values:  # Oracle treats "" as NULL
         return None
-    prefix = "text " if kind in ("uuid", "other") else ""
+    prefix = "text " if kind == "other" else ""
     if dialect == "mysql" and "" in values:  # an ENUM's index omits invalid values, which are ""
         prefix = "text "
-    if operator not in ("=", "in"):
-        if dialect == "sqlite" and not values[0].isascii():  # a UTF-16 database sorts differently
-            return None
-        if not is_supported or not charset.can_store(values[0]):
-            return None
-        return Predicate(column, f"text {operator}+", tuple(values))
     variants, is_complete = unicode_variants(values)
     if not is_supported and len(variants) > OPERANDS_MAX:
         return None
@@ -181,12 +167,12 @@ def _whole_number_predicate(
 
 
 def _identifier_predicate(
-    dialect: str, operator: str, column: str, kind: ColumnKind, values: Sequence[str]
+    dialect: str, column: str, kind: ColumnKind, values: Sequence[str]
 ) -> Predicate | None:
     """Build a predicate that accepts every spelling of normalized identifiers."""
     is_text = kind in STRING_KINDS or dialect == "postgresql"
     is_supported = dialect == "sqlite" or (dialect in ("postgresql", "mysql") and is_text)
-    if operator not in ("=", "in") or not is_supported:
+    if not is_supported:
         return None
     key = build_key_expression(dialect, column, is_string=kind in STRING_KINDS)
     return Predicate(column, "in", compute_keys(dialect, values), key=key)
@@ -393,8 +379,7 @@ def _cast_firebird_operand(bind: Any, kind: ColumnKind) -> Any:
 def _binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:
     """Return the column as a string with binary collation."""
     if dialect == "postgresql":
-        as_text = sqlalchemy.func.concat(column)
-        return (sqlalchemy.func.rtrim(as_text) if kind == "padded" else as_text).collate("C")
+        return sqlalchemy.func.concat(column).collate("C")
     if dialect == "sqlite":
         return column.collate("BINARY")
     text = column if kind == "other" else _utf8(column)

@@ -313,7 +313,7 @@ def check_table(
             if not operands:
                 continue
             searches: list[Any] = [("query", "=", operand) for operand in operands]
-            if field.type != "boolean":
+            if field.type not in ("boolean", "text"):
                 searches += zip(["query"] * 4, COMPARISONS, operands * 4, strict=False)
             routes = values.ROUTES if index == filtered else ("query",)
             searches += [(route, "in", operands[::2]) for route in routes]

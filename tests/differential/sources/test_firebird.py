@@ -118,7 +118,7 @@ def test_operand_that_the_column_cannot_store(register: Register, name: str, ope
     index = list(COLUMNS).index(name)
     stored = [row[index] for row in rows if row[index] is not None]
     for symbol, compare in {"=": operator.eq, "<": operator.lt, ">": operator.gt}.items():
-        if symbol == "=" or name != "id":
+        if symbol == "=" or not isinstance(operand, str):
             found = read_rows(source, FIELDS, "query", {name: {symbol: operand}})
             expected = Counter(value for value in stored if compare(value, operand))
             assert Counter(row[index] for row in found) == expected

@@ -129,7 +129,7 @@ def test_pages_list_every_field_and_report_searches_and_exports(
             pair,
             fields=fields,
             modes=("export", "lookup", "search"),
-            row_filter=(RowCondition("name", ">=", ("A",)),),
+            row_filter=(RowCondition("born", ">=", ("1900-01-01",)),),
         )
         for query in ({"where": {"id_number": ADA}}, {"where": {"name": "nobody"}}, {"all": True}):
             request = DataRequest(grant_id, PURPOSE, "", query, fields, "tester")
@@ -148,13 +148,13 @@ def test_pages_list_every_field_and_report_searches_and_exports(
             assert "all were reported" in page
             assert re.search("searched the register Residents of .* once", page)
             assert "copied the register Residents" in page
-            assert "Only records where full name is at least “A”." in page
+            assert "Only records where date of birth is at least “1900-01-01”." in page
         connected = Request({"type": "http"}, asyncio.Queue[Any]().get)
         tracked = await data_tracker.find_usage(
             connected, pair.consumer, TOKEN, id_tokens.token(CLEO), CLEO, ""
         )
         assert [each.action for each in tracked.usages] == [
-            "Copied Residents (rows where name >= A): another task"
+            "Copied Residents (rows where born >= 1900-01-01): another task"
         ]
 
     run(tmp_path, scenario, settings=EVERY_SECOND)

@@ -60,9 +60,10 @@ def test_release_resumes_after_disconnect_under_same_receipt(
                     client._writer.transport.abort()
 
         monkeypatch.setattr(network, "call", breaking)
-        received = await pair.exchange({"id_number": {"<": "S"}}, timeout_s=ANSWER_S)
+        received = await pair.exchange({"registered": True}, timeout_s=ANSWER_S)
         assert received.chunks >= 5
-        assert first_column(received) == [f"ROW-{number:06d}" for number in range(ROWS)]
+        inserted = [f"ROW-{number:06d}" for number in range(ROWS)]
+        assert first_column(received) == ["SYN-0001", "SYN-0003", *inserted]
         assert [method for method, _ in calls] == ["exchange", "resume", "resume"]
         first, second = (RESUME.decode(body).number for _, body in calls[1:])
         assert 2 <= first < second < received.chunks
@@ -78,7 +79,7 @@ def test_release_resumes_after_disconnect_under_same_receipt(
 
 def test_oversized_result_is_refused_and_cannot_be_read_by_offset(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
-        assert await pair.refused({"id_number": {"<": "S"}}) == "query-refused"
+        assert await pair.refused({"registered": True}) == "query-refused"
         assert pair.provider.provider.denied == 1, "the data decided, so the ledger has a denial"
         source = pair.provider.node.config.base / "residents.db"
         # refused reads left no lock on it
@@ -86,7 +87,7 @@ def test_oversized_result_is_refused_and_cannot_be_read_by_offset(tmp_path: Path
             database.execute("UPDATE residents SET registered = registered")
         # A row would be lost if an earlier one were deleted between two requests.
         with pytest.raises(ExchangeRefused, match="request an export"):
-            await pair.exchange({"id_number": {"<": "S"}}, offset=10)
+            await pair.exchange({"registered": True}, offset=10)
         assert first_column(await pair.exchange(ONE)) == ["SYN-0001"]
         await wait_for_counters(pair, 1, voided=1)
 
@@ -116,7 +117,7 @@ def test_provider_stopping_mid_release_voids_remainder(
 
         stops: list[Any] = []
         monkeypatch.setattr(provider, "_release", stopping)
-        assert await pair.refused({"id_number": {"<": "S"}}, timeout_s=ANSWER_S) == "out-of-service"
+        assert await pair.refused({"registered": True}, timeout_s=ANSWER_S) == "out-of-service"
         void = await pair.wait_for_void()
         assert 256 * 1024 < void.delivered_bytes < 1024 * 1024
         assert void.reason == "out-of-service"
@@ -200,7 +201,7 @@ async def scenario(pair):
             most[0] = max(most[0], resident())
             await asyncio.sleep(0.02)
     watching = asyncio.ensure_future(watch())
-    received = await pair.exchange({"id_number": {"<": "S"}}, timeout_s=60.0)
+    received = await pair.exchange({"registered": True}, timeout_s=60.0)
     rows = 0
     for number in range(received.chunks):
         rows += len(received.read_chunk(number).rows)
@@ -232,7 +233,8 @@ def test_large_result_uses_only_few_chunks_of_memory(tmp_path: Path) -> None:
     lines = [line for line in done.stdout.splitlines() if line.startswith("RESULT")]
     assert len(lines) == 1, done.stderr
     _, found, size, grown = lines[0].split()
-    assert int(found) == rows and int(size) > rows * name_bytes
+    assert int(found) == rows + 2, "two of the sample residents are registered too"
+    assert int(size) > rows * name_bytes
     assert int(grown) < 36 * 1024 * 1024, f"{grown} bytes more in use"
 
 

@@ -46,7 +46,8 @@ REFUSALS = (
     Row("purpose-mismatch", purpose="dpv:ScientificResearch"),
     Row("field-not-granted", fields=("born",)),
     Row("mode-not-granted", modes=("lookup",), where={}),
-    Row("mode-not-granted", modes=("lookup",), where={"id_number": {">": "S"}}),
+    Row("mode-not-granted", modes=("lookup",), where={"name": "Ada Example"}),
+    Row("query-refused", where={"id_number": {">": "S"}}),
     Row("subjects-exhausted", limits=Limits(subjects_max=1), where=TWO),
     Row("query-refused", where={"unknown": "x"}),
 )
@@ -91,7 +92,7 @@ def test_data_dependent_refusal_counts_towards_limits(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
         limits = Limits(subjects_max=1, rate=Rate(3, 31 * 86_400_000))
         grant_id = await harness.create_grant(Row("", limits=limits))
-        others = {"name": {">": ""}}
+        others = {"name": {"in": ["Ada Example", "Ben Example"]}}
         refused = (Row("subjects-exhausted", where=others), Row("source-invalid-data"))
         assert await harness.ask(refused[0], grant_id) == refused[0].code
         assert await harness.ask(Row(""), grant_id) is None

@@ -278,6 +278,32 @@ def test_a_total_is_not_served_as_a_row(consortium: PublishingConsortium) -> Non
     assert grant.query(day={">=": "2030-01-01"}) == []
 
 
+def test_numbers_that_were_published_as_text_take_no_range(
+    consortium: PublishingConsortium,
+) -> None:
+    text = "household,income\nPoor,9000\nOther,[c]\nRich,150000\n"
+    grant = consortium.add(consortium.write("means.csv", text), *PUBLIC, "--footer-lines", "0")
+    for bound in (20_000, "20000"):
+        with pytest.raises(Problem, match=r"income is text.*--type, --null-values"):
+            grant.query(income={"<": bound})
+    request = ("grant", "request", "registry/means", "--field", "household", "--mode", "search")
+    terms = (
+        "--purpose",
+        PURPOSE,
+        "--legal-basis",
+        "dpv:PublicInterest",
+        "--legal-reference",
+        "Act",
+    )
+    refused = consortium.run("service-desk", *request, *terms, "--where", "income<20000")
+    assert refused.returncode != 0
+    assert "income is text, which has no order" in refused.stderr
+
+    options = ("--type", "income=integer", "--null-values", "income=[c]")
+    typed = consortium.add(consortium.write("incomes.csv", text), *PUBLIC, *options)
+    assert typed.query(income={"<": 20_000}) == [("Poor", 9_000)]
+
+
 def test_any_text_arrives_and_is_printed_safely(consortium: PublishingConsortium) -> None:
     rows = [(f"SYN-{number:02}", text) for number, text in enumerate(ODD_TEXTS)]
     records = [{"person": person, "text": text} for person, text in rows]

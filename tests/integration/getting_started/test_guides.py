@@ -344,7 +344,7 @@ def test_row_filter_answers_yes_or_no_and_withholds_the_value(
         for guess in (born["SYN-0002"], {"<": "1980-01-01"}):
             with pytest.raises(Problem, match="born"):
                 ask(where=ben | {"born": guess})
-        with pytest.raises(Problem, match="not search"):
+        with pytest.raises(Problem, match="has no order"):
             ask(where={"id_number": {">": "SYN"}})
 
 

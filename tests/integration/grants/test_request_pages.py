@@ -107,6 +107,8 @@ def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> N
             page = await visit(path, **form, where="id_number = SYN-1")
             assert "id_number identifies people" in page.text
             assert '<a href="#where">Row filter: ' in page.text
+            page = await visit(path, **form, where="name < M")
+            assert "name is text, which has no order" in page.text
             found = (await visit("/console/catalogue?q=Date+of+Birth")).text
             assert "Residents" in found and "Matches: <em>born</em>" in found
             page = await visit(path, **form, where="")
@@ -142,7 +144,8 @@ def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> N
 
         unregistered = [[name] for _, name, _, registered in _PEOPLE if not registered]
         assert 0 < len(unregistered) < len(_PEOPLE)
-        assert sorted((await read({"name": {">=": ""}}))["rows"]) == sorted(unregistered)
+        names = [name for _, name, *_ in _PEOPLE]
+        assert sorted((await read({"name": {"in": names}}))["rows"]) == sorted(unregistered)
         assert (await read({}))["code"] == "mode-not-granted"
         assert (await read({"id_number": _PEOPLE[0][0]}))["code"] == "mode-not-granted"
 

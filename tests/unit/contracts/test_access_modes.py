@@ -5,14 +5,22 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 from support.provider_pipeline import MARRIAGES
 
 from contracts.access_modes import TABLE_MODES, classify_query, find_query_refusal, named_subjects
 from contracts.catalogue import Description, Field, Query, parse_query, source_fields
+from contracts.limits import Limits
 from ledger.codec import encode
 from unit.contracts.harness import PROVIDER, Scenario, grant_request, offer
 
 IMPERSONAL = Description("Trees", "", (Field("number", "integer", ""),), None)
+NUMBERED = Description(
+    "Marriages",
+    "",
+    (Field("person", "integer", ""), Field("spouse", "integer", "", about="spouse")),
+    "person",
+)
 
 
 def parse(where: Any, description: Description = MARRIAGES) -> Query:
@@ -25,7 +33,7 @@ def parse(where: Any, description: Description = MARRIAGES) -> Query:
     [
         (parse({"person": "A", "income": {">": 1}}), "lookup"),
         (parse({"spouse": {"in": ["A"]}}), "lookup"),
-        (parse({"person": {">=": "A", "<=": "A"}}), "search"),
+        (parse({"person": {">=": 1, "<=": 1}}, NUMBERED), "search"),
         (parse({"income": 1}), "search"),
         (parse({}), "export"),
         (parse({"number": 1}, IMPERSONAL), "lookup"),
@@ -42,18 +50,25 @@ def test_all_named_identifiers_are_normalized() -> None:
 
 
 @pytest.mark.parametrize(
-    ("modes", "where", "is_allowed"),
+    ("modes", "query", "is_allowed"),
     [
-        (("search",), {"income": 1}, True),
-        (("search",), {"person": "A"}, False),
-        (("export", "search"), {"spouse": {">": "A"}}, False),
-        (("lookup",), {"person": "A", "spouse": {">": "A"}}, False),
-        (("lookup", "search"), {"person": {">": "A"}}, True),
-        (("lookup", "search"), {}, False),
+        (("search",), parse({"income": 1}), True),
+        (("search",), parse({"person": "A"}), False),
+        (("export", "search"), parse({"spouse": {">": 1}}, NUMBERED), False),
+        (("lookup",), parse({"person": 1, "spouse": {">": 1}}, NUMBERED), False),
+        (("lookup", "search"), parse({"person": {">": 1}}, NUMBERED), True),
+        (("lookup", "search"), parse({}), False),
     ],
 )
-def test_grant_restricts_modes_and_identifiers(modes: Any, where: Any, is_allowed: bool) -> None:
-    assert (find_query_refusal(grant_request(modes=modes), parse(where)) is None) == is_allowed
+def test_grant_restricts_modes_and_identifiers(modes: Any, query: Query, is_allowed: bool) -> None:
+    assert (find_query_refusal(grant_request(modes=modes), query) is None) == is_allowed
+
+
+def test_range_cannot_pin_an_identifier_under_a_limit_on_persons() -> None:
+    terms = replace(grant_request(modes=("lookup", "search")), limits=Limits(subjects_max=1))
+    refusal = find_query_refusal(terms, parse({"person": {">=": 1, "<=": 1}}, NUMBERED))
+    assert refusal is not None
+    assert refusal.code == "mode-not-granted"
 
 
 def test_grant_counts_searches_and_exports() -> None:

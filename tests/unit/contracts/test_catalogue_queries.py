@@ -34,6 +34,9 @@ FIELDS = [
         (b'{"where": {"fee": {"in": ["1", "0e1000"]}}}', "expected a decimal"),
         (b'{"where": {"fee": {"<": "1e-1001"}}}', "expected a decimal"),
         (b'{"where": {"born": "2026-01-01\\u0000"}}', "NUL"),
+        (b'{"where": {"id_number": {"<": "1"}}}', "id_number is text, which has no order.*--type"),
+        (b'{"where": {"id_number": {">=": 1}}}', "has no order"),
+        (b'{"where": {"id_number": {"=": "1", "<=": "2"}}}', "has no order"),
         (b'{"limit": 0}', "limit is not"),
         (b'{"limit": true}', "limit is not"),
         (b'{"all": true, "offset": 0}', "offset is not supported.*request an export"),
@@ -47,7 +50,7 @@ FIELDS = [
         (b'{"all": true, "where": {"age": 1}}', "cannot be combined with conditions"),
         (
             b'{"where": {"age": {"=": 1, "<": 1, "<=": 1, ">": 1, ">=": 1},'
-            b' "id_number": {"=": "1", "<": "1", "<=": "1", ">": "1", ">=": "1", "in": ["1"]},'
+            b' "fee": {"=": "1", "<": "1", "<=": "1", ">": "1", ">=": "1", "in": ["1"]},'
             b' "born": {"=": "2026-01-01", "<": "2026-01-01", "<=": "2026-01-01",'
             b' ">": "2026-01-01", ">=": "2026-01-01", "in": ["2026-01-01"]}}}',
             "17 conditions",

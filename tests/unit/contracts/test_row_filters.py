@@ -93,6 +93,8 @@ def test_normalizing_keeps_exactly_the_rows_that_match_all_conditions(dataset: D
     [
         (["person=SYN-1"], "identifies people"),
         (["person>=SYN-1"], "identifies people"),
+        (["district<20000"], "district is text, which has no order.*--type"),
+        (["district=Hill", "district>=A"], "has no order"),
         (["height=1"], "has no field height"),
         (["age=old"], "such as 18"),
         (["age=9999999999999999999"], "such as 18"),

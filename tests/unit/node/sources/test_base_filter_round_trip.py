@@ -152,16 +152,21 @@ def assert_round_trip(
             counts["shown"] += 1
             counts["values"] += assert_values_found(source, field, shown)
     source.close()
-    values = counts["values"] // len(OPERATORS)
     print(
-        f"\n{source.name}: {values} values tried with {len(OPERATORS)} operators each; columns as "
-        f"types: {counts['shown']} shown, {counts['refused']} refused"
+        f"\n{source.name}: {counts['values']} conditions tried; columns as types: "
+        f"{counts['shown']} shown, {counts['refused']} refused"
     )
     assert counts["values"] > (checks_min or (400 if in_depth else 50))
 
 
+def list_operators(field: SourceField) -> tuple[Operator, ...]:
+    return ("=", "in") if field.type == "text" else OPERATORS
+
+
 def partial_query_fails(source: Source, field: SourceField) -> bool:
     """Return whether an invalid column still fails when it is queried in two halves."""
+    if field.type == "text":
+        return True  # it has no order, and so no halves
     operators: tuple[Operator, ...] = ("=",) if field.type == "boolean" else ("<", ">=")
     try:
         for operator in operators:
@@ -175,7 +180,7 @@ def assert_every_query_fails(source: Source, field: SourceField, value: Any) -> 
     """Assert that every condition fails with the same error as the unfiltered read."""
     with pytest.raises(SourceDataError) as whole:
         read(source, field, Query())
-    for operator in OPERATORS:
+    for operator in list_operators(field):
         wanted = (value,) if operator == "in" else value
         with pytest.raises(SourceDataError) as found:
             read(source, field, Query((Condition(field, operator, wanted),)))
@@ -188,7 +193,7 @@ def assert_values_found(source: Source, field: SourceField, shown: Sequence[Any]
     count = 0
     for value in {each for each in shown if each is not None}:
         operand = normalize_text(value) if field.type == "text" else value  # as in `parse_query`
-        for operator in OPERATORS:
+        for operator in list_operators(field):
             wanted = (operand,) if operator == "in" else operand
             query = Query((Condition(field, operator, wanted),))
             found = read(source, field, query)
@@ -197,10 +202,9 @@ def assert_values_found(source: Source, field: SourceField, shown: Sequence[Any]
             matching = [each for each in shown if passes(each)]
             assert Counter(found) == Counter(matching), case
             assert operator in "<>" or value in found, case
-            if operator == ">=":
-                assert_limits(
-                    source, field, query, matching, variant=count // len(OPERATORS) % 2, case=case
-                )
+            if operator == ("in" if field.type == "text" else ">="):
+                variant = count // len(list_operators(field)) % 2
+                assert_limits(source, field, query, matching, variant=variant, case=case)
             count += 1
     return count
 

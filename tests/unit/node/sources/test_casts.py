@@ -205,7 +205,7 @@ def test_conditions_match_as_in_lookups(
     field = SourceField("f", kind)
     cells = generate_cells(kind)[:200]
     values = [convert(Notations(), field, cell) for cell in cells]
-    operators: list[Any] = ["=", "<", ">="]
+    operators: list[Any] = ["="] if kind == "text" else ["=", "<", ">="]
     conditions = [Condition(field, *each) for each in product(operators, operands)]
     if kind != "timestamp":
         conditions.append(Condition(field, "in", tuple(operands)))

@@ -263,7 +263,7 @@ def test_postgresql_role_settings_change_no_value(postgresql: Database) -> None:
     expected = [("李\\", "2026-01-02", "2026-01-02T23:00:00+00:00", "0.123456789", "1 day")]
     with postgresql.source("fees", user="local") as source:
         for attempt in (read, export):
-            assert attempt(source, fields, Condition(NAME, ">=", "李\\")) == expected
+            assert attempt(source, fields, Condition(NAME, "=", "李\\")) == expected
 
 
 def test_postgresql_warning_is_refused_without_its_text(postgresql: Database) -> None:
@@ -393,7 +393,7 @@ def test_mariadb_server_defaults_change_no_result(
         mariadb.source("codes") as source,
         mariadb.source("joined") as joined,
     ):
-        assert read(source, [ID, NAME], Condition(NAME, ">=", "")) == rows
+        assert read(source, [ID, NAME], Condition(ID, ">=", 0)) == rows
         assert export(source, [ID, NAME]) == as_csv([*rows, (None, None)])
         for number, name in rows:
             assert read(source, [ID], Condition(NAME, "=", name)) == [(number,)]
@@ -423,13 +423,13 @@ def test_mariadb_warning_is_refused_even_if_reading_stops_early(mariadb_or_mysql
         for attempt in (
             lambda: read(source, [ID]),
             lambda: read(source, [ID], limit=1),
-            lambda: read(source, [ID], Condition(NAME, ">", "0"), limit=1),
+            lambda: read(source, [ID], Condition(NAME, "in", ("1SYN", "2SYN")), limit=1),
             lambda: export(source, [ID]),
         ):
             with pytest.raises(SourceDataError, match="warning 1292") as found:
                 attempt()  # type: ignore[no-untyped-call]
             assert "SYN" not in str(found.value)
-        assert len(read(source, [NAME], Condition(NAME, ">", "0"), limit=1)) == 1
+        assert len(read(source, [NAME], Condition(NAME, "in", ("1SYN", "2SYN")), limit=1)) == 1
 
 
 def test_mariadb_join_limit_is_refused(mariadb_or_mysql: Database) -> None:
@@ -565,7 +565,7 @@ def test_copy_exports_the_values_of_lookups(
             assert snapshot is not None
         rows = read(source, [field])
         assert Counter(export(source, [field])) == Counter(as_csv(rows))
-        for operator in ("=", ">="):
+        for operator in ("=",) if field.type == "text" else ("=", ">="):
             condition = Condition(field, operator, rows[-2][0])
             found = read(source, [field], condition)
             assert Counter(export(source, [field], condition)) == Counter(as_csv(found))

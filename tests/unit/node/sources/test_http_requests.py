@@ -29,7 +29,7 @@ def test_placeholders_are_escaped_and_required() -> None:
     value = "%C3%A4%20%3F%23%26x%3D1"
     assert str(built) == f"http://h/a%2Fb/{value}?c={value}&f=json"
     with pytest.raises(QueryRefused, match="needs a condition = or in on code"):
-        build(Condition(CODE_FIELD, ">", "a"), url=url)
+        build(Condition(CODE_FIELD._replace(type="integer"), ">", 1), url=url)
 
 
 @pytest.mark.parametrize(

@@ -182,7 +182,7 @@ def test_missing_column_and_wrong_type_are_rejected(
         read(sqlite_source, [SourceField("other", "text")], {})
 
 
-@pytest.mark.parametrize("content", [{}, {"limit": 9}, {"where": {"name": {">=": "B"}}}])
+@pytest.mark.parametrize("content", [{}, {"limit": 9}, {"where": {"name": "Zoe"}}])
 def test_invalid_value_is_reported_with_row_key_for_any_query(
     tmp_path: Path, content: object
 ) -> None:
@@ -398,6 +398,8 @@ def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
     table = sqlalchemy.table("t", sqlalchemy.column("c"))
     statements = set()
     for kind, (field, value), operator in product(kinds, operands, ("=", "<", "in")):
+        if (field.type, operator) == ("text", "<"):
+            continue
         count = 600 if value == "王" else 2  # it has two spellings
         condition = Condition(field, operator, (value,) * count if operator == "in" else value)
         if predicate := sql_statements.push_down(dialect, condition, "c", kind, UNICODE):
@@ -432,9 +434,9 @@ def test_filter_agrees_with_reference_filter(
     path = tmp_path_factory.mktemp("sqlite") / "r.db"
     create_table(path, [(*row, None, None) for row in rows])
     source = SqlSource("residents", url=f"sqlite:///{path}", table="residents")
-    found = read(source, [NAME, AGE], {"where": {"age": {">=": least}, "name": {"<=": name}}})
+    found = read(source, [NAME, AGE], {"where": {"age": {">=": least}, "name": {"in": [name, ""]}}})
     source.close()
-    assert sorted(found) == sorted(row for row in rows if row[1] >= least and row[0] <= name)
+    assert sorted(found) == sorted(row for row in rows if row[1] >= least and row[0] in (name, ""))
 
 
 @pytest.fixture(scope="module")

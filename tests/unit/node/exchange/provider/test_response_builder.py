@@ -123,15 +123,11 @@ def test_lookup_tags_persons_in_rows_that_row_filter_excludes(
     assert (outcome.rows, set(outcome.tagged)) == ([["BX"]], set(PEOPLE))
 
 
-@pytest.mark.parametrize(
-    "terms",
-    [{}, {"modes": ("search",)}, {"modes": ("lookup", "search"), "limits": Limits(subjects_max=1)}],
-)
-def test_range_cannot_pin_an_identifier(pipeline: Pipeline, directory: Path, terms: Any) -> None:
+def test_range_cannot_pin_an_identifier(pipeline: Pipeline, directory: Path) -> None:
     where = {"person": {">=": "AX", "<=": "AX"}, "income": {">=": 5}}
-    with pipeline.session(new_source(directory), **terms) as session:
+    with pipeline.session(new_source(directory), modes=("lookup", "search")) as session:
         outcome = session.request(["income"], {"where": where})
-    assert (error_code(outcome), outcome.mode) == ("mode-not-granted", None)
+    assert (error_code(outcome), outcome.mode) == ("query-refused", None)
 
 
 @pytest.mark.parametrize("operand", ["", " ", {"in": ["BX", ""]}])
@@ -291,7 +287,7 @@ def random_request(
         listed = [row[FIELDS.index(naming)] or rng.choice(PEOPLE) for row in table]
         where[naming] = {"in": rng.choices([*listed, rng.choice(PEOPLE)], k=rng.randint(1, 3))}
     for name in rng.sample(granted, rng.choice([0, 0, 1, 1, 2])):
-        operator = rng.choice(["=", "=", "<", "<=", ">", ">="])
+        operator = rng.choice(["=", "=", "<", "<=", ">", ">="]) if "income" in name else "="
         where.setdefault(name, {})[operator] = rng.choice(VALUES[name])
     query: dict[str, Any] = {"where": where} if where else {"all": True}
     return rng.sample(granted, rng.choice([1, 1, 2, 3])), query | rng.choice(ROW_LIMITS)
