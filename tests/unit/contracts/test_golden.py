@@ -11,10 +11,10 @@ from contracts.registry import CONTRACTS
 from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
-HEIGHT, TREE_SIZE = 91, 199
-TREE_ROOT = "d6dc0903c389aaafa23be7daeeb41bc1a6b6d2361e8683ff399c79fd37b7b986"
-STATE_ROOT = "baa15714185550a739929a0b8d569cddb48103b69d0acf3ced43aad52bfa6157"
-BLOCK_HASH = "6c4255f9d3be4fb07675ce24d00a5cbfdce5c0a869c5eb3d0d5adabf4d403467"
+HEIGHT, TREE_SIZE = 91, 200
+TREE_ROOT = "035e99193cb1663e7ea8577bc3c80d967bca79ed97899ced0c1de1f44223fec3"
+STATE_ROOT = "9ddd24eb56332a8b4fa624666601008350d8c11df4e05ae1401547b9fe60105d"
+BLOCK_HASH = "d9ee20ac1d03e05ce1b8da9d6d7dec9133153191101c24e0e4ceea8395d7e0ad"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
