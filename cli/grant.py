@@ -192,7 +192,8 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
         if is_ordinary_request and _has_policy(writer.client, details):
             console.print(
                 f"The dataset's policy may already have decided: concordat grant show {short_id}\n"
-                "A second grant with limits is never approved automatically; a steward decides it."
+                "A steward decides a second grant with limits, and a request after a revocation or "
+                "during a suspension."
             )
     elif details["allows_exchange"]:
         console.print(f"next: {details['consumer']} {_describe_use(writer.client, details)}")

@@ -30,7 +30,7 @@ computes the same result. Start reading at `contracts.state_machine`.
     access_modes       lookups, searches and exports
     row_filters        conditions that a grant adds to every query
     policies           automatic decisions on grant requests
-    objections         revocations and suspensions that a policy cannot override
+    policy_pauses  revocations and suspensions that a policy cannot override
     emergencies        break-glass grants
 
     exchanges          receipts, acknowledgements, denials, voids, and content commitments

@@ -40,7 +40,7 @@ from contracts.grants import (
     get_grant,
     needs_consent,
 )
-from contracts.objections import record_status_change
+from contracts.policy_pauses import record_status_change
 from contracts.refusals import Refusal
 from contracts.services import USE_HTTP_TABLE
 from contracts.state import Context, View, emergencies_key, emergencies_list
@@ -186,7 +186,7 @@ def review(context: Context, body: EmergencyReview) -> Refusal | None:
     elif grant.status in ("approved", "suspended"):
         set_status(context, updated, "revoked", body.findings)
     else:
-        record_status_change(context, grant, "revoked")  # object even if it was withdrawn
+        record_status_change(context, grant, "revoked")  # even if it was withdrawn
         update_grant(context, updated)
     awaiting_review = get_unreviewed(context.state, grant.consumer).grants
     remaining = UnreviewedEmergencies(

@@ -38,8 +38,8 @@ from contracts.grants import (
     put_grant,
 )
 from contracts.limits import Limits
-from contracts.objections import predates_objection, record_approval, record_status_change
 from contracts.periods import get_margin_ms, record_deferral
+from contracts.policy_pauses import predates_pause, record_approval, record_status_change
 from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, find_row_filter_error, normalize_row_filter
 from contracts.services import USE_HTTP_TABLE
@@ -273,12 +273,12 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
 
 
 def _must_provider_approve_again(context: Context, grant: Grant) -> bool:
-    """Return True if the provider's approval may be a policy's, from before an objection."""
+    """Return True if the provider's approval may be a policy's, from before a pause."""
     provider = grant.request.provider
     return (
         context.department != provider
         and context.state.get(policy_key(provider, grant.request.dataset)) is not None
-        and predates_objection(context.state, grant)
+        and predates_pause(context.state, grant)
     )
 
 

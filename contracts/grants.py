@@ -536,7 +536,9 @@ def get_emergency_reviewers(view: View, grant: Grant) -> tuple[str, ...]:
         for name in get_approvers(view, grant)
         if name != provider and not is_retired(view, name)
     )
-    return co_approvers or (provider,)
+    # A co-approver that the provider added later must not close the review before the others.
+    bypassed = tuple(name for name in co_approvers if name in grant.co_approvers)
+    return bypassed or co_approvers or (provider,)
 
 
 def get_subject_tag_key(view: View, grant_id: bytes, epoch: int) -> bytes | None:

@@ -5,7 +5,7 @@ current but do not evaluate it. The provider's node evaluates each request and s
 `grant.permit` or `grant.forbid`. These records cite the document, the engine and the
 determining policies, so anyone with the ledger can reproduce the decision. A steward handles the
 requests that no policy decides, and those that follow a revocation or a suspension
-(`contracts.objections`).
+(`contracts.policy_pauses`).
 """
 
 from hashlib import sha256
@@ -16,7 +16,7 @@ from msgspec import Meta
 from contracts.catalogue import get_dataset
 from contracts.grant_lifecycle import approve, refuse
 from contracts.grants import GrantApprove, GrantReply, Reason, get_grant
-from contracts.objections import needs_steward
+from contracts.policy_pauses import needs_steward
 from contracts.refusals import Refusal
 from contracts.state import Context, View, policy_key
 from ledger.codec import Decoder, Format, encode

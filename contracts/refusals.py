@@ -264,8 +264,8 @@ REFUSALS: dict[str, Explanation] = {
     "consent-not-applicable": Explanation(
         "Consent covers only lookups in a table, through the nodes, of fields about the person who "
         "gave it, without onward sharing, deferred disclosure or an emergency.",
-        "Remove what `detail` names, or use a legal basis that a law provides, such as "
-        "dpv:LegalObligation.",
+        "Request a table without what `detail` names, or use a legal basis that a law provides, "
+        "such as dpv:LegalObligation.",
     ),
     "consent-exists": Explanation(
         "The consent id was already used.", "Request new terms, and have the person sign in again."
@@ -295,8 +295,8 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "invalid-row-filter": Explanation(
         "The row filter does not fit the dataset, can match no row, or is too large.",
-        "Use fields that do not identify people, with values of their types: `concordat dataset "
-        "show` lists them.",
+        "Use fields of a table that do not identify people, with values of their types: `concordat "
+        "dataset show` lists them.",
     ),
     "exceeds-request": Explanation(
         "The approval allows more than the consumer requested.",

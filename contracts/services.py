@@ -137,6 +137,8 @@ class Service(Format, frozen=True):
             for them are refused, so that `/persons/{id}` does not reach `/persons/export`.
         base_path: The path of the base URL in the OpenAPI file, such as `/api/v1`, or empty. A
             client may put it before an operation's path.
+        credential_parameters: The query parameters that the OpenAPI file declares as credentials.
+            They are refused, because a caller could use them to act as another user.
     """
 
     protocol: Literal["rest", "soap"]
@@ -145,6 +147,7 @@ class Service(Format, frozen=True):
     xroad_id: Expression = ""
     unpublished_paths: Annotated[tuple[Expression, ...], Meta(max_length=1024)] = ()
     base_path: BasePath = ""
+    credential_parameters: HttpNames = ()
 
     def get_operation(self, name: str) -> Operation | None:
         """Return the operation with this name, or None."""

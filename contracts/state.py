@@ -33,7 +33,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `newest-expiry/` department                     | time of its latest expiry, 8 bytes      |
 | `destroyed/` department `/` node id             | until_ms of its statement, 8 bytes      |
 | `policy/` publisher `/` dataset                 | Policy                                  |
-| `objection/` consumer `/` publisher `/` dataset | Objection                               |
+| `policy-pause/` consumer `/` publisher `/` dataset | PolicyPause                               |
 | `in-force/calendar`                             | Calendar, once one is adopted           |
 | `in-force/vocabulary`                           | Terms, once a vocabulary is adopted     |
 | `candidate/` kind `/` department                | CandidateDocument                       |
@@ -346,9 +346,9 @@ def policy_key(publisher: str, name: str) -> bytes:
     return f"policy/{publisher}/{name}".encode()
 
 
-def objection_key(consumer: str, publisher: str, name: str) -> bytes:
-    """Return the key of the approvers' objection to a consumer's use of a dataset."""
-    return f"objection/{consumer}/{publisher}/{name}".encode()
+def policy_pause_key(consumer: str, publisher: str, name: str) -> bytes:
+    """Return the key of the pause of a dataset's policy for a consumer."""
+    return f"policy-pause/{consumer}/{publisher}/{name}".encode()
 
 
 def grant_key(grant_id: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Lists all accesses to one person's data, from providers' responses that the mirror verifies.
+"""Lists the accesses to one person's data, from providers' responses that the mirror verifies.
 
 A provider only points to receipts, and states the fields about the person. Everything else comes
 from the mirror, including the list of its periods. Each row states its evidence:

@@ -1,4 +1,4 @@
-"""`concordat audit subject`: list every access to one person's data."""
+"""`concordat audit subject`: list the recorded accesses to one person's data."""
 
 import sys
 import time
@@ -63,7 +63,7 @@ def subject(
     mirror_path: Path,
     output: Output,
 ) -> None:
-    """List every access to one person's data.
+    """List the recorded accesses to one person's data.
 
     Omit IDENTIFIER or pass - to enter it at a prompt or on standard input, which keeps it out of
     the shell's history. Each provider logs the reason, but not the person, on the ledger before it

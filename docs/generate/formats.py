@@ -388,7 +388,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.grants:TagEpoch Expiry LegalHold",
         "contracts.limits:Counts",
         "contracts.policies:Policy",
-        "contracts.objections:Objection",
+        "contracts.policy_pauses:PolicyPause",
         "contracts.issuers:Portal RegisteredIssuer Registration",
         "contracts.consents:Consent",
         "contracts.emergencies:UnreviewedEmergencies",

@@ -3,7 +3,7 @@
 Once governance approves a portal, each department with personal data publishes `access-log`. The
 portal's node requests a grant on it, and the department's node approves it, without involving a
 steward. A steward can revoke that grant like any other; data subjects then see that the department
-refuses, and a steward decides the portal's next request (`contracts.objections`).
+refuses, and a steward decides the portal's next request (`contracts.policy_pauses`).
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from contracts.consortium import get_active_departments, get_setting
 from contracts.grants import Grant, GrantApprove, GrantRequest, get_grant
 from contracts.issuers import get_portal
 from contracts.limits import Limits
-from contracts.objections import needs_steward
+from contracts.policy_pauses import needs_steward
 from contracts.state import View, consumer_grants_list, dataset_key
 from contracts.vocabularies import SUBJECT_ACCESS_TERMS
 from ledger.codec import Format, encode

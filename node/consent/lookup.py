@@ -24,9 +24,6 @@ class ConsentLookup:
     async def find_active(self, grant: Grant, named: Collection[str]) -> ConsentSet | None:
         """Return an active consent for each named person, or None if any of them has none.
 
-        Args:
-            named: The identifiers. For a service, they are spelled as in the request.
-
         Raises:
             RpcError: The node cannot tell until it has recovered further consents.
             Unavailable: The vault cannot be read.

@@ -57,11 +57,13 @@ class Interface:
 
     Attributes:
         url: The base URL or SOAP endpoint that the file names, or empty.
+        credential_parameters: The query parameters of the file's security schemes.
     """
 
     protocol: Literal["rest", "soap"]
     title: str = ""
     url: str = ""
+    credential_parameters: tuple[str, ...] = ()
     operations: list[OperationDraft] = field(default_factory=list)
     skipped: list[SkippedOperation] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)

@@ -73,6 +73,8 @@ class _OpenApiReader:
         title = as_text(as_node(self._document.get("info")).get("title"))
         url = swagger.get_base_url(self._document) if self._is_swagger else self._get_base_url()
         interface = Interface("rest", title, url, warnings=self._schemas.warnings)
+        in_query = sorted(name for where, name in self._credentials if where == "query" and name)
+        interface.credential_parameters = tuple(name[:200] for name in in_query[:64])
         for key, value in as_node(self._document.get("paths")).items():
             path, item = _normalize_path(as_text(key)), self._schemas.resolve(value)
             if not item and "$ref" in as_node(value):
@@ -145,7 +147,10 @@ class _OpenApiReader:
         operation = conventions.add_odata_paging(operation)
         for variant in self._split(operation, request, response):
             completed = self._complete_fhir_search(variant, response)
-            yield OperationDraft(completed, summary or as_text(node.get("description")))
+            title = summary or as_text(node.get("description"))
+            if title and (suffix := variant.name.removeprefix(operation.name).strip()):
+                title = f"{title} ({suffix})"
+            yield OperationDraft(completed, title)
 
     def _complete_fhir_search(self, operation: Operation, response: Content) -> Operation:
         members = self._schemas.get_shape(select_schemas(response, "json")).members
@@ -218,13 +223,15 @@ class _OpenApiReader:
         """Complete an operation. Make it two if only some kinds of its requests name a person."""
         schemas = select_schemas(request, "json")
         member, variants = self._schemas.get_variants(schemas[0] if schemas else None)
-        lookups = {v for v, s in variants.items() if self._search.search([s])}
-        if not member or operation.request_subjects or lookups in (set(), set(variants)):
+        naming = {v for v, s in variants.items() if self._search.search([s])}
+        if not member or operation.request_subjects or naming in (set(), set(variants)):
             return [self._add_bodies(operation, request, response)]
         operations = []
-        for mode, values in (("lookup", lookups), ("search", set(variants) - lookups)):
+        for suffix, values in (("by id", naming), ("other", set(variants) - naming)):
             discriminator = Discriminator(member, tuple(sorted(values)))
-            part = replace(operation, name=f"{operation.name} {mode}", discriminator=discriminator)
+            part = replace(
+                operation, name=f"{operation.name} {suffix}", discriminator=discriminator
+            )
             narrowed = (self._narrow(content, discriminator) for content in (request, response))
             operations.append(self._add_bodies(part, *narrowed))
         return operations
@@ -244,6 +251,8 @@ class _OpenApiReader:
         """Add the locators for both bodies."""
         in_request = [*operation.request_subjects, *self._search.locate(request)]
         in_response = [] if operation.method == "HEAD" else self._search.locate(response)
+        if max(len(in_request), len(in_response)) > LOCATORS_MAX:
+            self._schemas.warnings.append(f"{operation.name} has too many locators to list all")
         return replace(
             operation,
             request_subjects=tuple(in_request[:LOCATORS_MAX]),

@@ -18,7 +18,7 @@ def list_labels(operation: Operation, original_name: str = "") -> tuple[str, ...
     else:
         request = operation.path.rpartition("}")[2]
     if operation.discriminator is not None:
-        original_name = original_name.removesuffix(" lookup").removesuffix(" search")
+        original_name = original_name.removesuffix(" by id").removesuffix(" other")
     return operation.name, request, original_name or operation.name
 
 

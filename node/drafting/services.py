@@ -106,7 +106,11 @@ def propose_service(
     service = Service(interface.protocol, hashlib.sha256(data).digest(), proposed, xroad_id)
     paths = list_paths(interface)
     service = block_unpublished_paths(service, paths, base.service)
-    service = replace(service, base_path=find_base_path(interface, paths))
+    service = replace(
+        service,
+        base_path=find_base_path(interface, paths),
+        credential_parameters=interface.credential_parameters,
+    )
     fields = (*_list_fields(proposed, summaries), *base.fields)
     identifier = base.subject_field or next(iter(identifiers), None)
     return ServiceProposal(

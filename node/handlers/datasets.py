@@ -144,6 +144,7 @@ def _convert_service(interface: ServiceInterface) -> Service:
         interface.xroad_id,
         tuple(interface.unpublished_paths),
         interface.base_path,
+        tuple(interface.credential_parameters),
     )
 
 

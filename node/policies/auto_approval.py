@@ -4,7 +4,7 @@ The task wakes only when a block requests or amends a grant or publishes a polic
 cost to exchanges. It scans a dataset's grants for pending requests when the dataset gets a new
 policy, and at startup. If a policy permits or forbids a request, the node submits a signed record
 that cites the policy. Otherwise the request is left to a steward, as it is after a revocation or
-during a suspension (`contracts.objections`).
+during a suspension (`contracts.policy_pauses`).
 
 A policy never approves a renewal with limits, or a second grant with limits on the same dataset.
 Otherwise a consumer could exceed any limit by sending one request after another.
@@ -24,8 +24,8 @@ from audit.cedar import ENGINE, evaluate_policy
 from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
-from contracts.objections import needs_steward
 from contracts.policies import GrantForbid, GrantPermit, PolicyPublish, PolicyReference, get_policy
+from contracts.policy_pauses import needs_steward
 from contracts.state import View, consumer_grants_list, grants_list, policy_key
 from ledger import store_keys
 from ledger.blocks import parse_any_leaf

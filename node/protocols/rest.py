@@ -114,13 +114,12 @@ def match_request(service: Service, request: HttpRequest) -> OperationMatch:
     candidates = _match_operations(service, request.method, segments)
     body = _read_body(candidates, request)
     operation = _discriminate(candidates, body)
-    _check_encoded_slashes(service, operation, segments)
-    _check_number_signs(service, operation, segments)
+    _check_readings(service, operation, segments)
     if operation.allows_slashes:
         _check_subpaths(service, operation, _split_at_slashes(segments))
     _check_body(operation, body)
     query = _parse_query(request.query)
-    undeclared = _check_parameters(operation, candidates, query)
+    undeclared = _check_parameters(service, operation, candidates, query)
     media_type = get_media_type(dict(request.headers).get("content-type", ""))
     if request.body and not matches_media_type(media_type, operation.request_types):
         _check_unparsed_body(request.body)  # The service may read it as the type that it expects.
@@ -150,30 +149,50 @@ def _split_at_slashes(segments: Sequence[str]) -> list[str]:
     return unicodedata.normalize("NFKC", "/".join(segments)).split("/")
 
 
-def _check_encoded_slashes(service: Service, operation: Operation, segments: Sequence[str]) -> None:
-    """Refuse a `%2F` that would lead to another operation if it were a separator."""
+def _check_readings(service: Service, operation: Operation, segments: Sequence[str]) -> None:
+    """Refuse a path that a server or proxy could route to another described path.
+
+    Some read `%2F` as a slash, and some end the path at `%23`.
+    """
     decoded = _split_at_slashes(segments)
-    if len(decoded) == len(segments):
-        return
-    first = next(i for i, each in enumerate(segments) if len(_split_at_slashes([each])) > 1)
-    is_declared = operation.allows_slashes and first >= operation.path.count("/") - 1
-    if operation.closed and not is_declared:
-        raise invalid_call(f"the provider's steward has closed {operation.name}, so %2F is refused")
-    if operation.allows_slashes:
-        decoded = _find_described_prefix(service, decoded)
-    if _rank_templates(service, decoded).keys() - {operation.path}:
-        raise invalid_call("the service could read %2F as a slash, and select another operation")
+    start, fragment_sign, _ = "/".join(decoded).partition("#")
+    fixed = segments[: operation.path.count("/") - 1] if operation.allows_slashes else segments
+    if operation.closed and (fragment_sign or len(_split_at_slashes(fixed)) > max(len(fixed), 1)):
+        raise invalid_call(f"{operation.name} is closed, so %2F and %23 are refused")
+    for reading in {tuple(segments), tuple(decoded), tuple(start.split("/"))}:
+        if path := _find_competing_path(service, operation, reading):
+            raise invalid_call(f"the service could take this path for {path}")
 
 
-def _check_number_signs(service: Service, operation: Operation, segments: Sequence[str]) -> None:
-    """Refuse a `%23` that would lead to another operation if a proxy ended the path there."""
-    start, number_sign, _ = "/".join(_split_at_slashes(segments)).partition("#")
-    if not number_sign:
-        return
-    if operation.closed:
-        raise invalid_call(f"the provider's steward has closed {operation.name}, so %23 is refused")
-    if _rank_templates(service, start.split("/")).keys() - {operation.path}:
-        raise invalid_call("a proxy could end the path at %23, and select another operation")
+def _find_competing_path(
+    service: Service, operation: Operation, segments: Sequence[str]
+) -> str | None:
+    """Return another template that a router could prefer. A last parameter may take the rest."""
+    parts = [each for each in segments if each]
+    own = [each.rank for each in _compile_template(operation.path) if each.exact.pattern]
+    has_own_length = operation.allows_slashes or len(parts) == len(own)
+    still_matches = has_own_length and operation.path in _rank_templates(service, parts[: len(own)])
+    has_extra_slash = segments[-1] == "" and not operation.path.endswith("/")
+    for length in _group_by_length(_list_paths(service)):
+        is_whole = length == len(parts)
+        matches = _rank_templates(service, parts[:length]) if length <= len(parts) else {}
+        for path, ranks in matches.items():
+            if path == operation.path or not (is_whole or path.rstrip("/").endswith("}")):
+                continue
+            if still_matches and length <= len(own):
+                is_more_specific = any(a > b for a, b in zip(ranks, own, strict=False))
+                competes = is_more_specific or (has_extra_slash and path.endswith("/"))
+            else:
+                competes = is_whole or length >= len(own) or _may_take_slashes(service, path)
+            if competes:
+                return path
+    return None
+
+
+def _may_take_slashes(service: Service, path: str) -> bool:
+    """A steward cannot declare the slashes of an unpublished path, so it may have them."""
+    is_declared = any(each.allows_slashes for each in service.operations if each.path == path)
+    return is_declared or path in service.unpublished_paths
 
 
 def _check_subpaths(service: Service, operation: Operation, segments: Sequence[str]) -> None:
@@ -374,16 +393,20 @@ def _parse_query(text: str) -> dict[str, list[str]]:
 
 
 def _check_parameters(
-    operation: Operation, candidates: Sequence[Operation], query: Mapping[str, Sequence[str]]
+    service: Service,
+    operation: Operation,
+    candidates: Sequence[Operation],
+    query: Mapping[str, Sequence[str]],
 ) -> list[Undeclared]:
     """Return the undeclared parameters. Refuse those that could select another operation."""
     declared = {parameter.name for parameter in operation.parameters}
     read = [each.discriminator.member for each in candidates if each.discriminator]
     read_by_folded_name = {fold_parameter(name): name for name in read if "[" not in name}
+    reserved = {*_RESERVED_NAMES, *map(fold_parameter, service.credential_parameters)}
     undeclared = []
     for name, values in query.items():
         folded = fold_parameter(name)
-        if folded in _RESERVED_NAMES or (name not in declared and _is_override(folded, values)):
+        if folded in reserved or (name not in declared and _is_override(folded, values)):
             raise invalid_call(
                 f"the parameter {name[:100]!r} could override the method, path or credentials"
             )

@@ -15,7 +15,7 @@ MEMORY_BASE_BYTES, MEMORY_PER_FILE_BYTE = 128 * 1024 * 1024, 100
 """The memory that reading any file may take, and what each byte of the file adds to that."""
 
 MEMORY_BYTES_MAX = 2 * 1024 * 1024 * 1024
-"""The memory that reading no file may exceed."""
+"""Upper limit on the memory for reading any file."""
 
 PRINTED_TYPES = r'ENUM.*|UUID|JSON|TIME(_NS| WITH TIME ZONE)?|"NULL"'
 """A pattern for the types that are served as text, as DuckDB prints them."""

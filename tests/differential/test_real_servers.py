@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache
 
+import httpx2
 import pytest
 from support.interop_tools import REAL_SERVERS
 from support.requirements import needs_file
@@ -140,3 +141,13 @@ def test_access_logs_list_exactly_the_calls_in_which_a_person_appears(
         remaining = [calls[each] for each in expected if each not in entries]
         assert all("idempotency-key" in call.headers for call in remaining), person
         assert len(entries) == len(expected), person
+
+
+def test_consumer_cannot_act_as_another_user_of_gitea(
+    gateway: Gateway, run_trial: RunTrial
+) -> None:
+    """Its description declares `sudo` as a credential, which an administrator may use."""
+    run_trial("gitea-internal")
+    url = f"{gateway.get_base_url('gitea-internal')}/user?sudo=bob"
+    response = httpx2.get(url, auth=("", APPLICATION_TOKEN))
+    assert response.headers["concordat-error"] == "invalid-call"

@@ -28,8 +28,8 @@ from contracts.grants import (
     intersect_approval,
     needs_consent,
 )
-from contracts.objections import needs_steward
 from contracts.policies import get_policy
+from contracts.policy_pauses import needs_steward
 from contracts.services import Operation
 from contracts.state import consumer_grants_list, receipts_list
 from ledger import store_keys
@@ -92,7 +92,7 @@ class FieldRow(NamedTuple):
 
     Attributes:
         about: The field that identifies the further person whom this field is about, if any.
-        operation: Set if the field is an operation of a service. Its response fields follow it.
+        operation: Set if the field is an operation of a service.
     """
 
     name: str
@@ -280,12 +280,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         must_act = must_act or (
             is_review_overdue and not have_common_signer(view, own_department, grant.consumer)
         )
-        parties = grant.consumer, grant.request.provider
-        active_grants = [
-            other
-            for other in ctx.open_grants.between(view, *parties, now_ms=now_ms)
-            if find_grant_usability_refusal(view, other, time_ms=now_ms) is None
-        ]
+        active_grants = _list_active_grants(ctx, view, grant, now_ms)
         is_provider = grant.request.provider == own_department
         published = get_dataset(view, grant.latest_request.provider, grant.latest_request.dataset)
         service = None if published is None else published.service
@@ -320,7 +315,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "has_narrowing_input": any(ctx.form.get(name) for name in NARROWING_FIELDS),
             "unsent": "" if must_act else _unsent_comment(ctx, can_revoke=can_revoke),
             "must_act": must_act,
-            "follows_objection": grant.pending is not None and needs_steward(view, grant),
+            "follows_pause": grant.pending is not None and needs_steward(view, grant),
             "has_policy": policy is not None and policy.document is not None,
             "is_provider": is_provider,
             "now_ms": now_ms,
@@ -339,6 +334,14 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "is_readable": find_grant_usability_refusal(view, grant, time_ms=now_ms) is None,
         }
     return ctx.render("grant_request.html", status=200 if problem is None else 409, **context)
+
+
+def _list_active_grants(
+    ctx: PageContext, view: StateView, grant: Grant, now_ms: int
+) -> list[Grant]:
+    """Return the usable grants between the two parties of a grant."""
+    grants = ctx.open_grants.between(view, grant.consumer, grant.request.provider, now_ms=now_ms)
+    return [g for g in grants if find_grant_usability_refusal(view, g, time_ms=now_ms) is None]
 
 
 def _narrowed_terms(grant: Grant) -> tuple[GrantRequest, GrantRequest] | None:
@@ -384,7 +387,7 @@ def _field_rows(
         for name in other.request.fields
     }
 
-    def build_row(field: Field, operation: Operation | None = None) -> FieldRow:
+    def build_row(field: Field, operation: Operation | None) -> FieldRow:
         return FieldRow(
             field.name,
             field.title,

@@ -203,20 +203,20 @@ class _Subjects:
 
     Attributes:
         named: The tags and proofs of the persons whom the request names, sorted by identifier.
-        may_have_others: False if the request alone determines the subjects.
+        may_find_others: False if the request alone determines the subjects.
     """
 
     key: TagKey
     groups: tuple[TagGroup, ...] = ()
     named: Sequence[SubjectTag] = ()
-    may_have_others: bool = True
+    may_find_others: bool = True
 
     def prove_named(self, tree: SubjectTree, blinding: bytes) -> SubjectProofs | None:
         """Prove the named persons' tags to the consumer, and reveal nothing about others."""
         if not self.named:
             return None
         proofs = b"".join(subject.proof for subject in self.named)
-        if not self.may_have_others:
+        if not self.may_find_others:
             return SubjectProofs(proofs, blinding=blinding)
         leaves = tuple(
             NamedLeaf(leaf.position, subject_blinding(leaf.seed, leaf.group.fields), leaf.path)
@@ -573,6 +573,16 @@ class ResponseBuilder:
         named = [each for name, each in tagged.items() if name in job.named]
         job.subjects = _Subjects(key, groups, named, adapter.may_find_others)
 
+    def _commit_to_subjects(
+        self, subjects: _Subjects | None, blinding: bytes
+    ) -> tuple[int, bytes, SubjectProofs | None]:
+        """Return a receipt's rounded number of subjects, their root, and the consumer's proofs."""
+        if subjects is None:
+            return 0, NO_SUBJECTS, None
+        count = round_up_count(sum(len(group.tags) for group in subjects.groups))
+        tree = SubjectTree(self._node.first_ledger_id, blinding, subjects.groups, count=count)
+        return count, tree.root(), subjects.prove_named(tree, blinding)
+
     def _build_response(
         self,
         request: ExchangeRequest,
@@ -594,14 +604,7 @@ class ResponseBuilder:
         groups = () if subjects is None else subjects.groups
         epoch = 0 if subjects is None else subjects.key.epoch
         period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
-        subject_count, root, subject_proofs = 0, NO_SUBJECTS, None
-        if subjects is not None:
-            subject_count = round_up_count(sum(len(group.tags) for group in groups))
-            tree = SubjectTree(
-                self._node.first_ledger_id, subjects_blinding, groups, count=subject_count
-            )
-            root = tree.root()
-            subject_proofs = subjects.prove_named(tree, subjects_blinding)
+        subject_count, root, subject_proofs = self._commit_to_subjects(subjects, subjects_blinding)
         response = response_commitment(
             self._node.first_ledger_id,
             blinding=blinding,

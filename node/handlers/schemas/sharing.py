@@ -42,6 +42,7 @@ PATTERN_DESCRIPTIONS = {
     r"^([0-9a-f]{2}){0,64}$": "the Concordat-Next header of the previous response",
     r"^[\x20-\x7e]{1,64}$": "1 to 64 printable ASCII characters",
     r"^https://[!-~]+$": "a URL that begins with https://",
+    f"^{BASE_PATH_PATTERN}$": "a path such as /api/v1, without a final slash",
     r"\S": "a string that is not blank",
 }
 """String patterns, each with a readable description for error messages."""
@@ -185,6 +186,7 @@ class ServiceInterface(RequestModel):
         unpublished_paths: Path templates of the service whose requests are refused, even if they
             also match a published operation.
         base_path: What clients may put before the path of an operation, such as `/api/v1`.
+        credential_parameters: Query parameters that select a user of the service. They are refused.
     """
 
     protocol: Literal["rest", "soap"]
@@ -193,6 +195,7 @@ class ServiceInterface(RequestModel):
     xroad_id: Expression = ""
     unpublished_paths: list[Expression] = Field(default_factory=list, max_length=1024)
     base_path: str = Field("", max_length=200, pattern=f"^{BASE_PATH_PATTERN}$")
+    credential_parameters: list[HttpName] = Field(default_factory=list, max_length=64)
 
 
 class DatasetBody(RequestModel):

@@ -12,8 +12,11 @@ from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile
 from node.sources.file_tables import InvalidFile
 from node.sources.workbooks.sheet import ITEM_BYTES, TOO_LARGE, MemoryBudget
 
+UNPACKED_BASE_BYTES, UNPACKED_PER_FILE_BYTE = 16 * 1024 * 1024, 200
+"""The XML that any workbook may have, and what each byte of its file adds to that."""
+
 UNPACKED_BYTES_MAX = 1024 * 1024 * 1024
-"""Maximum size of all the XML that is read from one file."""
+"""Upper limit on the XML of any workbook. A part counts each time that it is read."""
 
 ELEMENT_BYTES_MAX = 2 * 1024 * 1024
 """Maximum size of the XML that is held at once, such as a row or a shared string."""
@@ -33,7 +36,8 @@ class Archive:
     def __init__(self, content: bytes, budget: MemoryBudget) -> None:
         self._zip = ZipFile(io.BytesIO(content))
         self._budget = budget
-        self._unpacked_bytes = 0
+        allowed_bytes = UNPACKED_BASE_BYTES + UNPACKED_PER_FILE_BYTE * len(content)
+        self._remaining_bytes = min(allowed_bytes, UNPACKED_BYTES_MAX)
         self.names = self._zip.namelist()
 
     def iter_elements(
@@ -64,8 +68,8 @@ class Archive:
             while not is_final:
                 chunk = file.read(_CHUNK_BYTES)
                 is_final = not chunk
-                self._unpacked_bytes += len(chunk)
-                if self._unpacked_bytes > UNPACKED_BYTES_MAX:
+                self._remaining_bytes -= len(chunk)
+                if self._remaining_bytes < 0:
                     raise InvalidFile(TOO_LARGE)
                 for element in parser.feed(chunk):
                     characters = sum(map(len, element.attrib.values()))

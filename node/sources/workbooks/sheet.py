@@ -13,7 +13,7 @@ MEMORY_BASE_BYTES, MEMORY_PER_FILE_BYTE = 64 * 1024 * 1024, 100
 """The memory that any workbook may take, and what each byte of its file adds to that."""
 
 MEMORY_BYTES_MAX = 1024 * 1024 * 1024
-"""The memory that no workbook may exceed."""
+"""Upper limit on the memory of any workbook."""
 
 ITEM_BYTES, SLOT_BYTES = 128, 16
 """The estimated memory of a row or similar object, and of a position in a row."""

@@ -2,14 +2,13 @@
 
 import asyncio
 import time
-from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from support import event_loop, id_tokens, services
+from support import event_loop, id_tokens
 from support.cluster import Cluster
 from support.consents import BY_CONSENT, TOKEN, give, withdraw
 from support.in_process_cluster import bootstrap_cluster
@@ -21,7 +20,7 @@ from contracts.grants import GrantAmend, GrantApprove, get_grant
 from contracts.membership import AddIssuer, RemoveIssuer
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from ledger.codec import encode
-from node.admin.dev import _submit
+from node.admin.dev import _set_up_sample_grant, _submit
 from node.config import load_config
 from node.consent.lookup import ConsentLookup
 from node.consent.messages import CONSENT_STORE_METHOD, SignedConsent
@@ -233,47 +232,21 @@ def test_deregistration_stops_running_and_retried_exchanges(
     run(tmp_path, scenario)
 
 
-async def check_calls(
-    desk: DepartmentContext, grant_id: bytes, service: services.RegistryService, *, key: str
-) -> list[str]:
-    """Read, write, and read a response about a child too. Return the codes of the refusals."""
-    read = services.build_call(desk, grant_id, "/persons/SYN-0007/certificate")
-    write = services.build_call(desk, grant_id, "/persons/SYN-0007/notices", b"{}")
-    family = services.build_call(desk, grant_id, "/persons/SYN-0007")
-    service.received.clear()
-    codes = []
-    for call in (read, write, family):
-        try:
-            sent = desk.writes.send(call, key) if call is write else desk.consumer.call(call)
-            (await sent).close()
-        except ExchangeRefused as error:
-            codes.append(error.code)
-    return codes
-
-
-def test_every_node_enforces_consent_for_service_calls(tmp_path: Path) -> None:
+def test_every_node_learns_of_consents_and_withdrawals(tmp_path: Path) -> None:
     """The second node misses the consent, and both are down during the withdrawal."""
     names = ("service-desk", "registry", "registry-2")
     cluster = Cluster(tmp_path, {name: name for name in names})
     bootstrap_cluster(cluster, voters={"service-desk"}, second_nodes={"registry-2": "registry"})
-    refused = ["consent-required"] * 3
 
     def start(name: str) -> Any:
         return run_node(load_config(cluster[name].folder / "node.toml"))
 
-    async def scenario(desk: DepartmentContext, service: services.RegistryService) -> None:
+    async def scenario(desk: DepartmentContext) -> None:
         async with start("registry") as one:
-            await pass_proposal(
-                Pair(one, desk, b""), AddIssuer(id_tokens.PORTAL, id_tokens.issuer())
-            )
-            await services.publish_service(one)
-            operations = ("file_notice", "get_certificate", "get_person")
-            grant_id = await services.grant_service(one, desk, operations, **BY_CONSENT)
-            assert await check_calls(desk, grant_id, service, key="first") == refused
-            assert not service.received
+            pair = Pair(one, desk, bytes.fromhex(await _set_up_sample_grant([one, desk])))
+            await pass_proposal(pair, AddIssuer(id_tokens.PORTAL, id_tokens.issuer()))
+            grant_id = await create_grant(pair, **BY_CONSENT)
             consent_id = await give(desk, grant_id, "SYN-0007")
-            codes = await check_calls(desk, grant_id, service, key="first")
-            assert codes == ["consent-not-applicable"] and len(service.received) == 3
             grant = get_grant(one.node.view(), grant_id)
             async with start("registry-2") as other:
                 lookup = ConsentLookup(
@@ -292,11 +265,8 @@ def test_every_node_enforces_consent_for_service_calls(tmp_path: Path) -> None:
                 pass
             assert await lookup.find_active(grant, ["SYN-0007"]) is None
 
-    async def play(service: services.RegistryService) -> None:
-        async with asyncio.timeout(80), AsyncExitStack() as stack:
-            await scenario(await stack.enter_async_context(start("service-desk")), service)
+    async def play() -> None:
+        async with asyncio.timeout(80), start("service-desk") as desk:
+            await scenario(desk)
 
-    with services.registry_service() as service:
-        for name in names[1:]:
-            service.configure(cluster[name].folder)
-        event_loop.run(play(service))
+    event_loop.run(play())

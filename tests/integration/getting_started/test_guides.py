@@ -476,8 +476,8 @@ def send_write(terminal: Terminal, commands: list[str]) -> str:
 
 
 def test_existing_api_is_published_as_a_table(dev: DevConsortium, terminal: Terminal) -> None:
-    def request_and_look_up(section: str, *, status: int) -> str:
-        *request, approve, look_up = page_section(section, guide="services.md")
+    def request_and_look_up(commands: list[str], *, status: int) -> str:
+        *request, approve, look_up = commands
         [terminal.variables["GRANT"]] = re.findall(r"grant (\w{64}): ", terminal.run(request))
         terminal.run(approve)
         return terminal.run(look_up, status=status)
@@ -489,9 +489,13 @@ def test_existing_api_is_published_as_a_table(dev: DevConsortium, terminal: Term
     terminal.run(f"cat >> /tmp/play/registry/node.toml <<'END'\n{source}END")
     terminal.run(page_section("Publish the API as a table", guide="services.md"))
 
-    rows = request_and_look_up("Withhold fields of the table", status=0)
+    rows = request_and_look_up(
+        page_section("Withhold fields of the table", guide="services.md"), status=0
+    )
     assert "Ada Example" in rows and "1990-01-31" not in rows
-    refusal = request_and_look_up("Require consent for the table", status=3)
+    refusal = request_and_look_up(
+        page_section("Require consent for the table", guide="services.md"), status=3
+    )
     assert "consent-required" in refusal and "1990-01-31" not in refusal
 
 

@@ -44,7 +44,7 @@ COUNTS = {
 }
 """The operations in each file, their sample requests, and the published operations by effect.
 
-The population register's only operation is published as two: a lookup and a search.
+The population register's only operation is published as two: one by id, and one for the others.
 """
 
 REFUSED_BY_PRISM = {
@@ -223,7 +223,7 @@ def test_parent_returned_by_population_register_sees_the_access(
         # The consumer tells the case only to persons whom its request named.
         assert (mother.consumer_title, mother.mode, mother.case) == ("Service Desk", "read", None)
         assert mother.dataset_title == proposal.description.title
-        assert mother.fields == ["personen_lookup"]
+        assert mother.fields == ["personen_by_id"]
         [child] = (await fetch_access_log(pair, id_tokens.token(CHILD))).entries
         assert child.case == "A-17"
         assert child.receipts[0].exchange_id == mother.receipts[0].exchange_id

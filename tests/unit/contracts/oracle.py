@@ -173,7 +173,7 @@ class Oracle:
         self.grants: dict[bytes, Grant] = {}
         self.had_policy: set[tuple[str, str]] = set()
         self.revoked: set[tuple[str, str, str]] = set()
-        self.objection_changed_ms: dict[tuple[str, str, str], int] = {}
+        self.pause_changed_ms: dict[tuple[str, str, str], int] = {}
 
     def apply(
         self, kind: str, by: str, body: Any, *, record_id: bytes, time_ms: int, fields: Any = None
@@ -293,18 +293,18 @@ class Oracle:
             for each in self.grants.values()
         )
         if grant.pending is not None and (
-            is_suspended or grant.parties in self.revoked or self._predates_objection(grant)
+            is_suspended or grant.parties in self.revoked or self._predates_pause(grant)
         ):
             return {"steward-required"}
         return self._grant_approve(by, body, time_ms)
 
-    def _predates_objection(self, grant: Grant) -> bool:
+    def _predates_pause(self, grant: Grant) -> bool:
         assert grant.pending is not None
-        return grant.pending.requested_ms <= self.objection_changed_ms.get(grant.parties, 0)
+        return grant.pending.requested_ms <= self.pause_changed_ms.get(grant.parties, 0)
 
     def _object(self, grant: Grant, time_ms: int) -> None:
         self.revoked.add(grant.parties)
-        self.objection_changed_ms[grant.parties] = time_ms
+        self.pause_changed_ms[grant.parties] = time_ms
 
     def _grant_forbid(self, by: str, body: Any, time_ms: int) -> set[str]:
         return self._check_citation(by, body) or self._grant_refuse(by, body, time_ms)
@@ -456,13 +456,13 @@ class Oracle:
         pending.approved.add(by)
         pending.stage = "in-review"
         _, provider, name = grant.parties
-        is_stale = (provider, name) in self.had_policy and self._predates_objection(grant)
+        is_stale = (provider, name) in self.had_policy and self._predates_pause(grant)
         if pending.approved == pending.approvers and by != provider and is_stale:
             pending.approved.remove(provider)
         if pending.approved == pending.approvers:
             if grant.parties in self.revoked:
                 self.revoked.remove(grant.parties)
-                self.objection_changed_ms[grant.parties] = time_ms
+                self.pause_changed_ms[grant.parties] = time_ms
             grant.request, grant.version, grant.pending = allowed, pending.version, None
             grant.status, grant.approvers = "approved", set(pending.approvers)
             grant.before, grant.windows = list(grant.total), {}
@@ -503,7 +503,7 @@ class Oracle:
         codes = self._change_status(by, body, ("approved", "suspended"), "suspended")
         if not codes and grant is not None:
             if not grant.suspended_by:
-                self.objection_changed_ms[grant.parties] = time_ms
+                self.pause_changed_ms[grant.parties] = time_ms
             grant.suspended_by.append(by)
         return codes
 
@@ -516,7 +516,7 @@ class Oracle:
             grant.suspended_by.remove(by)
             if not grant.suspended_by:
                 grant.status = "approved"
-                self.objection_changed_ms[grant.parties] = time_ms
+                self.pause_changed_ms[grant.parties] = time_ms
         return codes
 
     def _grant_revoke(self, by: str, body: Any, time_ms: int) -> set[str]:

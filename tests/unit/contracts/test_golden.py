@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "035e99193cb1663e7ea8577bc3c80d967bca79ed97899ced0c1de1f44223fec3"
-STATE_ROOT = "9ddd24eb56332a8b4fa624666601008350d8c11df4e05ae1401547b9fe60105d"
-BLOCK_HASH = "d9ee20ac1d03e05ce1b8da9d6d7dec9133153191101c24e0e4ceea8395d7e0ad"
+TREE_ROOT = "176d57883b7ba5d8d8fab718991d8cc6218468a9c9c9289d635209ba376b699f"
+STATE_ROOT = "9041c3066541d26faaef18026c521e37866bfaea2b1082df9432e13ba908e986"
+BLOCK_HASH = "7246a40c9ee16eaf4e44922add08aab49d926df881d31c271964e5f035b53385"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:

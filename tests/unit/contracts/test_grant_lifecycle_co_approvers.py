@@ -103,3 +103,15 @@ def test_only_co_approver_reviews_emergency(guarded: GovernanceScenario) -> None
     review = EmergencyReview(started.record_id, "unjustified", "no flood")
     assert guarded.codes(guarded.sign(PROVIDER, "emergency.review", review)) == ["not-the-provider"]
     guarded.accept(guarded.sign(THIRD_PARTY, "emergency.review", review))
+
+
+def test_co_approver_that_is_added_later_cannot_review_in_place_of_the_bypassed_one(
+    guarded: GovernanceScenario,
+) -> None:
+    started = emergency(guarded)
+    confirmation = EmergencyConfirm(started.record_id)
+    guarded.accept(started, guarded.sign(PROVIDER, "emergency.confirm", confirmation))
+    guarded.accept(change(guarded, co_approvers=tuple(sorted((THIRD_PARTY, "transport")))))
+    review = EmergencyReview(started.record_id, "unjustified", "no flood")
+    refused = guarded.sign("transport", "emergency.review", review)
+    assert guarded.codes(refused) == ["not-the-provider"]

@@ -166,7 +166,7 @@ def test_slashes_widen_a_granted_operation(
     file = Operation("file", "read", "GET", "/files/{path}")
     before = describe(GET, FIND, MOVE, file)
     scenario.accept(write(scenario, "change", before))
-    scenario.add_grant(dataset="persons", fields=("file",), modes=("search",))
+    scenario.add_grant(dataset="persons", fields=("file",), modes=("call",))
     scenario.accept(write(scenario, "change", before, co_approvers=co_approvers))
     after = describe(GET, FIND, MOVE, replace(file, allows_slashes=True))
     assert scenario.codes(write(scenario, "change", after, co_approvers=co_approvers)) == codes
@@ -175,7 +175,7 @@ def test_slashes_widen_a_granted_operation(
 @pytest.mark.parametrize("path", ["/persons/{id}", "/persons/{id}/files", "/{id}/{name}.pdf"])
 def test_slashes_need_a_last_parameter_that_names_no_person(path: str) -> None:
     described = varied(GET, path=path, allows_slashes=True)
-    assert "slashes need" in (find_invalid_service(described, "nodes") or "")
+    assert "slashes need" in (find_invalid_service(described) or "")
 
 
 def test_unpublished_path_stays_blocked_while_there_are_grants(scenario: Scenario) -> None:

@@ -141,7 +141,7 @@ def test_state_keys_do_not_collide(
         *(state.dataset_key(*pair) for pair in pairs),
         *(state.grants_list(*pair) for pair in pairs),
         *(state.policy_key(*pair) for pair in pairs),
-        *(state.objection_key(*triple) for triple in triples),
+        *(state.policy_pause_key(*triple) for triple in triples),
         *(state.consumer_grants_list(*triple) for triple in triples),
         *(state.record_key_key(digest) for digest in digests),
         *(state.node_key(digest) for digest in digests),

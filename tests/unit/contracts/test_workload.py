@@ -76,7 +76,7 @@ def test_contracts_match_oracle_over_one_month() -> None:
     assert workload.record_count > 1_500 and exchanges > 200 and 0.1 < refused < 0.7
 
 
-def test_contracts_match_oracle_with_frequent_objections_and_emergencies(
+def test_contracts_match_oracle_with_frequent_pauses_and_emergencies(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Blocks are minutes apart, so that emergencies are confirmed before they lapse."""

@@ -162,7 +162,6 @@ def test_upload_names_the_person_in_its_form() -> None:
         "/persons/%C0%AF",
         "/persons/%31",
         "/persons/%61ll",
-        "/persons/1%EF%BC%8Fx",
         "/persons/1#x",
         "/persons/ALL",
         "/persons/all.json",

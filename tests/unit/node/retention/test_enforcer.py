@@ -94,7 +94,7 @@ class Provider:
         self.ledger.accept(self.ledger.sign(PORTAL, "consent.give", body))
         terms = ConsentTerms(consent_id, grant_id, 1, ("name",), PURPOSE, "why", 0, bytes(32))
         stored = StoredConsent(SignedConsent(PORTAL, "", terms), b"", (person,), False, 0, 0, 1)
-        index = index_by_grant(self.view, self.ledger.grant(grant_id), person)
+        index = index_by_grant(self.ledger.grant(grant_id), person)
         return self.store(Scope(consent_id, 0), "consent", encode(stored), index)
 
     def withdraw(self, scope: Scope) -> None:

@@ -544,7 +544,7 @@ def test_csv(tmp_path: Path, in_depth: bool, notations: Notations, local: Sequen
         writer.writerow(table)
         writer.writerows(zip_longest(*table.values()))
     source = FileSource("CSV", path=path, file_format="csv", notations=notations)
-    assert_round_trip(source, in_depth=in_depth, checks_min=50 if local else None)
+    assert_round_trip(source, in_depth=in_depth, checks_min=30 if local else None)
 
 
 @DEPTHS

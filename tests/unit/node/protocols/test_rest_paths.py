@@ -21,11 +21,23 @@ SERVICE = Service(
             "scan", "read", "GET", "/p/{id}/{path}", allows_slashes=True, request_subjects=PERSON
         ),
         Operation("posts", "read", "GET", "/tags/{name}/posts"),
+        Operation("case", "read", "GET", "/cases/{id}"),
+        Operation("case_notes", "read", "GET", "/cases/{id}/notes"),
+        Operation("case_file", "read", "GET", "/cases/{id}/files/{path}"),
+        Operation("source", "read", "GET", "/src/{owner}/{repo}/{path}", allows_slashes=True),
+        Operation("secret", "read", "GET", "/src/secret/{path}", allows_slashes=True),
+        Operation("page", "read", "GET", "/wiki/{name}", allows_slashes=True),
         Operation("items", "read", "GET", "/items"),
         Operation("tenant_items", "read", "GET", "/{tenant}/items"),
         Operation("tenant_cars", "read", "GET", "/{tenant}/cars"),
     ),
-    unpublished_paths=("/files/export", "/files/{name}/owner", "/files/private/{path}"),
+    unpublished_paths=(
+        "/files/export",
+        "/files/{name}/owner",
+        "/files/private/{path}",
+        "/wiki/{name}/",
+    ),
+    credential_parameters=("sudo",),
     base_path="/v1",
 )
 
@@ -51,6 +63,11 @@ def resolve(path: str) -> str:
         ("/forms/a%2Fb", "form"),
         ("/p/1/a/b%23c", "scan"),
         ("/tags/C%23/posts", "posts"),
+        ("/cases/2026%2F42", "case"),
+        ("/cases/2026%2F42/notes", "case_notes"),
+        ("/src/ada/tools/a/b.txt", "source"),
+        ("/wiki/a/b", "page"),
+        ("/files/a/at/heads%2Fmain", "version"),
     ],
 )
 def test_path_selects_its_operation(path: str, operation: str) -> None:
@@ -85,10 +102,17 @@ def test_path_selects_its_operation(path: str, operation: str) -> None:
         "/files/a/..%23",
         "/files/a//b",
         "/forms/a%23b",
-        "/p/1%23/a",
-        "/p/1%2F2/a",
         "/tags/a/posts/b",
         "/unknown/a/b",
+        "/cases/1%2Ffiles%2Fa.txt",
+        "/cases/1%2Ffiles%2Fd%2Fa.txt",
+        "/cases/1%2Ffiles%2Fd%2Fa.txt%23/notes",
+        "/cases/1%23/notes",
+        "/src/secret/d/a.txt",
+        "/src/secret%2Fd/e/a.txt",
+        "/wiki/a/",
+        "/wiki/a/b/",
+        "/wiki/a%2F",
     ],
 )
 def test_path_that_could_reach_something_else_is_refused(path: str) -> None:
@@ -101,3 +125,9 @@ def test_only_json_may_be_mislabelled_as_xml(body: bytes) -> None:
     request = HttpRequest("POST", "/files/a/share", "", (("content-type", "text/xml"),), body)
     with pytest.raises(InvalidXml):
         match_request(SERVICE, request)
+
+
+@pytest.mark.parametrize("query", ["sudo=bob", "SUDO=bob", "a=1;sudo=bob", "sudo[]=bob"])
+def test_parameter_that_selects_another_user_is_refused(query: str) -> None:
+    with pytest.raises(CallRefused, match="credentials"):
+        match_request(SERVICE, HttpRequest("GET", "/items", query, (), b""))

@@ -172,6 +172,15 @@ def test_unpacked_bytes_of_all_parts_are_limited(
         pack(tmp_path, xlsx(" " * 60_000, strings=" " * 60_000)).probe()
 
 
+def test_small_file_cannot_have_one_part_read_hundreds_of_times(tmp_path: Path) -> None:
+    link = '<Relationship Id="s{}" Type="/sharedStrings" Target="strings.xml"/>'
+    links = "".join(map(link.format, range(500)))
+    parts = xlsx("", strings=" " * 1_000_000)
+    parts["xl/_rels/workbook.xml.rels"] = RELATIONSHIPS.replace("</", f"{links}</")
+    with pytest.raises(SourceDataError, match=TOO_LARGE):
+        pack(tmp_path, parts).probe()
+
+
 def test_compression_that_cannot_be_read_in_pieces_is_refused(tmp_path: Path) -> None:
     with pytest.raises(SourceDataError, match="cannot be opened"):
         pack(tmp_path, xlsx(""), ZIP_BZIP2).probe()

@@ -92,7 +92,7 @@ def test_approval_by_steward_restores_policy_for_new_requests_only(automated: Sc
     assert automated.codes(policy_decision(automated, waiting)) == REFUSED
 
 
-def test_refusal_emergency_and_new_policy_lift_no_objection(automated: Scenario) -> None:
+def test_refusal_emergency_and_new_policy_lift_no_pause(automated: Scenario) -> None:
     automated.accept(automated.decide(PROVIDER, "revoke"))
     automated.accept(automated.reply(PROVIDER, "refuse", automated.add_request()))
     add_confirmed_emergency(automated)
@@ -101,7 +101,7 @@ def test_refusal_emergency_and_new_policy_lift_no_objection(automated: Scenario)
     assert not is_permitted(automated)
 
 
-def test_objection_stands_until_every_suspension_is_lifted(automated: Scenario) -> None:
+def test_pause_stands_until_every_suspension_is_lifted(automated: Scenario) -> None:
     automated.accept(automated.decide(PROVIDER, "suspend"))
     second = automated.add_grant()
     assert not is_permitted(automated), "an approval lifts no suspension"
@@ -119,7 +119,7 @@ def test_consumer_cannot_escape_suspension_by_withdrawing(automated: Scenario) -
     assert is_permitted(automated)
 
 
-def test_ordinary_withdrawal_raises_no_objection(automated: Scenario) -> None:
+def test_ordinary_withdrawal_raises_no_pause(automated: Scenario) -> None:
     automated.accept(automated.decide(CONSUMER, "withdraw"))
     assert is_permitted(automated)
 
