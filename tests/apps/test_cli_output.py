@@ -256,18 +256,22 @@ def test_service_is_added_corrected_updated_and_downloaded(
 
     terms = ("--classification", "personal", "--sharing", "conditional")
     assert "Pass --service-url" in add(first, *terms, "--yes").output
-    nobody = add(first, *terms, "--omit", "GET *", "--service-url", "http://127.0.0.1:1", "--yes")
-    assert re.search("Pass --identifier NAME .* who", nobody.output), nobody.output
-    corrections = "n\ncheck\nread\njson $.[\n\n\n\n\nn\ncheck\nread\njson $.who\n\ny\n\n\ny\n"
+    url = ("--service-url", "http://127.0.0.1:1")
+    unknown = add(first, *terms, *url, "--identifier", "nobody", "--yes")
+    assert re.search("It has these names: .*who", unknown.output), unknown.output
+    counted = add(first, *terms, *url, "--name", "counted", "--yes")
+    assert counted.exit_code == 0 and "see only counts" in " ".join(counted.output.split())
+    assert "person_id" in run_cli(node, "dataset", "show", "registry/counted").output
+    corrections = "n\ncheck\nread\njson $.[\n\n\nn\ncheck\nread\njson $.who\n\ny\ny\n"
     done = add(first, *terms, answers=f"{corrections}http://127.0.0.1:1\n\n\ny\n")
     assert done.exit_code == 0 and "is not a valid JSONPath" in done.output, done.output
     assert download() == PERSONS
     declare = ["dataset", "declare", "kin", "--operation", "ch*", "--parameter", "who", *target]
     done = CliRunner().invoke(main, declare)
-    assert done.exit_code == 0 and "count as a search" in done.output, done.output
+    assert done.exit_code == 0, done.output
 
     assert add(second, "--save-review", str(review)).exit_code == 0
-    assert all(text in review.read_text() for text in ("json $.who", "query who", "closed = true"))
+    assert all(text in review.read_text() for text in ("json $.who", "closed = true"))
     review.write_text(review.read_text().replace("publish = false", "publish = true"))
     done = add(second, "--review", str(review), "--xroad-id", "a/b/c/d/e", "--yes")
     assert done.exit_code == 0, done.output

@@ -8,6 +8,8 @@ import httpx2
 import pytest
 from support.dev_consortium import STEWARD, DevConsortium
 
+from node.console.app import FORM_FIELDS_MAX
+
 pytestmark = pytest.mark.slow
 
 OWN_SITE = {"Sec-Fetch-Site": "same-origin"}
@@ -54,7 +56,7 @@ FILE = b'--x\r\nContent-Disposition: form-data; name="a"; filename="b"\r\n\r\nc\
         (MULTIPART, b"no boundary"),
         (f"{MULTIPART}; boundary=x", FILE),
         (f"{MULTIPART}; boundary=x; charset=undefined", FILE.replace(b'; filename="b"', b"")),
-        (FORM, b"a=1&" * 5_000),
+        pytest.param(FORM, b"a=1&" * (FORM_FIELDS_MAX + 1), id="too many fields"),
         (FORM, b"a=100%"),
     ],
 )

@@ -574,7 +574,7 @@ class HistoryWriter:
             signed, issuer_key, (person,), False, until_ms, now_ms, registration=1
         )
         index_values = {
-            PROVIDER: store.index_by_grant(StateView(self._ledger.store), grant, person),
+            PROVIDER: store.index_by_grant(grant, person),
             CONSUMER: store.index_by_person(person),
         }
         for name, value in index_values.items():
