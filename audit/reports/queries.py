@@ -159,7 +159,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "over-broad": NamedQuery(
         "Grants in use that allow fields, operations or access modes that were never requested.",
         f"""WITH used AS (
-              SELECT grant_id, list(DISTINCT mode) AS used FROM used_versions GROUP BY ALL),
+              SELECT grant_id, list(DISTINCT if(mode IN ('read', 'write'), 'call', mode)) AS used
+              FROM used_versions GROUP BY ALL),
             openings AS (
               SELECT grant_id, sum(opened)::BIGINT AS opened, bool_and(verified) AS verified,
                      flatten(list(string_split(fields, ','))) AS requested
