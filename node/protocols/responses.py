@@ -17,6 +17,9 @@ from node.protocols.xml import InvalidXml, XmlDocument
 _DEFAULT_TYPES = ("", "text/html", "text/plain")
 """What frameworks send if the program sets no media type, even for JSON or XML."""
 
+_SENTENCE_ENDS = (".", "!", "。")
+"""A validation error often has a message in an identifier's place: `{"id": ["It is taken."]}`."""
+
 _MULTIPART = "multipart/related"
 
 
@@ -49,7 +52,8 @@ def find_subjects(
             values += _find_in_json(start, content_type, expressions["json"])
         if "xml" in expressions:
             values += _find_in_xml(start, content_type, expressions["xml"])
-    return {read_identifier(dataset, value) for value in values} - {""}, body
+    identifiers = (read_identifier(dataset, value) for value in values)
+    return {each for each in identifiers if each and not each.endswith(_SENTENCE_ENDS)}, body
 
 
 def _find_in_json(data: bytes, content_type: str, expressions: list[str]) -> list[object]:

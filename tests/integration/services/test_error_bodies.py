@@ -50,10 +50,18 @@ async def bodies_that_no_locator_can_read_pass(app: Application) -> None:
     assert app.count_accesses("SYN-0400") == 0
 
 
+async def validation_message_is_no_person(app: Application) -> None:
+    app.set_reply(Reply({"existing": {"ssn": ["This number is taken."]}}, 400))
+    receipts = len(app.pair.receipts())
+    assert (await app.call("PUT")).status_code == 400
+    assert len(app.pair.receipts()) == receipts + 1, "further persons would need a second receipt"
+
+
 def test_error_body_passes_unchanged(tmp_path: Path) -> None:
     run_application(
         tmp_path,
         quoted_persons_are_tagged,
+        validation_message_is_no_person,
         bodies_that_no_locator_can_read_pass,
         replayed_write_has_the_same_response,
     )
