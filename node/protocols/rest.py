@@ -14,6 +14,7 @@ from node.protocols.bodies import (
     JSON_CHARSETS,
     Body,
     get_media_type,
+    get_syntax,
     matches_media_type,
     parse_body,
     parse_media_type,
@@ -118,6 +119,7 @@ def match_request(service: Service, request: HttpRequest) -> OperationMatch:
     if operation.allows_slashes:
         _check_subpaths(service, operation, _split_at_slashes(segments))
     _check_body(operation, body)
+    _check_form_credentials(service, request)
     query = _parse_query(request.query)
     undeclared = _check_parameters(service, operation, candidates, query)
     media_type = get_media_type(dict(request.headers).get("content-type", ""))
@@ -167,7 +169,12 @@ def _check_readings(service: Service, operation: Operation, segments: Sequence[s
 def _find_competing_path(
     service: Service, operation: Operation, segments: Sequence[str]
 ) -> str | None:
-    """Return another template that a router could prefer. A last parameter may take the rest."""
+    """Return another template that a router could prefer, or None.
+
+    A template that ends in a parameter may also match a longer path. If the operation still matches
+    the segments, only a longer or more specific template competes, or one with a trailing slash.
+    Otherwise any match does, except that of a shorter template which takes no slashes.
+    """
     parts = [each for each in segments if each]
     own = [each.rank for each in _compile_template(operation.path) if each.exact.pattern]
     has_own_length = operation.allows_slashes or len(parts) == len(own)
@@ -439,6 +446,17 @@ def _check_body(operation: Operation, body: Body) -> None:
         )
     if body.syntax == "form" and operation.discriminator:
         _check_form_names(operation.discriminator.member, body)
+
+
+def _check_form_credentials(service: Service, request: HttpRequest) -> None:
+    """Many frameworks read a query parameter from a form too, so a form must be parsable."""
+    content_type = dict(request.headers).get("content-type", "")
+    if not service.credential_parameters or get_syntax(content_type) != "form":
+        return
+    credentials = set(map(fold_parameter, service.credential_parameters))
+    for name in parse_body(request.body, content_type).members:
+        if fold_parameter(name) in credentials:
+            raise invalid_call(f"the form field {name[:100]!r} could override the credentials")
 
 
 def _check_form_names(member: str, form: Body) -> None:

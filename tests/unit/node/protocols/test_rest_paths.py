@@ -131,3 +131,11 @@ def test_only_json_may_be_mislabelled_as_xml(body: bytes) -> None:
 def test_parameter_that_selects_another_user_is_refused(query: str) -> None:
     with pytest.raises(CallRefused, match="credentials"):
         match_request(SERVICE, HttpRequest("GET", "/items", query, (), b""))
+
+
+@pytest.mark.parametrize("body", [b"sudo=bob", b"a=1&SUDO=bob", b"a=;&sudo=bob"])
+def test_form_field_that_selects_another_user_is_refused(body: bytes) -> None:
+    headers = (("content-type", "application/x-www-form-urlencoded"),)
+    assert match_request(SERVICE, HttpRequest("POST", "/files/a/share", "", headers, b"a=1"))
+    with pytest.raises(CallRefused):
+        match_request(SERVICE, HttpRequest("POST", "/files/a/share", "", headers, body))
