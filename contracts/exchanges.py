@@ -276,8 +276,8 @@ class ExchangeRequest(Format, frozen=True):
         request_blinding: Opens the commitment to the fields and the query.
         case: Commitment to the case number.
         created_ms: Unix time. Providers accept only requests from the last few minutes.
-        repeatable: Whether the request is idempotent: the consumer may resend it within ten
-            minutes, with a new `created_ms`, to get the same response and receipt.
+        timeout_ms: The time that was left until the caller's deadline when the request was signed,
+            or 0 if there is none. The provider drops the request if it cannot start in time.
         id_token: The data subject's ID token (`contracts.issuers`) for the dataset `access-log`,
             otherwise empty.
         application: The requesting application, or None for a steward and for My data.
@@ -298,7 +298,7 @@ class ExchangeRequest(Format, frozen=True):
     request_blinding: Hash
     case: Hash
     created_ms: Natural
-    repeatable: bool = False
+    timeout_ms: Natural = 0
     id_token: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)] = ""
     application: Identifier | None = None
     access_log_period: Natural | None = None

@@ -43,6 +43,12 @@ FAILURES: dict[str, Explanation] = {
         "The provider's source cannot be reached, rejects the login, or reports an error.",
         "Retry later. The provider's operator can find the cause in the node's log.",
     ),
+    "source-overloaded": Explanation(
+        "The provider's source has more requests than it can serve in time. This one did not "
+        "reach it.",
+        "Retry after the time in Retry-After. If the error persists, send fewer requests, or ask "
+        "the provider's operator to check the source and its `concurrency_max`.",
+    ),
     "source-timeout": Explanation(
         "The provider's source did not respond in time.",
         "Request less data, or ask the provider's operator to raise the timeout. A service may "
@@ -92,6 +98,13 @@ FAILURES: dict[str, Explanation] = {
         "the provider voids it.",
         "Retry. If the error persists, check the provider's status.",
     ),
+    "not-ready": Explanation(
+        "The provider's node cannot serve requests at the moment: it is in maintenance, stopping, "
+        "on hold or cut off from the ledger, or cannot sign or write. The request did not reach "
+        "the source.",
+        "Retry after the time in Retry-After. If the error persists, contact the provider's "
+        "operator: `GET /readyz` on that node gives the cause.",
+    ),
     "out-of-service": Explanation(
         "The provider's node is stopping, is on hold because of its clock, or has a disabled key.",
         "Use another node of that department, or contact its operator.",
@@ -134,6 +147,12 @@ FAILURES: dict[str, Explanation] = {
         "The consumer's node stopped, or gave up a transfer, before the response arrived. If there "
         "is a receipt, the provider voids it.",
         "Retry the request.",
+    ),
+    "deadline-exceeded": Explanation(
+        "The provider's node is responding, but did not release the data before the request's "
+        "deadline. It may still read the data, and then voids the receipt.",
+        "Retry, request less data, or raise the request's `timeout_ms` or this node's "
+        "`http.wait_timeout_ms`.",
     ),
     "provider-unavailable": Explanation(
         "No node of the provider could be reached, or it stopped responding.",

@@ -45,8 +45,8 @@ FILE_CHUNK_BYTES = 1024 * 1024
 CHUNKS_MAX = 16_384
 """Maximum number of chunks per result, which limits a file to 16 GiB."""
 
-KEEP_ALIVE = b""
-"""The only message that may precede the header of a release."""
+SHARED_CONNECTION_BYTES_MAX = CHUNK_BYTES + 16 * 1024
+"""Maximum size of a result that is sent on the connection which carried its request."""
 
 NAMED_SUBJECTS_MAX = 2 * VALUES_MAX
 """Maximum number of persons whom one request may name. The release header has a proof for each."""
@@ -60,6 +60,15 @@ RELEASE_HEADER_BYTES_MAX = (
 
 Value = DataText | int | bool | None
 Row = tuple[Value, ...]
+
+
+def is_large(size_bytes: int) -> bool:
+    """Return True for a result that would delay the other exchanges on a shared connection.
+
+    The `exchange` and `call` RPCs send only its header. The consumer then fetches the chunks with
+    `resume`, on a dedicated connection.
+    """
+    return size_bytes > SHARED_CONNECTION_BYTES_MAX
 
 
 class Chunk(Format, frozen=True):
@@ -138,7 +147,7 @@ class ReleaseHeader(Format, frozen=True):
 
 
 class Resume(Format, frozen=True):
-    """Body of the `resume` RPC, which continues an interrupted release.
+    """Body of the `resume` RPC, which fetches a large result or continues an interrupted release.
 
     Attributes:
         number: Number of the next chunk, starting at 0.

@@ -24,6 +24,10 @@ class ProblemType:
     remedy: str
 
 
+def _describe_failure(status: int, code: str) -> ProblemType:
+    return ProblemType(status, FAILURES[code].meaning, FAILURES[code].remedy)
+
+
 PROBLEMS: dict[str, ProblemType] = {
     "no-token": ProblemType(
         401, "The request has no bearer token.", "Send `Authorization: Bearer <token>`."
@@ -181,9 +185,10 @@ PROBLEMS: dict[str, ProblemType] = {
         "The exchange failed, and no data was delivered.",
         "Try again. If the problem persists, contact the provider's operator.",
     ),
-    "source-timeout": ProblemType(
-        504, FAILURES["source-timeout"].meaning, FAILURES["source-timeout"].remedy
-    ),
+    "source-timeout": _describe_failure(504, "source-timeout"),
+    "deadline-exceeded": _describe_failure(504, "deadline-exceeded"),
+    "source-overloaded": _describe_failure(503, "source-overloaded"),
+    "not-ready": _describe_failure(503, "not-ready"),
     "unknown-export": ProblemType(
         404,
         "This node has no such export job for the caller.",
@@ -270,6 +275,16 @@ ERROR_HEADER = "Concordat-Error"
 TYPE_PREFIX = "urn:concordat:problem:"
 
 _DENIALS = REFUSALS | REPORT_REFUSALS
+
+_CODES_WITH_OWN_TYPE = (
+    "body-too-large",
+    "deadline-exceeded",
+    "invalid-call",
+    "not-ready",
+    "source-overloaded",
+    "source-timeout",
+    "unknown-operation",
+)
 
 RETRY_AFTER_MS_DEFAULTS = {429: 60_000, 503: 1_000}
 """`Retry-After` by status, for problems that have no better estimate."""
@@ -362,7 +377,7 @@ def refusal_problem(error: ExchangeRefused) -> Problem:
         return Problem(error.code, error.detail, retry_after_ms=1_000)
     if error.code == "signing-unavailable":
         return Problem(error.code, error.detail, retry_after_ms=10_000)
-    if error.code in ("invalid-call", "unknown-operation", "body-too-large", "source-timeout"):
+    if error.code in _CODES_WITH_OWN_TYPE:
         return Problem(error.code, error.detail, code=error.code)
     if error.code in _DENIALS or error.code == "xroad-client-not-allowed":
         return Problem("denied", error.detail, code=error.code)

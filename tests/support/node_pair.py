@@ -59,7 +59,7 @@ class Pair:
         grant = get_grant(consumer.node.view(), self.grant_id)
         assert grant is not None
         data_request = DataRequest(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
-        return consumer.consumer._create_attempt(data_request, grant, repeatable=False).request
+        return consumer.consumer._create_attempt(data_request, grant).request
 
     async def refused(self, where: dict[str, Any], *, timeout_s: float = 10.0) -> str:
         with pytest.raises(ExchangeRefused) as refused:

@@ -87,9 +87,6 @@ Fully read responses are evicted first, then the oldest of the application that 
 RETAINED_S = 600.0
 """How long a large response is retained."""
 
-CALL_IDLE_S_MIN = 5.0
-"""A call waits at least this long for the provider's next message, which may be a keep-alive."""
-
 log = structlog.get_logger("concordat.exchange")
 
 
@@ -257,7 +254,7 @@ class Consumer:
         grant = self.get_grant(data_request.grant_id)
         attempt = previous
         if attempt is None:
-            attempt = self._create_attempt(data_request, grant, repeatable=persist is not None)
+            attempt = self._create_attempt(data_request, grant)
         transfer = IncomingTransfer(self._create_result(data_request.actor, grant))
         is_retry = previous is not None
         return await self._run(
@@ -281,7 +278,7 @@ class Consumer:
         if "format" not in data_request.query:
             raise ExchangeRefused("query-refused", "an export needs a format")
         grant = self.get_grant(data_request.grant_id)
-        attempt = self._create_attempt(data_request, grant, repeatable=False)
+        attempt = self._create_attempt(data_request, grant)
         result = self._export_spool.begin(owner=(data_request.actor, grant.request.provider))
         transfer = IncomingTransfer(result, "export", progress=progress)
         return await self._run(
@@ -309,11 +306,11 @@ class Consumer:
             ExchangeRefused: The call was refused, or there is no complete and valid response.
         """
         grant = self.get_grant(call_request.grant_id)
-        attempt = self._create_attempt(call_request, grant, repeatable=False)
+        attempt = self._create_attempt(call_request, grant)
         if blinding is not None:
             attempt.request = replace(attempt.request, request_blinding=blinding)
         result = self._export_spool.begin(owner=(call_request.actor, grant.request.provider))
-        timeout_s = max(CALL_IDLE_S_MIN, self._node.config.http.wait_timeout_ms / 1000)
+        timeout_s = LONG_IDLE_S
         transfer = IncomingTransfer(result, "call")
         return await self._run(
             call_request, attempt, grant, transfer, timeout_s, persist, is_retry=False
@@ -595,18 +592,14 @@ class Consumer:
     def _create_result(self, actor: str, grant: Grant) -> SpooledResult:
         return self._spool.begin(owner=(actor, grant.request.provider))
 
-    def _create_attempt(
-        self, data_request: DataRequest | CallRequest, grant: Grant, *, repeatable: bool
-    ) -> Attempt:
+    def _create_attempt(self, data_request: DataRequest | CallRequest, grant: Grant) -> Attempt:
         """Build the request for a new exchange. Raise `ExchangeRefused` for an invalid query."""
         try:
-            return self._build_attempt(data_request, grant, repeatable=repeatable)
+            return self._build_attempt(data_request, grant)
         except QueryRefused as error:
             raise ExchangeRefused("query-refused", str(error)) from None
 
-    def _build_attempt(
-        self, data_request: DataRequest | CallRequest, grant: Grant, *, repeatable: bool
-    ) -> Attempt:
+    def _build_attempt(self, data_request: DataRequest | CallRequest, grant: Grant) -> Attempt:
         dataset = get_dataset(
             self._node.executed_view(), grant.request.provider, grant.request.dataset
         )
@@ -641,7 +634,6 @@ class Consumer:
                 content=data_request.case.encode(),
             ),
             created_ms=self._node.clock.now_ms(),
-            repeatable=repeatable,
             id_token=id_token,
             access_log_period=access_log_period,
             application=data_request.application,

@@ -19,11 +19,11 @@ from node.exchange.messages import (
     CALL_METHOD,
     FILE_CHUNK_BYTES,
     INLINE_BODY_BYTES_MAX,
-    KEEP_ALIVE,
     RELEASE_HEADER,
     CallEnvelope,
     ReleaseHeader,
     Resume,
+    is_large,
 )
 from node.exchange.spool import SpooledResult, is_long_transfer
 from node.peers.rpc import PeerUnavailable, RpcError, first_chunk, method_name_at
@@ -131,8 +131,6 @@ class IncomingTransfer:
                     if self.kind != "query":
                         detail += "; this node's operator can raise `limits.export_timeout_ms`"
                     raise ExchangeRefused("provider-unavailable", detail)
-                if self.header is None and chunk == KEEP_ALIVE:
-                    continue
                 if is_header:
                     self._accept_header(chunk)
                     is_header = False
@@ -299,6 +297,10 @@ class ReleaseFetcher:
                             node_id, name, body, timeout_s=timeout_s, traceparent=traceparent
                         )
                     )
+                header = transfer.header
+                if method != "resume" and header is not None and is_large(header.size_bytes):
+                    method, body = "resume", encode(Resume(request.exchange_id, 0))
+                    continue
                 return await transfer.finish()
             except RpcError as error:
                 if method == "resume" and error.code in ("unknown-method", "unknown-exchange"):

@@ -30,9 +30,6 @@ from node.exchange.vault import Vault
 from node.peers.rpc import RpcError
 from node.system.rlimits import descriptors_max
 
-REPEATABLE_S = 600.0
-"""How long a repeatable exchange is retained."""
-
 RESUMABLE_S = 60.0
 """How long a long transfer stays open after its latest new chunk."""
 
@@ -93,12 +90,7 @@ class ProviderExchange:
 
     @property
     def may_be_requested_again(self) -> bool:
-        """True if the consumer may resume or repeat the release after a broken connection.
-
-        A repeatable exchange qualifies even if nothing was sent, unless it was refused.
-        """
-        if self.prepared.request.repeatable:
-            return self.gate.stopped is None or self.gate.stopped.is_window_expiry
+        """True if the last chunks may have been lost, so that the consumer may resume."""
         result = self.prepared.result
         return self.is_complete and result.count > 1 and not result.is_small
 
@@ -110,7 +102,6 @@ class ExchangeTable:
         slots: Concurrency slots by consumer. The caller takes one before it prepares an exchange.
             From `add` on, the table is responsible for returning it.
         export_slots: The same for exports.
-        repeatable: The tasks that prepare or have prepared repeatable exchanges, by exchange id.
         served: Number of completed exchanges since the node started.
     """
 
@@ -137,7 +128,6 @@ class ExchangeTable:
         )
         self.slots: FairQuota[str] = FairQuota(in_flight_max)
         self.export_slots: FairQuota[str] = FairQuota(EXPORTS_MAX)
-        self.repeatable: dict[bytes, asyncio.Task[ProviderExchange]] = {}
         self.served = 0
 
     def get(self, exchange_id: bytes) -> ProviderExchange | None:
@@ -184,7 +174,7 @@ class ExchangeTable:
         """Free the consumer's slot after the release has completed, stopped or timed out.
 
         An exchange that may be requested again is retained while there is capacity: until its
-        window expires, or for `REPEATABLE_S` if it is repeatable.
+        window expires.
         """
         if exchange.state not in (ExchangeState.OPEN, ExchangeState.RETAINED):
             return
@@ -214,7 +204,7 @@ class ExchangeTable:
         exchange.slots.release(request.consumer)
         if exchange.is_complete:
             self._settle(exchange)
-        retain_s = REPEATABLE_S if request.repeatable else self._clock.remaining_s(exchange.gate)
+        retain_s = self._clock.remaining_s(exchange.gate)
         _set_timer(exchange, retain_s, self._end)
         retained = self._in_memory if prepared.result.is_small else self._in_files
         for evicted in retained.add(request.exchange_id, request.consumer, prepared.retained_bytes):
@@ -236,7 +226,6 @@ class ExchangeTable:
             self._settle(exchange)
         self._in_memory.remove(request.exchange_id)
         self._in_files.remove(request.exchange_id)
-        self.repeatable.pop(request.exchange_id, None)
         del self._exchanges[request.exchange_id]
         exchange.prepared.result.discard()
 

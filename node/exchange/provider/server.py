@@ -21,7 +21,6 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import Any
 
-import msgspec
 import structlog
 
 from contracts.catalogue import is_export_query
@@ -32,7 +31,7 @@ from ledger.errors import Malformed
 from ledger.quotas import FairQuota
 from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.messages import CALL_ENVELOPE, KEEP_ALIVE, RESUME, CallEnvelope, ReleaseHeader
+from node.exchange.messages import CALL_ENVELOPE, RESUME, CallEnvelope, ReleaseHeader, is_large
 from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer
 from node.exchange.provider.call_receiver import CallReceiver
 from node.exchange.provider.denials import DenialRecorder
@@ -63,9 +62,6 @@ from node.runtime.node import Node
 from node.sources.base import SourceRegistry
 from node.system import tracing
 from node.system.threads import in_thread
-
-KEEP_ALIVE_S = 1.0
-"""Interval between keep-alives while an export or a service's response is read."""
 
 EXPORT_POLL_S = 0.1
 """Interval at which the read of an export is checked for a reason to cancel it."""
@@ -107,11 +103,6 @@ class _Preparation:
     def is_cancellable(self) -> bool:
         """True for long reads, which stop when their consumer gives up."""
         return self.is_export or self.is_access_log
-
-    @property
-    def needs_keep_alive(self) -> bool:
-        """True for long reads and calls, to which `source_timeout_ms` does not apply."""
-        return self.is_cancellable or self.call is not None
 
 
 @dataclass(slots=True)
@@ -295,7 +286,7 @@ class Provider:
             RpcError: The request was refused or failed, or the release was stopped.
         """
         if self._tasks.is_stopping:
-            raise RpcError(STOPPING.code, STOPPING.detail)
+            raise RpcError("not-ready", STOPPING.detail)
         signed, request = self._authorizer.parse(sender, body)
         consumer = request.consumer
         is_export = call is None and is_export_query(request.query)
@@ -313,20 +304,17 @@ class Provider:
         finally:
             if not is_new:
                 slots.release(consumer)
-        if is_new:
-            preparation = _Preparation(request, sender, call, is_export, slots)
-            self._start(preparation)
-            task = preparation.task
-            try:
-                while preparation.needs_keep_alive and not await _wait(task, KEEP_ALIVE_S):
-                    yield KEEP_ALIVE
-            finally:
-                if preparation.is_access_log and not task.done():
-                    preparation.is_closed = True
-            exchange = await asyncio.shield(task)
-        else:
-            exchange = await self._repeat(request)
-        async for part in self._release(exchange, start=0):
+        if not is_new:
+            raise RpcError("repeated-exchange", "this exchange id was already used")
+        preparation = _Preparation(request, sender, call, is_export, slots)
+        self._start(preparation)
+        try:
+            exchange = await asyncio.shield(preparation.task)
+        finally:
+            if preparation.is_access_log and not preparation.task.done():
+                preparation.is_closed = True
+        is_header_only = is_large(exchange.prepared.result.size_bytes)
+        async for part in self._release(exchange, start=0, is_header_only=is_header_only):
             yield part
 
     async def resume(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
@@ -348,8 +336,6 @@ class Provider:
         speaks_for_consumer = partial(self._authorizer.speaks_for, sender)
         preparation = self._starting.get(resume.exchange_id)
         if preparation is not None and speaks_for_consumer(preparation.request.consumer):
-            while preparation.needs_keep_alive and not await _wait(preparation.task, KEEP_ALIVE_S):
-                yield KEEP_ALIVE
             await asyncio.shield(preparation.task)
         exchange = self._table.get(resume.exchange_id)
         if exchange is None or not speaks_for_consumer(exchange.prepared.request.consumer):
@@ -388,19 +374,10 @@ class Provider:
         Otherwise a consumer could infer from the grant's limits what was read for it, without a
         trace on the ledger.
         """
-        request = preparation.request
         exchange_id = preparation.request.exchange_id
-
-        def unregister(task: asyncio.Task[ProviderExchange]) -> None:
-            self._starting.pop(exchange_id, None)
-            if task.cancelled() or task.exception() is not None:
-                self._table.repeatable.pop(exchange_id, None)
-
         self._starting[exchange_id] = preparation
-        task = preparation.task = asyncio.create_task(self._prepare(preparation))
-        if request.repeatable:
-            self._table.repeatable[exchange_id] = task
-        task.add_done_callback(unregister)
+        preparation.task = asyncio.create_task(self._prepare(preparation))
+        preparation.task.add_done_callback(lambda _: self._starting.pop(exchange_id))
 
     async def _prepare(self, preparation: _Preparation) -> ProviderExchange:
         """Run the pipeline up to the submission of the receipt. On failure, free the slot."""
@@ -490,26 +467,6 @@ class Provider:
     def _reload_grant(self, stale: Grant) -> Grant:
         return get_grant(self._node.executed_view(), stale.grant_id) or stale
 
-    async def _repeat(self, request: ExchangeRequest) -> ProviderExchange:
-        """Open a new release window for an exchange that is requested again."""
-        task = self._table.repeatable.get(request.exchange_id)
-        if task is None:
-            raise RpcError(
-                "repeated-exchange", "this exchange id was already used; send a new request"
-            )
-        exchange = await asyncio.shield(task)
-        original = exchange.prepared.request
-        if msgspec.structs.replace(original, created_ms=request.created_ms) != request:
-            raise RpcError("repeated-exchange", "this exchange id belongs to a different request")
-        await wait_for_receipt(exchange)
-        if not await self._renew_window(exchange):
-            raise RpcError("not-certified", "no majority confirmed that this node is up to date")
-        if self._table.repeatable.get(request.exchange_id) is not task:
-            raise RpcError("repeated-exchange", "this exchange has ended; send a new request")
-        if (stopped := exchange.gate.stopped) is not None:
-            raise RpcError(stopped.code, stopped.detail)
-        return exchange
-
     async def _renew_window(self, exchange: ProviderExchange) -> bool:
         """Give an exchange a new gate, unless it has ended or was stopped permanently.
 
@@ -534,7 +491,7 @@ class Provider:
         return True
 
     async def _release(
-        self, exchange: ProviderExchange, *, start: int
+        self, exchange: ProviderExchange, *, start: int, is_header_only: bool = False
     ) -> AsyncIterator[ResponsePart]:
         """Yield the chunks from number `start` on. The header passes the gate with the first.
 
@@ -562,8 +519,9 @@ class Provider:
             )
         )
         step = result.count if result.is_small else 1
-        for number in range(start, max(start + 1, result.count), step):
-            numbers = range(number, min(number + step, result.count))
+        stop = 0 if is_header_only else result.count
+        for number in range(start, max(start + 1, stop), step):
+            numbers = range(number, min(number + step, stop))
             prefix = (header,) if number == start else ()
             part = _Part(numbers, prefix)
             if exchange.is_long and numbers:

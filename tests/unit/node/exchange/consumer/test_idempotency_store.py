@@ -107,6 +107,5 @@ def attempt(exchange_id: bytes) -> Attempt:
         request_blinding=digest,
         case=digest,
         created_ms=now_ms(),
-        repeatable=True,
     )
     return Attempt(request, digest, digest, 0, 1)
