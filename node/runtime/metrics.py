@@ -4,7 +4,7 @@ An observation takes a microsecond or two, so the event loop can record every re
 low cardinality: request kinds, status code classes, and the datasets with a local source.
 """
 
-from prometheus_client import CollectorRegistry, Counter, Histogram, disable_created_metrics
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, disable_created_metrics
 
 LATENCY_BUCKETS_S = (
     0.001,
@@ -55,6 +55,30 @@ class Metrics:
         )
         self.source_read = latency_histogram(
             "source_read", "Duration of a source read for an exchange", "dataset"
+        )
+        self.source_concurrency = Gauge(
+            "concordat_source_concurrency",
+            "Requests that hold a slot of the dataset's source",
+            ("dataset",),
+            registry=self.registry,
+        )
+        self.source_concurrency_limit = Gauge(
+            "concordat_source_concurrency_limit",
+            "The source's concurrency_max, or less while its requests time out",
+            ("dataset",),
+            registry=self.registry,
+        )
+        self.source_queue_length = Gauge(
+            "concordat_source_queue_length",
+            "Requests that wait for a slot of the dataset's source",
+            ("dataset",),
+            registry=self.registry,
+        )
+        self.source_shed = Counter(
+            "concordat_source_shed",
+            "Requests that were refused because the source could not serve them in time",
+            ("dataset",),
+            registry=self.registry,
         )
         self.source_errors = Counter(
             "concordat_source_errors",

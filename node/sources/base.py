@@ -33,6 +33,12 @@ Row = tuple[Value, ...]
 Result = TypeVar("Result")
 
 
+LOCAL_CONCURRENCY, DATABASE_CONCURRENCY, HTTP_CONCURRENCY = 4, 16, 64
+"""Defaults of `concurrency_max`. Threads that read local data mostly contend for the GIL."""
+
+CONCURRENCY_MAX = 256
+"""The highest `concurrency_max` of a source."""
+
 PROBE_TIMEOUT_S = 5.0
 """Timeout for probing or sampling a source, in seconds."""
 
@@ -200,9 +206,14 @@ NO_NOTATIONS = Notations()
 
 
 class Source(ABC):
-    """One table in a department's system. All methods are blocking."""
+    """One table in a department's system. All methods are blocking.
+
+    Attributes:
+        concurrency_max: The most requests that the provider sends to the source at once.
+    """
 
     name: str
+    concurrency_max: int = LOCAL_CONCURRENCY
 
     @abstractmethod
     def stream(

@@ -6,6 +6,7 @@
     url = "sqlite:///residents.db"
     table = "residents"
     columns = { id_number = "ID_NO" }
+    concurrency_max = 4           # the default depends on the kind
 
 Secrets are stored in separate files. SQLAlchemy is imported only if there is a SQL source, because
 it accounts for an eighth of a node's start-up time.
@@ -23,7 +24,7 @@ from node.config import parse_table, parse_value
 from node.errors import ConfigInvalid
 from node.outbound.http import Outgoing
 from node.outbound.upstream import create_secret_reader
-from node.sources.base import Notations, Source, SourceRegistry
+from node.sources.base import CONCURRENCY_MAX, Notations, Source, SourceRegistry
 from node.sources.file_tables import FileKind
 from node.sources.files import FileSource
 from node.sources.http import HttpDeclaration, HttpSource
@@ -33,6 +34,8 @@ from node.sources.service import ServiceDeclaration, ServiceSource
 DELIMITER_BYTES_MAX = 4
 """Maximum size of a CSV delimiter."""
 
+_Concurrency = Annotated[int, Meta(ge=1, le=CONCURRENCY_MAX)]
+
 
 @dataclass(frozen=True, kw_only=True)
 class SourceSettings:
@@ -40,6 +43,7 @@ class SourceSettings:
 
     kind: Literal["sql", "http", "csv", "parquet", "json", "xlsx", "xls", "ods", "service"]
     dataset: str
+    concurrency_max: _Concurrency | None = None
     columns: dict[str, str] | None = None
     decimal_sign: Literal[",", "."] | None = None
     dates: Literal["year-first", "day-first", "month-first"] | None = None
@@ -80,6 +84,7 @@ class ServiceSettings(ServiceDeclaration):
 
     kind: Literal["service"]
     dataset: str
+    concurrency_max: _Concurrency | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -161,7 +166,8 @@ def load_sources(
                 raise ConfigInvalid(
                     f"sources.{name}: the dataset {settings.dataset} already has a source"
                 )
-            by_dataset[settings.dataset] = _create_source(name, settings, base, outgoing)
+            source = by_dataset[settings.dataset] = _create_source(name, settings, base, outgoing)
+            source.concurrency_max = settings.concurrency_max or source.concurrency_max
     except ConfigInvalid as error:
         if file is None:
             raise

@@ -35,6 +35,7 @@ from contracts.catalogue import (
 from node.outbound.http import Outgoing
 from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, read_body
 from node.sources.base import (
+    HTTP_CONCURRENCY,
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
     SAMPLE_BYTES,
@@ -99,6 +100,8 @@ class HttpDeclaration(RequestSettings, PaginationSettings, UpstreamSettings):
 
 class HttpSource(Source):
     """A table that is read through a declared HTTP API."""
+
+    concurrency_max = HTTP_CONCURRENCY
 
     def __init__(
         self,

@@ -16,6 +16,7 @@ from contracts.services import SAFE_METHODS, Call
 from node.outbound.http import Outgoing
 from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, parse_url
 from node.sources.base import (
+    HTTP_CONCURRENCY,
     Column,
     FieldMismatch,
     Row,
@@ -99,6 +100,8 @@ class ServiceSource(Source):
         link_base: The base URL in the service's links, or "" if they are not rewritten.
         fixed_parameters: The query parameters of every request. The API key's value is None.
     """
+
+    concurrency_max = HTTP_CONCURRENCY
 
     def __init__(
         self, name: str, settings: ServiceDeclaration, *, base: Path, outgoing: Outgoing | None

@@ -28,6 +28,7 @@ from sqlalchemy import exc
 from contracts.catalogue import Condition, Query, SourceField
 from node.sources import indexes, sql_columns, sql_errors, sql_statements
 from node.sources.base import (
+    DATABASE_CONCURRENCY,
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
     SAMPLE_BYTES,
@@ -118,6 +119,8 @@ class SqlSource(Source):
             name, parsed_url, password, allow_row_security=allow_row_security
         )
         self._dialect, self._engine = self._driver.dialect, self._driver.engine
+        if self._dialect != "sqlite":
+            self.concurrency_max = DATABASE_CONCURRENCY
         self._driver_error: type[Exception] = self._engine.dialect.loaded_dbapi.Error
         self._table_name = table
         self._schema = schema or self._driver.default_schema

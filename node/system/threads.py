@@ -5,7 +5,7 @@ so no thread uses a store that is being closed. `asyncio.to_thread` and anyio's 
 function run on, and `tests/test_style.py` rejects them.
 
 A call to an external system may never return, so nobody may wait for it and it must use no store.
-See `run_in_daemon_thread` and `SourceRegistry.run_in_thread`.
+See `DaemonThreadPool`, `run_in_daemon_thread` and `SourceRegistry.run_in_thread`.
 """
 
 import asyncio
@@ -14,12 +14,14 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from threading import Event, Thread
+from queue import Empty, SimpleQueue
+from threading import Event, Lock, Thread
 from typing import Any, TypeVar
 
 from anyio import CancelScope
 
 Result = TypeVar("Result")
+_Job = tuple[Future[Any], Callable[[], Any]]
 
 REQUEST_POOL = ThreadPoolExecutor(2, thread_name_prefix="request")
 """Runs users' queries, such as My data, so that they cannot occupy the threads that exchanges need.
@@ -46,6 +48,54 @@ class CancellationToken:
         """Raise `Abandoned` if the token is closed."""
         if self._closed.is_set():
             raise Abandoned
+
+
+class DaemonThreadPool(Executor):
+    """Starts each function at once, in an idle thread or a new one. The caller bounds their number.
+
+    Unlike those of a `ThreadPoolExecutor`, the threads end when they have been idle for `idle_s`,
+    and cannot delay the process's exit.
+    """
+
+    def __init__(self, name: str, *, idle_s: float = 10.0) -> None:
+        self._name = name
+        self._idle_s = idle_s
+        self._lock = Lock()
+        # The latest is reused first, so that the threads that a peak has left behind can end.
+        self._idle: list[SimpleQueue[_Job]] = []
+
+    def submit(
+        self, function: Callable[..., Result], /, *arguments: Any, **keywords: Any
+    ) -> Future[Result]:
+        """Start a function. Its future cannot be cancelled."""
+        future: Future[Result] = Future()
+        future.set_running_or_notify_cancel()
+        with self._lock:
+            inbox = self._idle.pop() if self._idle else None
+        if inbox is None:
+            inbox = SimpleQueue()
+            Thread(target=self._work, args=(inbox,), name=self._name, daemon=True).start()
+        inbox.put((future, partial(function, *arguments, **keywords)))
+        return future
+
+    def _work(self, inbox: SimpleQueue[_Job]) -> None:
+        while True:
+            try:
+                self._run(inbox, *inbox.get(timeout=self._idle_s))
+            except Empty:
+                with self._lock:
+                    if inbox in self._idle:  # or a job is on its way
+                        self._idle.remove(inbox)
+                        return
+
+    def _run(self, inbox: SimpleQueue[_Job], future: Future[Any], call: Callable[[], Any]) -> None:
+        try:
+            report = partial(future.set_result, call())
+        except BaseException as error:  # noqa: BLE001 - passed to the caller
+            report = partial(future.set_exception, error)
+        with self._lock:  # first, so that the caller's next function finds this thread
+            self._idle.append(inbox)
+        report()
 
 
 async def in_thread(
