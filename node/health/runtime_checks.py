@@ -447,7 +447,9 @@ class Health:
         if on_hold := self._voters_on_hold():
             return on_hold
         if node.replica.raft.leader is not None:
-            return self._missing_voters()
+            cut_off = node.cut_off_reason
+            reason = None if cut_off is None else NotReadyReason(cut_off, _CUT_OFF_REMEDY)
+            return self._missing_voters() or reason
         reason = self._missing_voters() or self._missing_inbound_connections()
         if reason is not None:
             return reason
@@ -564,6 +566,10 @@ _ALL_REPLACED_REMEDY = LocalizedText(
 )
 
 _WAIT_REMEDY = LocalizedText("Wait a few seconds. If the problem persists, check the node's log.")
+
+_CUT_OFF_REMEDY = LocalizedText(
+    "If this does not improve, check the network link to the voters, and this node's disk."
+)
 
 _ELECTING = NotReadyReason(
     LocalizedText("a leader election is in progress"),

@@ -186,6 +186,7 @@ class Replica:
         self._backfill = self._open_backfill(genesis)
         self._barriers = ReadBarriers(reads_max=settings.consensus.reads_max)
         self._known_leader: NodeId | None = None
+        self._leader_report = (0, 0)  # the latest term, and its leader's highest known index
         self._ticks = 0
         self._is_busy = True
         self._is_paused = False
@@ -573,6 +574,16 @@ class Replica:
         return max(0, self._block_sync.target_height - self.chain.tip.height)
 
     @property
+    def leader_height(self) -> int | None:
+        """The height that the leader last reported, or None if none is known or has reported."""
+        if self.is_leader:
+            return self.raft.commit_index
+        term, height = self._leader_report
+        if self.raft.leader is None or not term:
+            return None
+        return max(height, self.raft.commit_index)
+
+    @property
     def blocks_missing(self) -> int:
         """Number of blocks still to be backfilled after state sync."""
         return self._backfill.blocks_missing
@@ -885,8 +896,15 @@ class Replica:
         if self._is_paused or not self._rollback_check.is_participating:
             return
         self.raft.step(sender, message)
-        if isinstance(message, messages.Append) and sender == self.raft.leader:
+        if sender != self.raft.leader or message.term != self.raft.term:
+            return
+        # Heartbeats do not tell: their commit index is capped at what this node has.
+        if isinstance(message, messages.Append):
+            report = message.term, message.commit or message.previous_index
+            self._leader_report = max(self._leader_report, report)
             self._executor.on_appended(message.entries)
+        elif isinstance(message, messages.SnapshotOffer):
+            self._leader_report = max(self._leader_report, (message.term, message.index))
 
     def _may_respond(self, message: messages.AnyMessage) -> bool:
         """Return True if this node may respond even though its store has lost a promise."""

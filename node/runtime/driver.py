@@ -27,6 +27,7 @@ class ReplicaDriver:
     Args:
         tick_ms: Duration of a Raft tick.
         run_effects: Executes the replica's effects at the end of each step.
+        on_step: Called after each step.
         check_clocks: Called every `CLOCK_CHECK_TICKS` ticks.
         should_pause: Polled before each step's inputs. While true, the replica is paused.
         should_step_down: Polled at each wake-up. If true, a leader steps down at once.
@@ -45,6 +46,7 @@ class ReplicaDriver:
         *,
         tick_ms: int,
         run_effects: Callable[[], None],
+        on_step: Callable[[], None],
         check_clocks: Callable[[], None],
         should_pause: Callable[[], bool],
         should_step_down: Callable[[], bool],
@@ -58,6 +60,7 @@ class ReplicaDriver:
         self._elections = elections
         self._tick_s = tick_ms / 1000
         self._run_effects = run_effects
+        self._on_step = on_step
         self._check_clocks = check_clocks
         self._should_pause = should_pause
         self._should_step_down = should_step_down
@@ -143,6 +146,7 @@ class ReplicaDriver:
             self._run_effects()
             raft = self._replica.raft
             self._elections.observe(raft.role, raft.term, raft.leader)
+            self._on_step()
             if self._ticker.idle:
                 self._ticker.schedule(idle_ticks=self._replica.idle_ticks)
             if self._replica.has_more:

@@ -29,7 +29,13 @@ from ledger.tree import TILE_ROOTS_MAX, TileRoots
 from ledger.types import Height, NodeId
 from node.config import Config, replica_settings
 from node.credentials.identity import is_hosted, load_genesis
-from node.errors import IdentityInvalid, SigningUnavailable, describe_unavailable
+from node.errors import (
+    IdentityInvalid,
+    LocalizedText,
+    SigningUnavailable,
+    describe_unavailable,
+    join_localized,
+)
 from node.peers import Peer, PeerLimits, PeerNetwork, RpcError
 from node.peers.rpc import ResponsePart, RpcHandler
 from node.replica import ports
@@ -44,6 +50,7 @@ from node.runtime.driver import ReplicaDriver
 from node.runtime.effects import EffectExecutor
 from node.runtime.election_monitor import ElectionMonitor
 from node.runtime.key_guard import KeyGuard, replica_status
+from node.runtime.lag_monitor import LagMonitor
 from node.runtime.metrics import Metrics
 from node.runtime.notifier import Notifier
 from node.runtime.peer_monitor import PeerMonitor
@@ -156,12 +163,14 @@ class Node:
         self.elections = ElectionMonitor(
             self.metrics.leader_changes, self.get_department, term=self.replica.raft.term
         )
+        self._lag = LagMonitor(election_timeout_s=election_s)
         writer = StoreWriter(self.store, self._watermark, self.syncs)
         self._driver: ReplicaDriver = ReplicaDriver(
             self.replica,
             self.elections,
             tick_ms=config.rpc.tick_ms,
             run_effects=lambda: self._effects.run(),
+            on_step=self._observe_lag,
             check_clocks=self.peer_monitor.check_clocks,
             should_pause=lambda: self.clock.is_on_hold,
             # A leader whose disk has stalled must step down (R47 in docs/internals/pitfalls.md).
@@ -358,6 +367,53 @@ class Node:
                 "this ledger has been replaced by a successor ledger that this node has not joined"
             )
         return f"this node's keys are disabled ({self.status.value}): {self._keys.reason}"
+
+    @property
+    def cut_off_reason(self) -> str | None:
+        """Why this node cannot follow the ledger, or None if it can (`node.runtime.lag_monitor`).
+
+        An ordinary election is no reason. The sentence contains no addresses, so other members may
+        see it. This is cheap enough to read for each request, on the event loop.
+        """
+        if self._lag.has_lost_contact:
+            return self._describe_lost_contact()
+        if not self._lag.is_behind:
+            return None
+        if not self._lag.blocks_behind:
+            return LocalizedText("this node has not heard from the ledger's leader recently")
+        return LocalizedText(
+            "this node is catching up with the ledger; blocks missing: at least %(count)s",
+            count=self._lag.blocks_behind,
+        )
+
+    def _describe_lost_contact(self) -> str:
+        network = self.network
+        if network is not None:
+            if network.connected and not network.inbound_peers:
+                return LocalizedText("this node reaches other nodes, but none reaches it")
+            voters = set().union(*self.replica.chain.tip.voters.sets())
+            names = {self.get_department(voter) for voter in voters if not self._reaches(voter)}
+            if names:
+                return LocalizedText(
+                    "this node has no contact with a leader; unreachable voters: %(names)s",
+                    names=join_localized(sorted(names)),
+                )
+        return LocalizedText("this node has not heard from the ledger's leader recently")
+
+    def _reaches(self, node_id: NodeId) -> bool:
+        network = self.network
+        return node_id == self.identity.node_id or (
+            network is not None and node_id in network.connected
+        )
+
+    def _observe_lag(self) -> None:
+        # Hearing the leader is not enough: records travel on this node's own connection to it.
+        leader = self.replica.raft.leader
+        has_contact = leader is not None and self._reaches(leader)
+        self._lag.observe(
+            height=self.replica.durable_height,
+            leader_height=self.replica.leader_height if has_contact else None,
+        )
 
     def _get_quorum_time_ms(self) -> int:
         """Return the latest Unix time that a certified block or a quorum's clocks have reached."""
