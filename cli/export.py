@@ -39,6 +39,9 @@ from common.tokens import read_token
 from contracts.catalogue import INTEGER
 from contracts.refusals import format_count
 
+RETRY_PERIOD_S = 10.0
+"""Shorter than the client's default, so that a mistyped URL is reported soon."""
+
 FORMATS = ("parquet", "csv")
 
 STAGE_LABELS = {
@@ -153,7 +156,7 @@ def _connect(
         )
         secret = read_token(token)
         with concordat_client.Client(
-            url, secret, genesis=trust, http_factory=http_factory
+            url, secret, genesis=trust, http_factory=http_factory, retry_period_s=RETRY_PERIOD_S
         ) as client:
             yield client
     except httpx2.InvalidURL as error:

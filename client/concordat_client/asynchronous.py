@@ -55,6 +55,7 @@ from .models import (
 )
 from .proofs import VerifiedProof, check_proof
 from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
+from .retries import NOT_EXECUTED_CODES, RETRY_PERIOD_S, Backoff
 from .trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
 
 Result = TypeVar("Result")
@@ -62,38 +63,20 @@ Result = TypeVar("Result")
 ANCHOR_AGE_MAX_S = 600
 """Seconds after which the client fetches a new trust anchor from its node."""
 
-ATTEMPTS_MAX = 7
-"""Maximum attempts per request. With exponential backoff, this covers a node restart of 15 s."""
+TIMEOUT = httpx2.Timeout(60, connect=5)
+"""Default timeouts of an attempt, in seconds."""
 
-RETRY_PERIOD_S_MAX = 120.0
-"""No retry starts later than this after the first attempt. Each timeout can take a minute."""
-
-CALL_TIMEOUT = httpx2.Timeout(60, read=660)
+CALL_TIMEOUT = httpx2.Timeout(60, connect=5, read=660)
 """Default timeouts of a service call, in seconds. The provider decides how long its service has."""
 
-STREAM_ATTEMPTS_MAX = 20
-"""Maximum consecutive failed connections of an event stream, which take two to three minutes."""
+STREAM_RETRY_PERIOD_S = 150.0
+"""Seconds for which an event stream tries to reconnect. No user waits for it."""
 
 STREAM_HEALTHY_S = 10.0
-"""A stream that received data and stayed open this long resets the count of failed attempts.
+"""A stream that received data and stayed open this long resets the backoff.
 
 A node sends a heartbeat after ten idle seconds.
 """
-
-BACKOFF_S_MAX = 10.0
-"""Maximum delay before a retry. If `Retry-After` is longer, the error is raised instead."""
-
-TRANSIENT_PROBLEMS = frozenset(
-    {
-        "too-many-requests",
-        "busy",
-        "no-leader",
-        "unknown-outcome",
-        "unreachable",
-        "write-in-progress",
-    }
-)
-"""Problem types after which the same request is retried."""
 
 GATEWAY_STATUSES = frozenset({502, 503, 504})
 """HTTP statuses with which a proxy reports that the node is unavailable, as during a restart."""
@@ -164,6 +147,7 @@ class AsyncClient:
         voters: File | None = None,
         checkpoint_file: str | Path | None = None,
         http_factory: Callable[[], httpx2.AsyncClient] | None = None,
+        retry_period_s: float = RETRY_PERIOD_S,
     ) -> None:
         """Create a client. No connection is opened until the first request.
 
@@ -178,6 +162,9 @@ class AsyncClient:
             http_factory: Creates an HTTP client with custom timeouts or certificates. It is called
                 once per process and must return a new client each time. The default client trusts
                 the CAs in the file `SSL_CERT_FILE`, if that environment variable is set.
+            retry_period_s: No retry starts later than this many seconds after a request's first
+                failure. The default outlasts the restart of a node. Use a few seconds if a user
+                is waiting, and 0 to disable retries. Event streams have their own period.
 
         Raises:
             ConcordatError: The URL, the token or one of the files is invalid.
@@ -193,6 +180,7 @@ class AsyncClient:
             raise ConcordatError("The token contains invalid characters.", code="no-token")
         self._http_factory = http_factory or partial(_create_http_client, url)
         self._call_options: dict[str, Any] = {} if http_factory else {"timeout": CALL_TIMEOUT}
+        self._retry_period_s = retry_period_s
         # A child keeps what it inherits referenced but unused: finalizing it could shut down
         # sockets that the parent still uses.
         self._states: dict[int, _ProcessState] = {}
@@ -253,9 +241,9 @@ class AsyncClient:
                 docs/reference/http-api.md.
             fields: The fields to return. Defaults to all granted fields.
             actor: A pseudonym of the acting official or service. Defaults to the token's name.
-            idempotency_key: 1 to 64 printable characters. For ten minutes, a call with the same key
-                returns the same result and receipt, even after the application restarts. By
-                default, each call is a new exchange.
+            idempotency_key: 1 to 64 printable characters. Once the node has received a result, a
+                call with the same key returns it and its receipt for ten minutes, even after the
+                application restarts. By default, each call is a new exchange.
 
         Raises:
             ConcordatError: The exchange was denied or failed, or its receipt is invalid.
@@ -553,8 +541,8 @@ class AsyncClient:
         size_bytes: int,
         progress: Callable[[ExportProgress], object],
     ) -> None:
-        """Download a file, resuming until `ATTEMPTS_MAX` attempts in a row bring no byte."""
-        attempts = 0
+        """Download a file, resuming until a whole retry period brings no byte."""
+        backoff = Backoff(self._retry_period_s)
         while download.size_bytes < size_bytes:
             start = download.size_bytes
             headers = {"Accept-Encoding": "identity", "Range": f"bytes={start}-"}
@@ -563,9 +551,7 @@ class AsyncClient:
                 async with self._open("GET", path, headers) as response:
                     if response.is_error:
                         await response.aread()
-                        error = problem = _parse_problem(response)
-                        if problem.kind not in TRANSIENT_PROBLEMS:
-                            raise problem
+                        error = _parse_problem(response)
                     else:
                         # A proxy that drops the Range header makes the node start from byte 0.
                         offset = start if response.status_code == 206 else 0
@@ -579,11 +565,10 @@ class AsyncClient:
                 error = mismatch
             except httpx2.TransportError as cause:
                 error = NodeUnreachable(str(cause) or type(cause).__name__)
-            attempts = 0 if download.size_bytes > start else attempts + 1
-            if attempts == ATTEMPTS_MAX:
-                raise error
-            if attempts:
-                await sleep(_backoff_s(attempts))
+            if download.size_bytes > start:
+                backoff.reset()
+            else:
+                await sleep(backoff.next_delay_s(error))
 
     async def _delete_job(self, job_path: str) -> None:
         """Try once to free the node's spool. If that fails, the job expires by itself."""
@@ -848,38 +833,32 @@ class AsyncClient:
             parameters["after_height"] = str(after)
         else:
             headers["Last-Event-ID"] = after
-        attempts = 0
+        backoff = Backoff(STREAM_RETRY_PERIOD_S)
         while True:
-            reason = "the stream ended"
+            error: ConcordatError = NodeUnreachable("the stream ended")
             try:
                 async with self._open(
                     "GET", "/v1/events", headers, params=parameters, timeout=30
                 ) as response:
                     if response.is_error:
                         await response.aread()
-                        problem = _parse_problem(response)
-                        if problem.kind not in TRANSIENT_PROBLEMS:
-                            raise problem
-                        reason = problem.detail.rstrip(".")
+                        error = _parse_problem(response)
                     else:
                         start_s = monotonic()
                         try:
                             async for event in httpx2.EventSource(response):
                                 headers["Last-Event-ID"] = event.id
-                                attempts = 0
+                                backoff.reset()
                                 yield Event(event.id, cast("dict[str, Any]", event.json()))
                         finally:
                             duration_s = monotonic() - start_s
                             if response.num_bytes_downloaded and duration_s >= STREAM_HEALTHY_S:
-                                attempts = 0
-            except httpx2.TransportError as error:
-                reason = str(error) or type(error).__name__
-            except ResponseMismatch as error:
-                reason = error.reason
-            attempts += 1
-            if attempts == STREAM_ATTEMPTS_MAX:
-                raise NodeUnreachable(reason)
-            await sleep(_backoff_s(attempts))
+                                backoff.reset()
+            except httpx2.TransportError as cause:
+                error = NodeUnreachable(str(cause) or type(cause).__name__)
+            except ResponseMismatch as mismatch:
+                error = mismatch
+            await sleep(backoff.next_delay_s(error))
 
     # HTTP transport.
 
@@ -904,7 +883,7 @@ class AsyncClient:
         return await self._send("GET", path, allow_stale=True, params=params)
 
     async def _post(self, path: str, body: Any, idempotency_key: str | None) -> dict[str, Any]:
-        """Send a POST request. All attempts share one idempotency key, so it executes once."""
+        """Send a POST request. All attempts share one idempotency key."""
         if idempotency_key is not None and not (
             idempotency_key.isascii() and idempotency_key.isprintable()
         ):
@@ -925,14 +904,12 @@ class AsyncClient:
         allow_stale: bool = False,
         **options: Any,
     ) -> httpx2.Response:
-        deadline_s = monotonic() + RETRY_PERIOD_S_MAX
-        attempts = 0
+        """Send a request, and retry it by the rules in `retries`."""
+        backoff = Backoff(self._retry_period_s)
         uncertain: ConcordatError | None = None  # the error of an attempt that may have run
         while True:
-            attempts += 1
             error: ConcordatError
             may_have_run = True
-            delay_s = _backoff_s(attempts)
             try:
                 async with self._open(method, path, headers or {}, **options) as response:
                     await response.aread()
@@ -947,15 +924,11 @@ class AsyncClient:
                 error = _parse_problem(response)
                 if error.kind == "call-not-repeated":
                     raise uncertain or error
-                may_have_run = error.kind != "too-many-requests"
-                delay_s = max(delay_s, error.retry_after_s or 0)
-                falls_back = allow_stale and attempts == CONSISTENT_READ_ATTEMPTS_MAX
-                if falls_back and error.kind == "no-leader":
-                    options["params"].pop("consistent", None)
-                if error.kind not in TRANSIENT_PROBLEMS or delay_s > BACKOFF_S_MAX:
-                    raise error
-            if attempts == ATTEMPTS_MAX or monotonic() + delay_s > deadline_s:
-                raise error
+                may_have_run = error.code not in NOT_EXECUTED_CODES
+            delay_s = backoff.next_delay_s(error)
+            falls_back = allow_stale and backoff.failures >= CONSISTENT_READ_ATTEMPTS_MAX
+            if falls_back and error.code == "no-leader":
+                options["params"].pop("consistent", None)
             if may_have_run:
                 uncertain = error
                 headers = {**(headers or {}), RETRY_HEADER: "true"}
@@ -1005,7 +978,7 @@ def _create_http_client(url: str) -> httpx2.AsyncClient:
                 code="unreachable",
                 remedy=_CA_REMEDY,
             ) from None
-    return httpx2.AsyncClient(timeout=60, trust_env=False, verify=verify)
+    return httpx2.AsyncClient(timeout=TIMEOUT, trust_env=False, verify=verify)
 
 
 @asynccontextmanager
@@ -1024,10 +997,6 @@ async def _fail_on_certificate_error() -> AsyncIterator[None]:
             code="unreachable",
             remedy=f"{_CA_REMEDY} The certificate must be current and match the URL's host name.",
         ) from error
-
-
-def _backoff_s(attempts: int) -> float:
-    return min(BACKOFF_S_MAX, 0.25 * 2.0 ** (attempts - 1))
 
 
 def _parse_json(response: httpx2.Response) -> dict[str, Any]:

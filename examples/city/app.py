@@ -38,7 +38,7 @@ from city.auth import OFFICIAL, create_session_cookie, read_session_cookie
 from city.facts import Fact, count_certificates, get_values, has_changed, read_facts
 from city.i18n import LANGUAGES, Translator, select_language
 from city.identity import issue_code
-from city.sharing import NoGrant, Sharing
+from city.sharing import RETRY_PERIOD_S, NoGrant, Sharing
 from city.store import Store
 
 APP_DIR = Path(__file__).parent
@@ -54,7 +54,8 @@ async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with AsyncExitStack() as stack:
 
         async def connect(token: str) -> AsyncClient:
-            return await stack.enter_async_context(AsyncClient(os.environ["URL"], token))
+            client = AsyncClient(os.environ["URL"], token, retry_period_s=RETRY_PERIOD_S)
+            return await stack.enter_async_context(client)
 
         tokens = json.loads(os.environ["TOKENS"])
         app.state.sharing = {name: Sharing(await connect(token)) for name, token in tokens.items()}

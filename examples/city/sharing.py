@@ -8,6 +8,9 @@ from typing import Any
 import httpx2
 from concordat_client import AsyncClient, ConcordatError, ExchangeResult, Grant
 
+RETRY_PERIOD_S = 3.0
+"""How long a failed request is retried. A user is waiting, so an error beats a long delay."""
+
 GRANT_CACHE_S = 5.0
 """How long a list of grants is reused, and so how soon an amended or renewed grant is noticed."""
 

@@ -6,7 +6,7 @@ import json
 import random
 from dataclasses import replace
 from functools import partial
-from itertools import chain, count, islice
+from itertools import islice
 from pathlib import Path
 
 import httpx2
@@ -20,7 +20,6 @@ from concordat_client import (
     InvalidProof,
     LedgerForked,
     NodeBehind,
-    NodeUnreachable,
     Problem,
     ResponseMismatch,
     TrustRoot,
@@ -150,26 +149,6 @@ def test_exchange_retried_behind_proxy_is_recorded_once(
         assert client.get_grant(node.grant_id)["exchanges"] == before + 1
 
 
-def test_client_retries_for_15_seconds_while_node_restarts(
-    node: DevConsortium, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    pauses: list[float] = []
-    monkeypatch.setattr(synchronous, "sleep", pauses.append)
-    with (
-        create_client(node, transport=DroppingTransport(99)) as client,
-        pytest.raises(NodeUnreachable) as caught,
-    ):
-        client.get_grant(node.grant_id)
-    assert "the response was lost" in str(caught.value)
-    assert pauses == sorted(pauses) and 15 <= sum(pauses) < 17
-    with (
-        create_client(node, transport=DroppingTransport(99, status=502)) as client,
-        pytest.raises(Problem) as told,
-    ):
-        client.get_grant(node.grant_id)
-    assert told.value.code == "unreachable" and "the node is running" in told.value.remedy
-
-
 def test_event_stream_waits_for_node_behind_proxy(
     node: DevConsortium, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -212,7 +191,7 @@ def test_token_is_accepted_as_read_from_file(node: DevConsortium) -> None:
 def test_grants_and_catalogue_are_readable_without_leader(
     node: DevConsortium, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(synchronous, "_backoff_s", lambda _: 0)
+    monkeypatch.setattr(synchronous, "sleep", lambda _: None)
     with create_client(node, transport=LeaderlessTransport()) as client:
         assert client.get_grant(node.grant_id)["allows_exchange"]
         assert "residents" in {each["name"] for each in client.list_datasets("registry")}
@@ -257,29 +236,6 @@ def test_event_stream_resumes_without_gaps_or_duplicates(node: DevConsortium) ->
     with create_client(node, transport=transport) as client:
         assert [each.id for each in islice(client.stream_events(), 3)] == whole
     assert transport.cuts > 0
-
-
-@pytest.mark.parametrize("lasting_s", [3_600.0, 1.0])
-def test_connections_with_heartbeats_do_not_count_as_failed_attempts(
-    lasting_s: float, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    clock = count(step=lasting_s)
-    monkeypatch.setattr(synchronous, "monotonic", lambda: next(clock))
-    monkeypatch.setattr(synchronous, "sleep", lambda _: None)
-    answers = chain([b":\n\n"] * 2 * synchronous.STREAM_ATTEMPTS_MAX, [b"id: 7/0\ndata: {}\n\n"])
-
-    def answer(request: httpx2.Request) -> httpx2.Response:
-        headers = {"Content-Type": "text/event-stream"}
-        headers["X-Request-Id"] = request.headers["X-Request-Id"]
-        return httpx2.Response(200, headers=headers, content=iter([next(answers)]))
-
-    http = httpx2.Client(transport=httpx2.MockTransport(answer))
-    with Client("http://node", "cct_any", http_factory=lambda: http) as client:
-        if lasting_s > synchronous.STREAM_HEALTHY_S:
-            assert next(iter(client.stream_events(kind="grant.revoke"))).id == "7/0"
-        else:
-            with pytest.raises(NodeUnreachable):
-                next(iter(client.stream_events(kind="grant.revoke")))
 
 
 def flip(content: bytes) -> bytes:

@@ -19,7 +19,6 @@ from concordat_client import (
     InvalidProof,
     Problem,
     ResponseMismatch,
-    synchronous,
 )
 from concordat_client.checkpoint_store import _locked
 from support.dev_consortium import PURPOSE, DevConsortium, TamperingTransport
@@ -171,10 +170,7 @@ def test_child_does_not_retain_checkpoint_file_lock(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("status", [200, 403])
-def test_response_to_another_request_is_discarded(
-    status: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(synchronous, "sleep", lambda _: None)
+def test_response_to_another_request_is_discarded(status: int) -> None:
     request_ids = ["earlier"]
 
     def respond_to_previous(request: httpx2.Request) -> httpx2.Response:
@@ -182,7 +178,7 @@ def test_response_to_another_request_is_discarded(
         return httpx2.Response(status, json={}, headers={"X-Request-Id": request_ids[-2]})
 
     http = httpx2.Client(transport=httpx2.MockTransport(respond_to_previous))
-    with Client("http://node", "cct_any", http_factory=lambda: http) as client:
+    with Client("http://node", "cct_any", http_factory=lambda: http, retry_period_s=0.3) as client:
         with pytest.raises(ResponseMismatch):
             client.get_grant("00" * 32)
         with pytest.raises(ResponseMismatch):

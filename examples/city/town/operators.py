@@ -18,7 +18,7 @@ from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
 
 from city.journeys import PARTS
-from city.sharing import NoGrant, Sharing
+from city.sharing import RETRY_PERIOD_S, NoGrant, Sharing
 from city.town import hotel, tax_office
 from city.town.members import PORTAL
 
@@ -47,7 +47,8 @@ async def _lifespan(_: FastAPI) -> AsyncIterator[None]:
     nodes = json.loads(Path(os.environ["NODES"]).read_text(encoding="utf-8"))
     async with AsyncExitStack() as stack:
         for name, (url, token) in nodes.items():
-            node = await stack.enter_async_context(AsyncClient(url, token))
+            client = AsyncClient(url, token, retry_period_s=RETRY_PERIOD_S)
+            node = await stack.enter_async_context(client)
             sharing[name] = Sharing(node)
         yield
 

@@ -88,7 +88,7 @@ async def provider_forgets_the_exchange(harness: ServicePair) -> None:
 def test_post_is_executed_once_even_if_it_is_a_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("concordat_client.asynchronous._backoff_s", lambda _: 0.01)
+    monkeypatch.setattr("concordat_client.retries.DELAY_S_MIN", 0.01)
     run_service_pair(
         tmp_path,
         provider_forgets_the_exchange,

@@ -1,0 +1,108 @@
+"""Which failed requests the client retries, and when.
+
+1. Every attempt of a request has the same `Idempotency-Key`, so a write is executed at most once.
+2. Delays grow exponentially. They are random, so that clients do not all return at the same time,
+   and never shorter than `Retry-After`.
+3. A node that is unavailable gets the whole retry period, because it may be restarting.
+4. An exchange that the provider has shed or failed is retried only `EXCHANGE_RETRIES_MAX` times.
+   More would multiply the load on its source, and each attempt may add a receipt.
+5. Nothing else is retried. In particular, a read that timed out may still be running.
+"""
+
+from random import SystemRandom
+from time import monotonic
+
+from .errors import ConcordatError, Problem
+
+RETRY_PERIOD_S = 30.0
+"""Default time from the first failure to the last retry: twice what a node needs to restart."""
+
+DELAY_S_MIN = 0.25
+DELAY_S_MAX = 5.0
+"""The first and the longest delay. Jitter shortens each by up to half."""
+
+EXCHANGE_RETRIES_MAX = 2
+
+UNAVAILABLE_CODES = frozenset(
+    {
+        "busy",
+        "cancelled",
+        "no-leader",
+        "not-ready",
+        "provider-unavailable",
+        "response-mismatch",
+        "too-many-requests",
+        "unknown-outcome",
+        "unreachable",
+        "write-in-progress",
+    }
+)
+"""Error codes that are retried throughout the retry period."""
+
+FAILED_EXCHANGE_CODES = frozenset(
+    {
+        "not-certified",
+        "receipt-missing",
+        "release-interrupted",
+        "signing-unavailable",
+        "source-interrupted",
+        "source-overloaded",
+        "source-unavailable",
+        "tag-key-unavailable",
+        "unknown-exchange",
+    }
+)
+"""Error codes that are retried up to `EXCHANGE_RETRIES_MAX` times."""
+
+NOT_EXECUTED_CODES = frozenset(
+    {
+        "not-ready",
+        "source-overloaded",
+        "source-unavailable",
+        "tag-key-unavailable",
+        "too-many-requests",
+    }
+)
+"""Error codes which guarantee that a service has not received the call."""
+
+_RANDOM = SystemRandom()
+
+
+class Backoff:
+    """Schedules the retries of one request.
+
+    Attributes:
+        failures: Number of failed attempts since the start or the last `reset`.
+    """
+
+    def __init__(self, period_s: float) -> None:
+        self._period_s = period_s
+        self.reset()
+
+    def reset(self) -> None:
+        """Start afresh, because a download or stream has made progress."""
+        self.failures = 0
+        self._failed_exchanges = 0
+        self._deadline_s: float | None = None
+        self._delay_s = DELAY_S_MIN
+
+    def next_delay_s(self, error: ConcordatError) -> float:
+        """Count a failed attempt, and return the seconds to wait before the next one.
+
+        Raises:
+            ConcordatError: `error` itself, if it is not retried or no retry is left.
+        """
+        self.failures += 1
+        if error.code in FAILED_EXCHANGE_CODES and self._failed_exchanges < EXCHANGE_RETRIES_MAX:
+            self._failed_exchanges += 1
+        elif error.code not in UNAVAILABLE_CODES:
+            raise error
+        now_s = monotonic()
+        if self._deadline_s is None:
+            self._deadline_s = now_s + self._period_s
+        retry_after_s = (error.retry_after_s or 0) if isinstance(error, Problem) else 0
+        delay_s = retry_after_s + _RANDOM.uniform(self._delay_s / 2, self._delay_s)
+        self._delay_s = min(2 * self._delay_s, DELAY_S_MAX)
+        if now_s + delay_s > self._deadline_s:
+            raise error
+        return delay_s
