@@ -10,14 +10,16 @@
       purpose "rpc":       request ─────────>
                            <──── chunk … chunk, end | error
                            cancel ──────────>
+                           <───── ping ─────>
+      purpose "transfer":  like "rpc", for one long response
 
 Each side identifies the other by the public key in its certificate, which must be registered on the
 ledger. There is no certificate authority.
 
-Small messages, large messages and RPCs use separate connections, so that a large log entry or
-response cannot delay a heartbeat on a slow link (head-of-line blocking). As a result, messages from
-one peer may arrive out of order. All queues are bounded: excess messages are dropped, which the
-replica tolerates, and excess RPCs are rejected.
+Small messages, large messages, RPCs and long transfers use separate connections, so that a large
+log entry or response cannot delay a heartbeat or a lookup on a slow link (head-of-line blocking).
+As a result, messages from one peer may arrive out of order. All queues are bounded: excess messages
+are dropped, which the replica tolerates, and excess RPCs are rejected.
 
 | task                                            | module              |
 |-------------------------------------------------|---------------------|
@@ -35,6 +37,7 @@ replica tolerates, and excess RPCs are rejected.
 | batch small writes                              | `coalescing_writer` |
 | resolve and connect to a peer's address         | `dialer`            |
 | multiplex requests and streamed responses       | `rpc`               |
+| open and replace the connections for calls      | `rpc_pool`          |
 | call an address whose key may be unknown        | `single_request`    |
 """
 
@@ -42,6 +45,14 @@ from node.peers.dialer import DialFailure
 from node.peers.events import Peer
 from node.peers.frames import PeerLimits
 from node.peers.network import PeerNetwork
-from node.peers.rpc import PeerUnavailable, RpcError
+from node.peers.rpc import CallTimeout, PeerUnavailable, RpcError
 
-__all__ = ["DialFailure", "Peer", "PeerLimits", "PeerNetwork", "PeerUnavailable", "RpcError"]
+__all__ = [
+    "CallTimeout",
+    "DialFailure",
+    "Peer",
+    "PeerLimits",
+    "PeerNetwork",
+    "PeerUnavailable",
+    "RpcError",
+]

@@ -6,7 +6,7 @@
 |------|---------------------------------------|---------------------------------------------------|
 | 1    | Hello                                 | any: the first frame                              |
 | 2    | Goodbye                               | any: the last frame; also rejects an invalid Hello|
-| 3    | empty, or Unix milliseconds (8 bytes) | messages: a ping, or its reply                    |
+| 3    | empty, or Unix milliseconds (8 bytes) | messages: a ping, or its reply; rpc: always empty |
 | 4    | a peer message                        | messages                                          |
 | 5    | Request                               | rpc: a call, such as `exchange` or `blocks`       |
 | 6    | Chunk                                 | rpc: those of `blocks` form a CertifiedBlocks     |
@@ -16,7 +16,7 @@
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Annotated, Literal
@@ -44,7 +44,7 @@ REQUEST_BYTES_MAX = 256 * 1024
 READ_BYTES = 256 * 1024
 """Maximum size of one read from a connection."""
 
-Purpose = Literal["messages", "bulk", "rpc"]
+Purpose = Literal["messages", "bulk", "rpc", "transfer"]
 """The purpose of a connection."""
 
 FRAME_BATCH_MAX = 64
@@ -59,6 +59,9 @@ CHUNK_BYTES_MIN = 16 * 1024
 WRITE_BUFFER_BYTES_MAX = 64 * 1024
 """High-water mark of a connection's write buffer. Above it, writers must wait."""
 
+OTHER_RPCS_MAX = 256
+"""Concurrent requests that a connection allows for, in addition to exchanges."""
+
 
 @dataclass(frozen=True, slots=True)
 class PeerLimits:
@@ -68,10 +71,14 @@ class PeerLimits:
         bulk_bytes_min: Messages of at least this size use the bulk connection.
         connections_max: Limit on inbound connections. At the limit, a new connection evicts an
             unauthenticated one.
-        connections_per_peer_max: Limit on inbound connections per peer. At the limit, a new
-            connection replaces the oldest.
+        connections_per_peer_max: Limit on one peer's inbound connections for messages, and on its
+            shared ones for RPCs. At the limit, a new connection replaces the oldest of its kind.
+        transfers_per_peer_max: Limit on dedicated connections to or from one peer. At the limit, a
+            new one waits. It leaves capacity beside the largest number of exports.
         ping_interval_s: Time between pings.
-        idle_timeout_s: Maximum time without a frame from the other side.
+        call_ping_interval_s: Time between pings on a quiet connection with pending calls.
+        silent_after_s: How long pings may go unanswered before a peer counts as unresponsive.
+        idle_timeout_s: Maximum time without data from the other side.
         frame_bytes_per_s_min: The transfer rate at which a large frame extends the idle timeout.
         reconnect_backoff_s: Minimum and maximum delay before reconnecting, before jitter.
         close_timeout_s: Time allowed for flushing the write buffer on close.
@@ -81,11 +88,14 @@ class PeerLimits:
     queue_messages_max: int = 4_096
     queue_bytes_max: int = 64 * 1024 * 1024
     bulk_bytes_min: int = 16 * 1024
-    rpc_in_flight_max: int = 256
+    rpc_in_flight_max: int = OTHER_RPCS_MAX
     connections_max: int = 512
     connections_per_peer_max: int = 8
+    transfers_per_peer_max: int = 40
     handshake_timeout_s: float = 5.0
     ping_interval_s: float = 5.0
+    call_ping_interval_s: float = 0.25
+    silent_after_s: float = 1.0
     idle_timeout_s: float = 15.0
     frame_bytes_per_s_min: int = 16 * 1024
     reconnect_backoff_s: tuple[float, float] = (0.05, 2.0)
@@ -115,7 +125,8 @@ class Hello(Format, frozen=True):
             the two.
         ledger_id: The sender's ledger.
         node_id: The sender.
-        purpose: What the connection carries: `messages`, `bulk` (large messages) or `rpc`.
+        purpose: What the connection carries: `messages`, `bulk` (large messages), `rpc` or
+            `transfer` (one RPC at a time).
         software: The sender's software name and version, for information only.
         address: The sender's host:port if it has moved since its enrolment, else None.
     """
@@ -277,12 +288,18 @@ class FrameBuffer:
 
 
 async def iter_frames(
-    reader: asyncio.StreamReader, *, bytes_max: int = FRAME_BYTES_MAX
+    reader: asyncio.StreamReader,
+    *,
+    bytes_max: int = FRAME_BYTES_MAX,
+    on_read: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[tuple[FrameType, bytes]]:
     """Yield all remaining frames of a stream.
 
     Nothing is read while the caller handles a frame (backpressure). After every FRAME_BATCH_MAX
     frames, reading pauses for BATCH_PAUSE_S.
+
+    Args:
+        on_read: Called after each read, even if it completes no frame.
 
     Raises:
         Malformed: A frame has an invalid size or an unknown type.
@@ -291,6 +308,7 @@ async def iter_frames(
     frames = FrameBuffer(bytes_max=bytes_max)
     count = 0
     while data := await reader.read(READ_BYTES):
+        on_read()
         for parsed in frames.feed(data):
             yield parsed
             count += 1

@@ -2,15 +2,18 @@
 
 The listener limits the number of connections, and the time and CPU that a TLS handshake may take.
 Only a client whose key is registered on the ledger gets further. Each peer then has its own
-connection limit and rate limits, so that it cannot starve the others.
+connection limit and rate limits, so that it cannot starve the others. A connection replaces only
+another of its own kind, and a transfer replaces none: it waits.
 """
 
 import asyncio
 import contextlib
+import socket
 import ssl
+from collections import defaultdict
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -23,6 +26,7 @@ from node.peers.frames import (
     READ_BYTES,
     FrameType,
     Goodbye,
+    Hello,
     PeerLimits,
     abort,
     encode_format_frame,
@@ -41,6 +45,14 @@ from node.system.rlimits import descriptors_max
 
 DESCRIPTOR_DIVISOR = 4
 """Inbound connections use at most 1/DESCRIPTOR_DIVISOR of the process's file descriptors."""
+
+TRANSFER_DIVISOR = 2
+"""Transfers use at most 1/TRANSFER_DIVISOR of the inbound connections."""
+
+UNSENT_BYTES_MAX = 64 * 1024
+"""Limit on a response's unsent bytes in the kernel, which would hide a slow link's progress."""
+
+_Kind = Literal["handshake", "messages", "rpc", "transfer"]
 
 
 class InboundServer:
@@ -79,7 +91,11 @@ class InboundServer:
         self._node_ids_by_key[Signer(local.tls_seed).public_key] = local.node_id
         self._server: Listener | None = None
         self._context: ssl.SSLContext | None = None
-        self._tasks_by_peer: dict[bytes, list[asyncio.Task[None]]] = {}
+        self._tasks_by_peer: dict[bytes, dict[asyncio.Task[None], _Kind]] = {}
+        self._transfer_slots = asyncio.Semaphore(self._connections_max() // TRANSFER_DIVISOR)
+        self._transfer_slots_by_peer: defaultdict[bytes, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(limits.transfers_per_peer_max)
+        )
         self._paused_until_s: dict[bytes, float] = {}
         self._rate_limiters: dict[bytes, RateLimiter] = {}
 
@@ -119,7 +135,7 @@ class InboundServer:
         Its key remains a trust anchor of the TLS context, so it is refused after the handshake.
         """
         del self._node_ids_by_key[peer.tls_key]
-        for task in self._tasks_by_peer.pop(peer.node_id, []):
+        for task in self._tasks_by_peer.pop(peer.node_id, {}):
             task.cancel()
 
     def is_connected(self, node_id: bytes) -> bool:
@@ -138,8 +154,7 @@ class InboundServer:
             abort(writer)
             slot.release()
             for tasks in self._tasks_by_peer.values():
-                if task in tasks:
-                    tasks.remove(task)
+                tasks.pop(task, None)
 
         self._spawn(self._serve(slot, reader, writer)).add_done_callback(on_done)
 
@@ -175,7 +190,7 @@ class InboundServer:
     async def _serve_member(
         self, sender: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        self._track_connection(sender)
+        self._track_connection(sender, "handshake")
         async with asyncio.timeout(self._limits.handshake_timeout_s):
             kind, payload = await read_frame(reader, bytes_max=HELLO_BYTES_MAX)
         if kind is not FrameType.HELLO:
@@ -195,34 +210,69 @@ class InboundServer:
         if sender in self._connections:
             self._connections[sender].dialer.advertised_address = hello.address
             self._connections[sender].has_dialled.set()
-        reply = msgspec.structs.replace(self._local.hello(hello.purpose), ledger_id=hello.ledger_id)
-        writer.write(encode_format_frame(FrameType.HELLO, reply))
-        await writer.drain()
+        handlers = self._handlers
+        if allowed_method is not None:
+            handlers = {allowed_method: handlers[allowed_method]}
         if hello.purpose == "rpc":
-            await RpcServer(
-                sender,
-                reader,
-                writer,
-                handlers=self._handlers
-                if allowed_method is None
-                else {allowed_method: self._handlers[allowed_method]},
-                in_flight_max=self._limits.rpc_in_flight_max,
-                write_timeout_s=self._limits.idle_timeout_s,
-                bytes_per_s_min=self._limits.frame_bytes_per_s_min,
-                rate_limiter=self._rate_limiters.setdefault(sender, RateLimiter(BURST_S)),
-            ).serve()
+            await self._admit(sender, "rpc", hello, writer)
+            await self._serve_calls(
+                sender, reader, writer, handlers, self._limits.rpc_in_flight_max
+            )
+        elif hello.purpose == "transfer":
+            async with contextlib.AsyncExitStack() as slots:
+                async with asyncio.timeout(self._limits.handshake_timeout_s):
+                    await slots.enter_async_context(self._transfer_slots_by_peer[sender])
+                    await slots.enter_async_context(self._transfer_slots)
+                await self._admit(sender, "transfer", hello, writer)
+                await self._serve_calls(sender, reader, writer, handlers, 1)
         else:
+            await self._admit(sender, "messages", hello, writer)
             idle_timeout_s = self._limits.idle_timeout_s if hello.purpose == "messages" else None
             await self._receive_messages(sender, reader, writer, idle_timeout_s=idle_timeout_s)
 
-    def _track_connection(self, sender: bytes) -> None:
-        """Register the connection. At the per-peer limit, evict that peer's oldest connection."""
+    async def _admit(
+        self, sender: bytes, kind: _Kind, hello: Hello, writer: asyncio.StreamWriter
+    ) -> None:
+        self._track_connection(sender, kind)
+        reply = msgspec.structs.replace(self._local.hello(hello.purpose), ledger_id=hello.ledger_id)
+        writer.write(encode_format_frame(FrameType.HELLO, reply))
+        await writer.drain()
+
+    def _track_connection(self, sender: bytes, kind: _Kind) -> None:
+        """Register the connection. At the peer's limit, evict its oldest one of the same kind."""
         task = asyncio.current_task()
         assert task is not None
-        tasks = self._tasks_by_peer.setdefault(sender, [])
-        if len(tasks) >= self._limits.connections_per_peer_max:
-            tasks.pop(0).cancel()
-        tasks.append(task)
+        tasks = self._tasks_by_peer.setdefault(sender, {})
+        others = [other for other, other_kind in tasks.items() if other_kind == kind]
+        count_max = self._limits.connections_per_peer_max
+        if kind == "handshake":  # all of a peer's transfers may start at once
+            count_max += self._limits.transfers_per_peer_max
+        if kind != "transfer" and len(others) >= count_max:
+            del tasks[others[0]]
+            others[0].cancel()
+        tasks[task] = kind
+
+    async def _serve_calls(
+        self,
+        sender: bytes,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        handlers: Mapping[str, RpcHandler],
+        in_flight_max: int,
+    ) -> None:
+        if not writer.is_closing() and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+            sock = writer.get_extra_info("socket")
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        await RpcServer(
+            sender,
+            reader,
+            writer,
+            handlers=handlers,
+            in_flight_max=in_flight_max,
+            write_timeout_s=self._limits.idle_timeout_s,
+            bytes_per_s_min=self._limits.frame_bytes_per_s_min,
+            rate_limiter=self._rate_limiters.setdefault(sender, RateLimiter(BURST_S)),
+        ).serve()
 
     async def _receive_messages(
         self,

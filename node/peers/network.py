@@ -1,12 +1,12 @@
 """The peer network: the interface through which a node sends messages and calls its peers."""
 
 import asyncio
+import contextlib
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
 from consensus.messages import PROTOCOL_VERSION
-from ledger.errors import Malformed
 from node.config import parse_address
 from node.peers.dialer import DialFailure, Resolver
 from node.peers.events import Peer, PeerEvents
@@ -21,14 +21,15 @@ from node.peers.inbound import InboundServer
 from node.peers.outbound import OutboundConnector
 from node.peers.read_scheduler import ReadScheduler
 from node.peers.rpc import (
+    CallTimeout,
     PeerUnavailable,
     RpcClient,
     RpcError,
     RpcHandler,
 )
+from node.peers.rpc_pool import RpcPool
 from node.peers.send_queue import PeerConnection
 from node.peers.single_request import call_address
-from node.peers.streams import DIAL_ERRORS
 
 DEFER_S = 0.05
 """Maximum delay of a deferred message, in seconds."""
@@ -109,7 +110,10 @@ class PeerNetwork:
         )
         self._tasks: set[asyncio.Task[None]] = set()
         self._dial_tasks: dict[bytes, asyncio.Task[None]] = {}
-        self._stopped = False
+        self._pools = {
+            node_id: RpcPool(connection, self._outbound, self._limits)
+            for node_id, connection in self._connections.items()
+        }
         self._unflushed: dict[bytes, PeerConnection] = {}
         self._deferred_flush: asyncio.TimerHandle | None = None
         self.superseded = 0
@@ -130,6 +134,15 @@ class PeerNetwork:
     def queued_bytes(self) -> int:
         """Total size of all send queues."""
         return sum(connection.bytes_total for connection in self._connections.values())
+
+    def is_responsive(self, peer: bytes) -> bool:
+        """Return False for a peer that is disconnected or known to be silent. Does no I/O.
+
+        It becomes True again without any call once the peer responds. This node itself is always
+        responsive.
+        """
+        pool = self._pools.get(peer)
+        return peer == self._local.node_id if pool is None else pool.is_responsive
 
     async def start(self) -> None:
         """Open the peer port and start dialling every peer.
@@ -158,6 +171,7 @@ class PeerNetwork:
         for peer in new_peers.values():
             if peer.node_id not in self._connections:
                 connection = self._connections[peer.node_id] = PeerConnection(peer, self._limits)
+                self._pools[peer.node_id] = RpcPool(connection, self._outbound, self._limits)
                 self._inbound.add_peer(peer)
                 self._start_dialling(connection)
 
@@ -171,22 +185,18 @@ class PeerNetwork:
         del self._connections[node_id]
         self._dial_tasks.pop(node_id).cancel()
         self._inbound.remove_peer(connection.peer)
-        if connection.rpc is not None:
-            self._spawn(connection.rpc.close())
+        self._spawn(self._pools.pop(node_id).close())
 
     async def stop(self) -> None:
         """Close all connections. Pending calls fail."""
-        self._stopped = True
         if self._deferred_flush is not None:
             self._deferred_flush.cancel()
+        await asyncio.gather(*(pool.close() for pool in self._pools.values()))
         self._resolver.close()
         await self._inbound.close()
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        for connection in self._connections.values():
-            if connection.rpc is not None:
-                await connection.rpc.close()
 
     def send(self, peer: bytes, payload: bytes, kind: str = "") -> bool:
         """Queue a message, to be written in the next event loop iteration.
@@ -237,33 +247,51 @@ class PeerNetwork:
             connection.flush()
 
     async def call(
-        self, peer: bytes, method: str, body: bytes, *, timeout_s: float, traceparent: str = ""
+        self,
+        peer: bytes,
+        method: str,
+        body: bytes,
+        *,
+        timeout_s: float,
+        traceparent: str = "",
+        dedicated: bool = False,
+        silence_s: float | None = None,
     ) -> AsyncGenerator[bytes, None]:
         """Call an RPC method on a peer and yield the chunks of the response.
 
         Args:
             peer: The node id. It may be this node's own, because a node can host several
                 departments.
-            timeout_s: Maximum wait for the connection, and for each chunk.
+            timeout_s: Maximum wait for each chunk. On a dedicated connection, it restarts whenever
+                a part of the chunk arrives. It also limits the wait for a connection, as does
+                `PeerLimits.handshake_timeout_s`.
             traceparent: The trace context to send along, or empty.
+            dedicated: Open a connection for this call alone, so that a long transfer delays no
+                other call.
+            silence_s: Give up once the peer has sent nothing on the connection for this long,
+                despite pings. With None, the call waits until `PeerLimits.idle_timeout_s`.
 
         Raises:
             RpcError: The peer returned an error.
-            PeerUnavailable: The peer is unreachable or timed out.
+            CallTimeout: The peer responds to pings, but a chunk took longer than `timeout_s`.
+            PeerUnavailable: The peer is unreachable or silent, or the connection was lost.
         """
-        if peer == self._local.node_id:
-            address, response = "this node", self._call_locally(method, body, timeout_s=timeout_s)
-        else:
-            client = await self.get_rpc_client(peer, timeout_s=timeout_s)
-            address = self._connections[peer].peer.address
-            response = client.call(method, body, timeout_s=timeout_s, traceparent=traceparent)
-        try:
+        async with contextlib.AsyncExitStack() as stack:
+            if peer == self._local.node_id:
+                response = self._call_locally(method, body, timeout_s=timeout_s)
+            else:
+                pool = self._get_pool(peer)
+                if dedicated:
+                    opening = pool.open_dedicated(timeout_s=timeout_s, silence_s=silence_s)
+                    client = await stack.enter_async_context(opening)
+                else:
+                    client = await pool.get_shared(timeout_s=timeout_s, silence_s=silence_s)
+                response = client.call(
+                    method, body, timeout_s=timeout_s, traceparent=traceparent, silence_s=silence_s
+                )
+            stack.push_async_callback(response.aclose)
             async for chunk in response:
                 yield chunk
-        except TimeoutError:
-            raise PeerUnavailable(f"{address} did not respond in time") from None
-        finally:
-            await response.aclose()
 
     async def _call_locally(
         self, method: str, body: bytes, *, timeout_s: float
@@ -274,8 +302,11 @@ class PeerNetwork:
             raise RpcError("unknown-method", method)
         parts = handler(self._local.node_id, body)
         while True:
-            async with asyncio.timeout(timeout_s):
-                part = await anext(parts, None)
+            try:
+                async with asyncio.timeout(timeout_s):
+                    part = await anext(parts, None)
+            except TimeoutError:
+                raise CallTimeout("this node did not respond in time") from None
             if part is None:
                 return
             for chunk in (part,) if isinstance(part, bytes) else part():
@@ -296,35 +327,24 @@ class PeerNetwork:
             timeout_s=timeout_s,
         )
 
-    async def get_rpc_client(self, peer: bytes, *, timeout_s: float) -> RpcClient:
-        """Return the RPC client for a peer, connecting first if necessary.
+    async def get_rpc_client(
+        self, peer: bytes, *, timeout_s: float, silence_s: float | None = None
+    ) -> RpcClient:
+        """Return the shared RPC connection to another node, connecting first if necessary.
+
+        A caller that must know whether its request was sent calls this first. The arguments are
+        those of `call`.
 
         Raises:
-            PeerUnavailable: The peer is unknown or unreachable.
+            PeerUnavailable: The peer is unknown, unreachable or silent.
         """
-        connection = self._connections.get(peer)
-        if connection is None:
-            raise PeerUnavailable("there is no such peer")
-        if connection.rpc is not None and not connection.rpc.closed:
-            return connection.rpc
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await self._connect_rpc(connection)
-        except TimeoutError:
-            raise PeerUnavailable(f"{connection.peer.address} does not respond") from None
+        return await self._get_pool(peer).get_shared(timeout_s=timeout_s, silence_s=silence_s)
 
-    async def _connect_rpc(self, connection: PeerConnection) -> RpcClient:
-        async with connection.rpc_lock:
-            if connection.rpc is None or connection.rpc.closed:
-                try:
-                    reader, writer = await self._outbound.dial(connection, "rpc")
-                except (*DIAL_ERRORS, Malformed) as error:
-                    raise PeerUnavailable(f"{connection.peer.address}: {error}") from None
-                connection.rpc = RpcClient(reader, writer)
-            if self._stopped or self._connections.get(connection.peer.node_id) is not connection:
-                await connection.rpc.close()
-                raise PeerUnavailable("this node is shutting down, or the peer was removed")
-            return connection.rpc
+    def _get_pool(self, peer: bytes) -> RpcPool:
+        pool = self._pools.get(peer)
+        if pool is None:
+            raise PeerUnavailable("there is no such peer")
+        return pool
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(coroutine)

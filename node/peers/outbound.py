@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import random
 import ssl
+from collections.abc import Callable
 
 from ledger.errors import Malformed
 from node.peers.dialer import Resolver, explain_dial_error
@@ -52,9 +53,15 @@ class OutboundConnector:
         self._read_scheduler = read_scheduler
 
     async def dial(
-        self, connection: PeerConnection, purpose: Purpose
+        self,
+        connection: PeerConnection,
+        purpose: Purpose,
+        on_round_trip: Callable[[], None] = lambda: None,
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect to a peer and exchange hello frames.
+
+        Args:
+            on_round_trip: Called after the TCP handshake, and after the TLS handshake.
 
         Raises:
             ConnectionRefusedError: One side rejected the other's hello. The reason is also reported
@@ -66,6 +73,7 @@ class OutboundConnector:
                 self._local.tls_seed, [connection.peer.tls_key], server=False
             )
         address, sock = await connection.dialer.connect(self._resolver, timeout_s=timeout_s)
+        on_round_trip()
         async with asyncio.timeout(timeout_s):
             try:
                 reader, writer = await start_tls(
@@ -78,6 +86,7 @@ class OutboundConnector:
                 if get_peer_key(writer.get_extra_info("ssl_object")) != connection.peer.tls_key:
                     raise ssl.SSLError("the certificate's key differs from the key on the ledger")
                 connection.dialer.record_success(address)
+                on_round_trip()
                 enable_keepalive(
                     writer.get_extra_info("socket"),
                     probe_s=self._limits.ping_interval_s,
@@ -94,6 +103,7 @@ class OutboundConnector:
                 if rejection is not None:
                     raise self._report_rejection(connection, rejection)
                 connection.version = min(hello.version, self._local.version)
+                connection.is_silent = False
             except BaseException:
                 abort(writer)
                 raise
@@ -224,6 +234,7 @@ class OutboundConnector:
                         return
                     if kind is not FrameType.PING:
                         raise Malformed("frame", f"unexpected {kind.name.lower()} frame")
+                    connection.is_silent = False
                     connection.pending_pings -= 1
                     if connection.pending_pings < 0:
                         raise Malformed("ping", "unsolicited reply")

@@ -234,6 +234,7 @@ class _Reader(asyncio.BufferedProtocol):
         return self._buffer[:CONTENDED_CHUNK_BYTES_MAX] if self._scheduler.waiting else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
+        self.transport.received_bytes += nbytes
         self._scheduler.add(self, nbytes)
 
     def deliver(self, size_bytes: int) -> None:
@@ -276,11 +277,15 @@ class _PausableTransport:
     """A transport wrapper that counts pauses, so that two parties can pause it independently.
 
     Reading resumes once every `pause_reading` has been matched by a `resume_reading`.
+
+    The extra info `received_bytes` and `unsent_bytes` shows progress below TLS, which passes data
+    on only in whole records, and does not count what it has handed to this transport.
     """
 
     def __init__(self, transport: Any) -> None:
         self._transport = transport
         self._pauses = 0
+        self.received_bytes = 0
         self.write = transport.write
         self.is_closing = transport.is_closing
 
@@ -293,6 +298,13 @@ class _PausableTransport:
         self._pauses -= 1
         if self._pauses == 0 and not self.is_closing():
             self._transport.resume_reading()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "received_bytes":
+            return self.received_bytes
+        if name == "unsent_bytes":
+            return self._transport.get_write_buffer_size()
+        return self._transport.get_extra_info(name, default)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transport, name)

@@ -7,10 +7,21 @@ reading for too long, the server closes the connection and cancels all its reque
 
 All responses on a connection share one stream. Once RESPONSE_CHUNKS_MAX chunks of one response are
 unconsumed, the other responses are blocked until its caller consumes them or cancels.
+
+Liveness:
+
+1. The client pings a connection on which nothing arrives: often while calls are pending or a ping
+   is unanswered, and rarely otherwise.
+2. The server sends a ping whenever it reads anything and has not written lately. So it responds
+   even while the client's ping is stuck behind large or rate-limited requests.
+3. Any byte from the server ends a silence, so a large frame on a slow link is not mistaken for one.
+4. The client measures silence by counting its checks, and not while it applies backpressure. A
+   stall of its own process or event loop therefore counts as one interval at most.
 """
 
 import asyncio
 import contextlib
+import math
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 
@@ -31,11 +42,12 @@ from node.peers.frames import (
     Chunk,
     ErrorResponse,
     FrameType,
+    PeerLimits,
     Request,
     StreamEnd,
     abort,
-    close,
     encode_format_frame,
+    encode_frame,
     iter_frames,
 )
 from node.replica.errors import NodeError
@@ -64,6 +76,9 @@ REQUEST_BYTES_MIN = 512
 
 BURST_S = 0.01
 """Burst allowance of the rate limit, in seconds."""
+
+PING_GAP_S = 0.1
+"""Minimum time between a server's last write and its next ping, in seconds."""
 
 TRACED_METHODS = ("exchange", "call", "resume")
 """The methods that get a span. The others are background traffic, or concern a data subject."""
@@ -108,6 +123,10 @@ class PeerUnavailable(NodeError):
     """The peer is unreachable, or the connection to it was lost."""
 
     remedy = "Try again; see `concordat node status` for which peers are connected."
+
+
+class CallTimeout(PeerUnavailable):
+    """The peer is alive, but the next chunk of its response did not arrive in time."""
 
 
 async def read_response(chunks: AsyncGenerator[bytes, None], bytes_max: int) -> bytes:
@@ -159,9 +178,13 @@ class _ResponseQueue:
     """A bounded queue of the chunks of one response, followed by an end marker.
 
     Adding the end marker never blocks.
+
+    Attributes:
+        silence_s: The silence of the peer after which the caller gives up.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, silence_s: float) -> None:
+        self.silence_s = silence_s
         self._parts: deque[bytes | RpcError | PeerUnavailable | None] = deque()
         self._consumer_waiter: asyncio.Future[None] | None = None
         self._producer_waiter: asyncio.Future[None] | None = None
@@ -205,43 +228,74 @@ def _wake(waiter: asyncio.Future[None] | None) -> None:
 
 
 class RpcClient:
-    """The client side of an RPC connection."""
+    """The client side of an RPC connection.
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    Args:
+        address: The peer's host:port, for error messages.
+        on_silent: Called when the peer becomes silent.
+    """
+
+    def __init__(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        *,
+        address: str = "the peer",
+        limits: PeerLimits | None = None,
+        on_silent: Callable[[], object] = lambda: None,
+    ) -> None:
         self._reader = reader
         self._writer = writer
+        self._address = address
+        self._limits = limits or PeerLimits()
+        self._on_silent = on_silent
+        self._loop = asyncio.get_running_loop()
         self._outgoing = CoalescingWriter(writer)
         self._responses: dict[int, _ResponseQueue] = {}
         self._last_request_id = 0
         self._close_reason = "it was closed"
+        self._received_bytes = writer.get_extra_info("received_bytes")
+        self._silent_s = 0.0
+        self._is_silent = False
+        self._is_delivering = False
+        self._has_new_frame = False
+        self._frame_progress_s = -math.inf
+        self._is_retired = False
+        self._is_idle = False
+        self._timer = self._loop.call_later(self._limits.call_ping_interval_s, self._check_liveness)
         self._task = asyncio.create_task(self._read())
         self._task.add_done_callback(self._on_closed)
         self.closed = False
 
-    async def call(
-        self, method: str, body: bytes, *, timeout_s: float, traceparent: str = ""
-    ) -> AsyncGenerator[bytes, None]:
-        """Call a method and yield the chunks of the response.
+    @property
+    def is_silent(self) -> bool:
+        """True from `PeerLimits.silent_after_s`, or a caller's `silence_s`, until the next byte."""
+        return self._is_silent and not self._has_new_bytes()
 
-        Raises:
-            RpcError: The server returned an error.
-            PeerUnavailable: The connection was lost.
-            TimeoutError: A chunk took longer than `timeout_s`.
-        """
+    async def call(
+        self,
+        method: str,
+        body: bytes,
+        *,
+        timeout_s: float,
+        traceparent: str = "",
+        silence_s: float | None = None,
+    ) -> AsyncGenerator[bytes, None]:
+        """Call a method and yield the chunks of the response. See `PeerNetwork.call`."""
         if self.closed:
             raise self._connection_error()
         self._last_request_id += 1
         request_id = self._last_request_id
-        response = self._responses[request_id] = _ResponseQueue()
+        response = _ResponseQueue(math.inf if silence_s is None else silence_s)
+        self._responses[request_id] = response
+        if self._is_idle:
+            self._schedule_check(is_idle=False)
         finished = False
         try:
             request = Request(request_id, method, body, traceparent)
             self._outgoing.add(encode_format_frame(FrameType.REQUEST, request))
-            if _is_full(self._writer):
-                async with asyncio.timeout(timeout_s):
-                    await self._writer.drain()
             while True:
-                part = await response.next(timeout_s)
+                part = await self._next_part(response, timeout_s)
                 if isinstance(part, bytes):
                     yield part
                     continue
@@ -249,37 +303,110 @@ class RpcClient:
                 if part is not None:
                     raise part
                 return
-        except TimeoutError:
-            raise
-        except OSError as error:
-            raise PeerUnavailable(f"the connection was lost: {error}") from None
         finally:
             self._responses.pop(request_id, None)
             response.wake_producer()
-            if not finished and not self.closed:
-                self._outgoing.add(encode_format_frame(FrameType.CANCEL, StreamEnd(request_id)))
+            if not finished:
+                self._cancel(request_id)
+
+    def retire(self) -> None:
+        """Close the connection once no call is pending."""
+        self._is_retired = True
+
+    def abort(self) -> None:
+        """Close the connection without waiting. Pending calls fail."""
+        self.closed = True
+        self._task.cancel()
+        abort(self._writer)
 
     async def close(self) -> None:
         """Close the connection. Pending calls fail."""
-        self._task.cancel()
+        self.abort()
         await asyncio.gather(self._task, return_exceptions=True)
-        abort(self._writer)
+
+    async def _next_part(
+        self, response: _ResponseQueue, timeout_s: float
+    ) -> bytes | RpcError | PeerUnavailable | None:
+        wait_s = timeout_s
+        while wait_s > 0:
+            with contextlib.suppress(TimeoutError):
+                return await response.next(wait_s)
+            wait_s = self._frame_progress_s + timeout_s - self._loop.time()
+        if self.is_silent:
+            raise self._silence_error()
+        raise CallTimeout(f"{self._address} did not respond in time ({timeout_s:g} s)")
+
+    def _cancel(self, request_id: int) -> None:
+        self._outgoing.add(encode_format_frame(FrameType.CANCEL, StreamEnd(request_id)))
+
+    def _has_new_bytes(self) -> bool:
+        return bool(self._writer.get_extra_info("received_bytes") != self._received_bytes)
+
+    def _check_liveness(self) -> None:
+        """Ping a quiet connection, and fail the calls whose patience has run out."""
+        is_quiet = not (self._has_new_bytes() or self._has_new_frame or self._is_delivering)
+        # A frame that is still arriving can be attributed to a call only if there is no other.
+        if not is_quiet and not self._has_new_frame and len(self._responses) == 1:
+            self._frame_progress_s = self._loop.time()
+        self._received_bytes = self._writer.get_extra_info("received_bytes")
+        self._has_new_frame = False
+        if is_quiet:
+            self._silent_s += self._limits.call_ping_interval_s
+            self._outgoing.add(encode_frame(FrameType.PING))
+            self._give_up_silent_calls()
+        else:
+            self._silent_s, self._is_silent = 0.0, False
+        if self._silent_s >= self._limits.idle_timeout_s:
+            self._close_reason = f"silent for {self._silent_s:g} s"
+            self.abort()
+        elif self._is_retired and not self._responses:
+            self.abort()
+        else:
+            self._schedule_check(is_idle=not is_quiet and not self._responses)
+
+    def _give_up_silent_calls(self) -> None:
+        expired = [
+            request_id
+            for request_id, response in self._responses.items()
+            if self._silent_s >= response.silence_s
+        ]
+        for request_id in expired:
+            self._responses.pop(request_id).end(self._silence_error())
+            self._cancel(request_id)
+        if not self._is_silent and (expired or self._silent_s >= self._limits.silent_after_s):
+            self._is_silent = True
+            self._on_silent()
+
+    def _schedule_check(self, *, is_idle: bool) -> None:
+        delay_s = self._limits.call_ping_interval_s
+        if is_idle:  # aligned with all other pings, so that an idle node wakes rarely
+            period_s = self._limits.ping_interval_s
+            delay_s = period_s - self._loop.time() % period_s
+        self._is_idle = is_idle
+        self._timer.cancel()
+        self._timer = self._loop.call_later(delay_s, self._check_liveness)
 
     async def _read(self) -> None:
         try:
             async for kind, payload in iter_frames(self._reader):
+                self._has_new_frame = self._is_delivering = True
                 await self._deliver(kind, payload)
+                self._is_delivering = False
         except asyncio.IncompleteReadError:
             self._close_reason = "the peer closed it"
         except (OSError, Malformed) as error:
             self._close_reason = str(error)
 
     def _connection_error(self) -> PeerUnavailable:
-        return PeerUnavailable(f"the connection was lost: {self._close_reason}")
+        return PeerUnavailable(f"{self._address}: the connection was lost: {self._close_reason}")
+
+    def _silence_error(self) -> PeerUnavailable:
+        return PeerUnavailable(f"{self._address}: silent for {self._silent_s:g} s")
 
     def _on_closed(self, _: asyncio.Task[None]) -> None:
         self.closed = True
-        close(self._writer)
+        self._timer.cancel()
+        abort(self._writer)
         for response in self._responses.values():
             response.end(self._connection_error())
 
@@ -297,6 +424,8 @@ class RpcClient:
                 failure = ERROR_RESPONSE.decode(payload)
                 if (response := self._responses.pop(failure.request_id, None)) is not None:
                     response.end(RpcError(failure.code, failure.detail))
+            case FrameType.PING:
+                pass
             case FrameType.GOODBYE:
                 goodbye = GOODBYE.decode(payload)
                 raise ConnectionAbortedError(f"{goodbye.code}: {goodbye.detail}")
@@ -308,7 +437,7 @@ class RpcServer:
     """The server side of an RPC connection.
 
     Args:
-        write_timeout_s: Maximum wait for the caller to read what was written.
+        write_timeout_s: Maximum wait for the caller to read any of what was written.
         bytes_per_s_min: The transfer rate at which a large chunk extends the write timeout.
         rate_limiter: Shared by all connections of this caller.
     """
@@ -336,12 +465,15 @@ class RpcServer:
         self._bytes_per_s_min = bytes_per_s_min
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._send_lock = asyncio.Lock()
+        self._clock = asyncio.get_running_loop().time
+        self._written_s = self._clock()
 
     async def serve(self) -> None:
         """Serve requests until the connection closes. Raises Malformed or a connection error."""
         started = 0
+        frames = iter_frames(self._reader, bytes_max=REQUEST_BYTES_MAX, on_read=self._ping)
         try:
-            async for kind, payload in iter_frames(self._reader, bytes_max=REQUEST_BYTES_MAX):
+            async for kind, payload in frames:
                 if kind is FrameType.REQUEST:
                     await self._throttle(len(payload))
                     await self._start_request(REQUEST.decode(payload))
@@ -352,7 +484,7 @@ class RpcServer:
                     task = self._tasks.get(STREAM_END.decode(payload).request_id)
                     if task is not None:
                         task.cancel()
-                else:
+                elif kind is not FrameType.PING:
                     raise Malformed("frame", f"unexpected {kind.name.lower()} frame among requests")
         except _ConnectionLost:
             return
@@ -363,13 +495,20 @@ class RpcServer:
             await asyncio.gather(*tasks, return_exceptions=True)
             self._outgoing.flush()
 
+    def _ping(self) -> None:
+        """Show that this side is alive, unless other data does."""
+        if self._clock() - self._written_s >= PING_GAP_S and not _is_full(self._writer):
+            self._written_s = self._clock()
+            self._outgoing.add(encode_frame(FrameType.PING))
+
     async def _throttle(self, size_bytes: int) -> None:
         """Charge this request to the caller's rate limit, and wait if the limit is exceeded."""
-        now_s = asyncio.get_running_loop().time()
+        now_s = self._clock()
         wait_s = self._rate_limiter.wait_s(now_s)
         self._rate_limiter.spend(now_s, max(size_bytes, REQUEST_BYTES_MIN) / REQUEST_BYTES_PER_S)
         if wait_s:
             await asyncio.sleep(wait_s)
+            self._ping()
 
     async def _start_request(self, request: Request) -> None:
         """Start a request's handler once the write buffer has drained.
@@ -436,21 +575,25 @@ class RpcServer:
             await self._write(b"".join(frames))
 
     async def _write(self, data: bytes) -> None:
+        self._written_s = self._clock()
         self._outgoing.flush(data)
         await self._drain(len(data))
 
     async def _drain(self, size_bytes: int = 0) -> None:
-        """Wait until the write buffer has drained. Raises _ConnectionLost on failure or timeout."""
-        if not _is_full(self._writer):
-            return
-        try:
-            async with asyncio.timeout(self._write_timeout_s + size_bytes / self._bytes_per_s_min):
-                await self._writer.drain()
-        except TimeoutError:
-            abort(self._writer)
-            raise _ConnectionLost from None
-        except OSError as error:
-            raise _ConnectionLost from error
+        """Wait until the write buffer has drained. Raises _ConnectionLost if it stops draining."""
+        timeout_s = self._write_timeout_s + size_bytes / self._bytes_per_s_min
+        while _is_full(self._writer):
+            unsent_bytes = self._writer.get_extra_info("unsent_bytes")
+            try:
+                async with asyncio.timeout(timeout_s) as timeout:
+                    await self._writer.drain()
+            except OSError as error:
+                has_progress = self._writer.get_extra_info("unsent_bytes") != unsent_bytes
+                if not timeout.expired() or not has_progress:
+                    abort(self._writer)
+                    raise _ConnectionLost from error
+            else:
+                break
 
 
 def _is_full(writer: asyncio.StreamWriter) -> bool:

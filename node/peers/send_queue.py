@@ -13,7 +13,6 @@ from collections import OrderedDict, defaultdict, deque
 from node.peers.dialer import Dialer
 from node.peers.events import Peer
 from node.peers.frames import WRITE_BUFFER_BYTES_MAX, PeerLimits
-from node.peers.rpc import RpcClient
 
 
 class SendQueue:
@@ -84,7 +83,7 @@ class PeerConnection:
         small: Messages below `PeerLimits.bulk_bytes_min`.
         bulk: Larger messages. Their connection lasts no longer than that of the small ones.
         writer: The connection for small messages, or None while disconnected.
-        rpc: The connection for calls, opened under `rpc_lock`.
+        is_silent: True from an unanswered dial until the peer's next hello or ping reply.
         dialer: Resolves and dials the peer's address.
         context: The TLS context shared by all connections to this peer.
         last_problem: Code and detail of the problem reported last, so that it is not repeated.
@@ -100,8 +99,7 @@ class PeerConnection:
         self.small = SendQueue()
         self.bulk = SendQueue()
         self.writer: asyncio.StreamWriter | None = None
-        self.rpc: RpcClient | None = None
-        self.rpc_lock = asyncio.Lock()
+        self.is_silent = False
         self.dialer = Dialer(peer.address, peer.node_id)
         self.context: ssl.SSLContext | None = None
         self.last_problem = ("", "")

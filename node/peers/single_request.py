@@ -66,7 +66,8 @@ async def call_address(
                     or HELLO.decode(payload).ledger_id != hello.ledger_id
                 ):
                     raise PeerUnavailable(f"{address} rejected the handshake")
-                return await _call_and_close(RpcClient(reader, writer), method, body, timeout_s)
+                client = RpcClient(reader, writer, address=address, limits=limits)
+                return await _call_and_close(client, method, body, timeout_s)
             finally:
                 abort(writer)
     except ssl.SSLCertVerificationError:

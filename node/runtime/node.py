@@ -37,6 +37,7 @@ from node.errors import (
     join_localized,
 )
 from node.peers import Peer, PeerLimits, PeerNetwork, RpcError
+from node.peers.frames import OTHER_RPCS_MAX
 from node.peers.rpc import ResponsePart, RpcHandler
 from node.replica import ports
 from node.replica.chain import LedgerClock
@@ -232,6 +233,8 @@ class Node:
                 **(out_of_service_handlers or {}),
             },
             limits=PeerLimits(
+                # Exchanges have their own limits, which must be reached first.
+                rpc_in_flight_max=self.config.limits.exchanges_in_flight_max + OTHER_RPCS_MAX,
                 queue_messages_max=self.config.rpc.queue_messages_max,
                 queue_bytes_max=self.config.rpc.queue_bytes_max,
             ),

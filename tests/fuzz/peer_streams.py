@@ -75,6 +75,8 @@ def samples() -> Iterator[bytes]:
     yield request + encode_format_frame(FrameType.REQUEST, frames.Request(2, "refuse", b""))
     yield request + encode_format_frame(FrameType.REQUEST, frames.Request(3, "none", b""))
     chunk = encode_format_frame(FrameType.CHUNK, frames.Chunk(1, b"data"))
+    yield encode_frame(FrameType.PING) + request + encode_frame(FrameType.PING)
+    yield encode_frame(FrameType.PING) + chunk + encode_frame(FrameType.PING)
     yield chunk + encode_format_frame(FrameType.END, frames.StreamEnd(1))
     yield chunk + encode_format_frame(FrameType.ERROR, frames.ErrorResponse(1, "busy", "later"))
     yield chunk + encode_format_frame(FrameType.GOODBYE, frames.Goodbye("malformed", "no"))
@@ -155,6 +157,9 @@ class _NullWriter(asyncio.StreamWriter):
 
     def is_closing(self) -> bool:
         return False
+
+    def get_extra_info(self, name: str, default: object = None) -> object:
+        return default
 
     def close(self) -> None:
         return

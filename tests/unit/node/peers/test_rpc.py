@@ -459,6 +459,12 @@ class BrokenWriter:
     def is_closing(self) -> bool:
         return True
 
+    def get_extra_info(self, _: str) -> None:
+        return None
+
+    def abort(self) -> None:
+        pass
+
     async def drain(self) -> None:
         raise ConnectionResetError("Connection lost")
 

@@ -1,0 +1,174 @@
+"""The connection pool for calls to one peer: one shared connection, and dedicated ones.
+
+1. All callers wait for the same attempt to open the shared connection, so they fail together.
+2. No new call is sent on a silent connection. A replacement is dialled, and whichever of the two
+   responds first is used. Pending calls stay on the old one until they end or it times out.
+3. A dedicated connection carries one call. At most `PeerLimits.transfers_per_peer_max` are open,
+   and further calls wait.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from ledger.errors import Malformed
+from node.peers.dialer import explain_dial_error
+from node.peers.frames import PeerLimits, Purpose
+from node.peers.outbound import OutboundConnector
+from node.peers.rpc import CallTimeout, PeerUnavailable, RpcClient
+from node.peers.send_queue import PeerConnection
+from node.peers.streams import DIAL_ERRORS
+
+_CLOSED = "this node is shutting down, or the peer was removed"
+
+_Outcome = RpcClient | str
+"""A connection, or the reason why there is none. Not an exception: every caller may have left."""
+
+
+class _Dial:
+    """A connection attempt, and the number of round trips that its handshake has completed."""
+
+    def __init__(self, dial: Callable[[Callable[[], None]], Coroutine[Any, Any, _Outcome]]) -> None:
+        self.round_trips = 0
+        self.task = asyncio.create_task(dial(self._count_round_trip))
+
+    def _count_round_trip(self) -> None:
+        self.round_trips += 1
+
+
+class RpcPool:
+    """Opens, replaces and closes the RPC connections to one peer."""
+
+    def __init__(
+        self, connection: PeerConnection, outbound: OutboundConnector, limits: PeerLimits
+    ) -> None:
+        self._connection = connection
+        self._outbound = outbound
+        self._limits = limits
+        self._shared: RpcClient | None = None
+        self._shared_dial: _Dial | None = None
+        self._clients: set[RpcClient] = set()
+        self._dial_tasks: set[asyncio.Task[_Outcome]] = set()
+        self._transfer_slots = asyncio.Semaphore(limits.transfers_per_peer_max)
+        self._is_closed = False
+
+    @property
+    def is_responsive(self) -> bool:
+        """False while the peer is disconnected, or silent on the shared connection or a new one."""
+        if self._shared is not None and not self._shared.closed:
+            return self._connection.connected and not self._shared.is_silent
+        return self._connection.connected and not self._connection.is_silent
+
+    async def get_shared(self, *, timeout_s: float, silence_s: float | None) -> RpcClient:
+        """Return the shared connection, opening it if necessary. Raises PeerUnavailable."""
+        return self._get_usable() or await self._wait(
+            self._dial_shared(), self._get_usable, timeout_s=timeout_s, silence_s=silence_s
+        )
+
+    @contextlib.asynccontextmanager
+    async def open_dedicated(
+        self, *, timeout_s: float, silence_s: float | None
+    ) -> AsyncIterator[RpcClient]:
+        """Open a connection for one call, and close it afterwards.
+
+        Raises:
+            CallTimeout: Other transfers held every slot for `timeout_s`.
+            PeerUnavailable: The peer is unreachable.
+        """
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._transfer_slots.acquire()
+        except TimeoutError:
+            count, address = self._limits.transfers_per_peer_max, self._connection.peer.address
+            raise CallTimeout(f"{address}: {count} transfers are already in progress") from None
+        with contextlib.ExitStack() as cleanup:
+            cleanup.callback(self._transfer_slots.release)
+            dial = self._start_dial("transfer")
+            cleanup.callback(dial.task.add_done_callback, _abort_result)
+            cleanup.callback(dial.task.cancel)
+            yield await self._wait(dial, lambda: None, timeout_s=timeout_s, silence_s=silence_s)
+
+    async def close(self) -> None:
+        """Close all connections. Pending and later calls fail."""
+        self._is_closed = True
+        for task in self._dial_tasks:
+            task.cancel()
+        closing = [client.close() for client in self._clients]
+        await asyncio.gather(*self._dial_tasks, *closing, return_exceptions=True)
+
+    def _get_usable(self) -> RpcClient | None:
+        client = self._shared
+        return None if client is None or client.closed or client.is_silent else client
+
+    def _dial_shared(self) -> _Dial:
+        if self._shared_dial is None or self._shared_dial.task.done():
+            self._shared_dial = self._start_dial("rpc")
+        return self._shared_dial
+
+    def _start_dial(self, purpose: Purpose) -> _Dial:
+        dial = _Dial(partial(self._dial, purpose))
+        self._dial_tasks.add(dial.task)
+        dial.task.add_done_callback(self._dial_tasks.discard)
+        return dial
+
+    async def _dial(self, purpose: Purpose, on_round_trip: Callable[[], None]) -> _Outcome:
+        if self._is_closed:
+            return _CLOSED
+        try:
+            reader, writer = await self._outbound.dial(self._connection, purpose, on_round_trip)
+        except (*DIAL_ERRORS, Malformed) as error:
+            return str(explain_dial_error(error).reason)
+        client = RpcClient(
+            reader,
+            writer,
+            address=self._connection.peer.address,
+            limits=self._limits,
+            on_silent=self._dial_shared if purpose == "rpc" else lambda: None,
+        )
+        self._clients = {client, *(other for other in self._clients if not other.closed)}
+        if purpose != "rpc":
+            return client
+        if (recovered := self._get_usable()) is not None:
+            client.abort()
+            return recovered
+        if self._shared is not None:
+            self._shared.retire()
+        self._shared = client
+        return client
+
+    async def _wait(
+        self,
+        dial: _Dial,
+        get_alternative: Callable[[], RpcClient | None],
+        *,
+        timeout_s: float,
+        silence_s: float | None,
+    ) -> RpcClient:
+        """Wait for a dial. Like `RpcClient`, count intervals so that a local stall is ignored."""
+        address = self._connection.peer.address
+        interval_s = min(self._limits.call_ping_interval_s, timeout_s)
+        waited_s = silent_s = 0.0
+        round_trips = dial.round_trips
+        while not (await asyncio.wait([dial.task], timeout=interval_s))[0]:
+            if (client := get_alternative()) is not None:
+                return client
+            waited_s += interval_s
+            silent_s += interval_s
+            if round_trips != dial.round_trips:
+                round_trips, silent_s = dial.round_trips, interval_s
+            gives_up = silence_s is not None and silent_s >= silence_s
+            if gives_up or silent_s >= self._limits.silent_after_s:
+                self._connection.is_silent = True
+            if gives_up or waited_s >= timeout_s:
+                raise PeerUnavailable(f"{address}: silent for {silent_s:g} s while connecting")
+        result = _CLOSED if self._is_closed or dial.task.cancelled() else dial.task.result()
+        if isinstance(result, str):
+            raise PeerUnavailable(f"{address}: {result}")
+        return result
+
+
+def _abort_result(task: asyncio.Task[_Outcome]) -> None:
+    if not task.cancelled() and isinstance(client := task.result(), RpcClient):
+        client.abort()
