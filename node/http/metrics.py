@@ -38,6 +38,7 @@ class _NodeCollector(Collector):
         yield from self._ledger()
         yield from self._peers()
         yield from self._exchanges()
+        yield self._ejections()
         yield from self._delays()
         yield from self._files()
 
@@ -138,6 +139,21 @@ class _NodeCollector(Collector):
                 for name in context.sources.datasets
             ),
         )
+
+    def _ejections(self) -> Metric:
+        family = GaugeMetricFamily(
+            "concordat_provider_node_ejected",
+            "1 while a provider's node is avoided after a failure; without a dataset, for all",
+            labels=("provider", "node", "dataset"),
+        )
+        labels = {
+            (ejection.provider, ejection.node_id.hex(), ejection.dataset or "")
+            for context in self._department.departments
+            for ejection in context.consumer.balancer.list_ejections()
+        }
+        for values in sorted(labels):
+            family.add_metric(values, 1)
+        return family
 
     def _delays(self) -> Iterator[Metric]:
         report = self._department.health.lateness.report

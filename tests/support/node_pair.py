@@ -22,6 +22,7 @@ from ledger.types import LeafIndex
 from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
 from node.exchange.consumer.client import DataRequest, DataResponse
+from node.exchange.consumer.kinds import TableQuery
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
@@ -55,11 +56,10 @@ class Pair:
 
     def build_request(self) -> ExchangeRequest:
         """Build the consumer's request for all rows without sending it."""
-        consumer = self.consumer
-        grant = get_grant(consumer.node.view(), self.grant_id)
-        assert grant is not None
+        consumer = self.consumer.consumer
         data_request = DataRequest(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
-        return consumer.consumer._create_attempt(data_request, grant).request
+        kind = TableQuery(*consumer._parse_query(data_request), timeout_s=10.0)
+        return consumer._create_request(data_request, kind)[0]
 
     async def refused(self, where: dict[str, Any], *, timeout_s: float = 10.0) -> str:
         with pytest.raises(ExchangeRefused) as refused:

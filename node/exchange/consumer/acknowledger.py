@@ -6,10 +6,10 @@ from contracts.exchanges import (
     Acknowledgement,
     Receipt,
 )
+from contracts.grants import Grant
 from ledger.codec import encode
 from node.credentials.record_signer import RecordSigner
 from node.exchange.batcher import Batcher
-from node.exchange.consumer.release_fetcher import Attempt
 from node.exchange.receipt_lookup import find_item_record, read_items
 from node.exchange.task_set import TaskSet
 from node.runtime.node import Node
@@ -38,37 +38,36 @@ class Acknowledger:
         self._acknowledged: LRUCache[bytes, bool] = LRUCache(ACKNOWLEDGED_MAX)
         self._tasks = TaskSet()
 
-    def acknowledge(self, attempt: Attempt, receipt_record: bytes, receipt: Receipt) -> None:
-        """Acknowledge an exchange that succeeded at its first attempt.
+    def acknowledge(self, grant_id: bytes, receipt_record: bytes, receipt: Receipt) -> None:
+        """Acknowledge a new exchange. `receipt_record` is the id of the record with its receipt."""
+        self._acknowledged[receipt.exchange_id] = True
+        self._batcher.add(grant_id, encode(_acknowledgement(receipt_record, receipt)))
 
-        `receipt_record` is the id of the record that contains the receipt.
-        """
-        request = attempt.request
-        self._acknowledged[request.exchange_id] = True
-        self._batcher.add(request.grant_id, encode(_acknowledgement(receipt_record, receipt)))
-
-    def acknowledge_retry(self, attempt: Attempt, receipt_record: bytes, receipt: Receipt) -> None:
-        """Acknowledge a retried exchange, unless the ledger has its acknowledgement already."""
-        self._tasks.spawn(self._submit_if_missing(attempt, receipt_record, receipt))
-
-    def acknowledge_stored(
-        self, attempt: Attempt, receipt_record: bytes, leaf_index: int, provider: str
+    def acknowledge_once(
+        self,
+        grant: Grant,
+        exchange_id: bytes,
+        receipt_record: bytes,
+        *,
+        height: int,
+        leaf_index: int,
     ) -> None:
-        """Acknowledge a response from the idempotency store, in case a shutdown prevented it.
+        """Acknowledge a receipt on the ledger, unless that was done, perhaps before a restart.
 
         Args:
-            leaf_index: Position of the receipt's record in the ledger.
-            provider: The department that wrote that record.
+            height: Height of the block with the receipt's record.
+            leaf_index: Position of that record in the ledger.
         """
-        request = attempt.request
-        if self._acknowledged.get(request.exchange_id):
+        if self._acknowledged.get(exchange_id):
             return
         for line, item in read_items(
-            self._node, leaf_index, kind="exchange.receipts", department=provider
+            self._node, leaf_index, kind="exchange.receipts", department=grant.request.provider
         ):
-            matches = line.grant_id == request.grant_id and item.exchange_id == request.exchange_id
+            matches = line.grant_id == grant.grant_id and item.exchange_id == exchange_id
             if matches and isinstance(item, Receipt):
-                self.acknowledge_retry(attempt, receipt_record, item)
+                self._acknowledged[exchange_id] = True
+                acknowledgement = _acknowledgement(receipt_record, item)
+                self._tasks.spawn(self._submit_if_missing(grant.grant_id, acknowledgement, height))
                 return
 
     async def stop(self) -> None:
@@ -76,22 +75,17 @@ class Acknowledger:
         await self._batcher.stop()
         await self._tasks.join()
 
-    async def _submit_if_missing(
-        self, attempt: Attempt, receipt_record: bytes, receipt: Receipt
-    ) -> None:
-        request = attempt.request
-        self._acknowledged[request.exchange_id] = True
-        item = _acknowledgement(receipt_record, receipt)
+    async def _submit_if_missing(self, grant_id: bytes, item: Acknowledgement, height: int) -> None:
         existing = await in_thread(
             find_item_record,
             self._node.store,
             item,
-            grant_id=request.grant_id,
+            grant_id=grant_id,
             department=self._department,
-            since_height=attempt.since_height,
+            since_height=height,
         )
         if existing is None:
-            await self._batcher.add(request.grant_id, encode(item))
+            await self._batcher.add(grant_id, encode(item))
 
 
 def _acknowledgement(receipt_record: bytes, receipt: Receipt) -> Acknowledgement:

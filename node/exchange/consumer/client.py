@@ -1,23 +1,24 @@
-"""The consumer's side of an exchange.
+"""The consumer's pipeline, the same for every kind of exchange (`kinds`).
 
-`Consumer` builds the request, receives the release (`ReleaseFetcher`), verifies it against the
-certified receipt in this node's own ledger (`ReceiptVerifier`) and acknowledges it
-(`Acknowledger`). Only verified data reaches the application.
+`Consumer` chooses one of the provider's nodes (`Failover`), receives the release
+(`ReleaseFetcher`), verifies it against the certified receipt in this node's own ledger
+(`ReceiptVerifier`) and acknowledges it (`Acknowledger`). Only verified data reaches the
+application. Each attempt is an exchange of its own, and may get its own receipt.
 """
 
 import asyncio
 import json
-import re
 import secrets
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 import structlog
 from msgspec.structs import replace
 
-from contracts.catalogue import QueryRefused, get_dataset
+from contracts.catalogue import Dataset, Query, QueryRefused, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
 from contracts.consortium import may_act_for
 from contracts.exchanges import (
@@ -29,30 +30,34 @@ from contracts.exchanges import (
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.periods import period_of
 from contracts.refusals import Refusal
-from contracts.services import ResponseHead, encode_call
+from contracts.services import CALL_MEDIA_TYPE, ResponseHead, encode_call
 from contracts.writes import derive_second_exchange_id
 from ledger.quotas import FairQuota, select_eviction
 from node.credentials.record_signer import RecordSigner
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.exchange.consumer.acknowledger import Acknowledger
+from node.exchange.consumer.balancer import NOT_EXECUTED, READY_POLL_S, Failover, LoadBalancer
+from node.exchange.consumer.kinds import (
+    AccessLogQuery,
+    Call,
+    ExchangeKind,
+    Export,
+    Release,
+    TableQuery,
+    Write,
+)
 from node.exchange.consumer.receipt_verifier import (
     ReceiptVerifier,
-    read_head,
-    verify_call,
-    verify_file,
-    verify_rows,
 )
 from node.exchange.consumer.release_fetcher import (
     LONG_IDLE_S,
     Attempt,
     IncomingTransfer,
-    OutgoingCall,
-    PersistAttempt,
     Progress,
     ReleaseFetcher,
 )
 from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import CHUNK, Chunk, ReleaseHeader
+from node.exchange.messages import CHUNK, Chunk
 from node.exchange.receipt_lookup import wait_until_certified
 from node.exchange.request_query import parse_request_query
 from node.exchange.span_attributes import describe_grant
@@ -64,17 +69,16 @@ from node.system import tracing
 from node.system.threads import in_thread
 
 TRANSIENT_FAILURES = (
+    *NOT_EXECUTED,
     "busy",
-    "no-leader",
     "signing-unavailable",
     "source-interrupted",
     "source-timeout",
-    "source-unavailable",
 )
 """Codes of a provider that cannot serve anyone at the moment.
 
-The provider counts these failures on the ledger, per grant. The consumer stores no vault entry for
-them, because an application that keeps retrying would fill the vault.
+The consumer stores no vault entry for them, because an application that keeps retrying would fill
+the vault.
 """
 
 
@@ -149,6 +153,7 @@ class DataResponse:
         head: The status and headers of a service's response. The body starts with chunk 1.
         consents: The consents on which the provider relied.
         warnings: What a file leaves out, as the provider states it.
+        period: The retention period in which the exchange started.
     """
 
     exchange_id: bytes
@@ -166,6 +171,7 @@ class DataResponse:
     head: ResponseHead | None = None
     consents: ConsentSet = NO_CONSENTS
     warnings: tuple[str, ...] = ()
+    period: int = 0
 
     @property
     def size_bytes(self) -> int:
@@ -205,6 +211,7 @@ class Consumer:
         self._vault = vault
         self._spool = spool
         self._export_spool = export_spool
+        self.balancer = LoadBalancer(node)
         self._fetcher = ReleaseFetcher(node=node, author=author)
         self._verifier = ReceiptVerifier(node)
         self.acknowledger = Acknowledger(node=node, author=author)
@@ -231,35 +238,20 @@ class Consumer:
             self.drop(exchange_id)
         await self.acknowledger.stop()
 
-    async def exchange(
-        self,
-        data_request: DataRequest,
-        *,
-        timeout_s: float,
-        persist: PersistAttempt | None = None,
-        previous: Attempt | None = None,
-    ) -> DataResponse:
+    async def exchange(self, data_request: DataRequest, *, timeout_s: float) -> DataResponse:
         """Fetch the rows of a query under a certified receipt.
 
         Args:
-            persist: Stores the attempt. If given, the exchange is repeatable.
-            previous: An earlier attempt whose response and receipt should be fetched again.
+            timeout_s: The deadline for the provider's response, over all attempts.
 
         Raises:
-            ExchangeRefused: The exchange was refused or failed. The code is `repeated-exchange` if
-                the provider's node no longer has the earlier attempt.
+            ExchangeRefused: The exchange was refused or failed.
         """
         if "format" in data_request.query:
             raise ExchangeRefused("query-refused", "to get a file, use POST /v1/exports")
-        grant = self.get_grant(data_request.grant_id)
-        attempt = previous
-        if attempt is None:
-            attempt = self._create_attempt(data_request, grant)
-        transfer = IncomingTransfer(self._create_result(data_request.actor, grant))
-        is_retry = previous is not None
-        return await self._run(
-            data_request, attempt, grant, transfer, timeout_s, persist, is_retry=is_retry
-        )
+        kind_type = TableQuery if data_request.access_log_period is None else AccessLogQuery
+        kind = kind_type(*self._parse_query(data_request), timeout_s=timeout_s)
+        return await self._run(data_request, kind)
 
     async def export(
         self, data_request: DataRequest, *, progress: Progress | None = None
@@ -277,21 +269,10 @@ class Consumer:
         """
         if "format" not in data_request.query:
             raise ExchangeRefused("query-refused", "an export needs a format")
-        grant = self.get_grant(data_request.grant_id)
-        attempt = self._create_attempt(data_request, grant)
-        result = self._export_spool.begin(owner=(data_request.actor, grant.request.provider))
-        transfer = IncomingTransfer(result, "export", progress=progress)
-        return await self._run(
-            data_request, attempt, grant, transfer, LONG_IDLE_S, None, is_retry=False
-        )
+        kind = Export(*self._parse_query(data_request), timeout_s=LONG_IDLE_S)
+        return await self._run(data_request, kind, progress)
 
-    async def call(
-        self,
-        call_request: CallRequest,
-        *,
-        blinding: bytes | None = None,
-        persist: PersistAttempt | None = None,
-    ) -> DataResponse:
+    async def call(self, call_request: CallRequest, *, blinding: bytes = b"") -> DataResponse:
         """Call an operation of a service, and fetch its response under a certified receipt.
 
         An error response of the service is a result like any other.
@@ -300,21 +281,26 @@ class Consumer:
             blinding: The request blinding, which identifies a write across retries
                 (`node.exchange.consumer.write_sender`). By default it is random, so the write is a
                 new one.
-            persist: Receives the attempt before it is sent.
 
         Raises:
             ExchangeRefused: The call was refused, or there is no complete and valid response.
         """
+        parsed = call_request.parsed
         grant = self.get_grant(call_request.grant_id)
-        attempt = self._create_attempt(call_request, grant)
-        if blinding is not None:
-            attempt.request = replace(attempt.request, request_blinding=blinding)
-        result = self._export_spool.begin(owner=(call_request.actor, grant.request.provider))
-        timeout_s = LONG_IDLE_S
-        transfer = IncomingTransfer(result, "call")
-        return await self._run(
-            call_request, attempt, grant, transfer, timeout_s, persist, is_retry=False
+        try:
+            query = _check_size(encode_call(parsed.call))
+        except QueryRefused as error:
+            raise ExchangeRefused("query-refused", str(error)) from None
+        template = self._build_template(call_request, grant, (parsed.operation.name,), query)
+        timeout_s = self._node.config.http.wait_timeout_ms / 1000
+        create: Callable[..., Call] = Call
+        if parsed.operation.effect == "write":
+            blinding = blinding or secrets.token_bytes(32)
+            create = partial(Write, blinding=blinding, verifier=self._verifier)
+        kind = create(
+            template, grant, parsed, traceparent=call_request.traceparent, timeout_s=timeout_s
         )
+        return await self._run(call_request, kind)
 
     def serve_body(self, sender: bytes, body: bytes) -> AsyncIterator[bytes]:
         """Handle the `call-body` RPC, with which a provider fetches a large request body."""
@@ -322,123 +308,89 @@ class Consumer:
 
     async def _run(
         self,
-        data_request: DataRequest | CallRequest,
-        attempt: Attempt,
-        grant: Grant,
-        transfer: IncomingTransfer,
-        timeout_s: float,
-        persist: PersistAttempt | None,
-        *,
-        is_retry: bool,
+        caller: DataRequest | CallRequest,
+        kind: ExchangeKind,
+        progress: Progress | None = None,
     ) -> DataResponse:
-        """Run an exchange in a concurrency slot. On failure, keep only its openings."""
-        if not self._slots.acquire(data_request.actor):
+        """Try the provider's nodes in a concurrency slot, until one serves or none is left."""
+        if not self._slots.acquire(caller.actor):
             raise ExchangeRefused("busy", f"{self.in_flight} exchanges are in progress")
-        response = None
-        entry = _build_vault_entry(attempt, data_request)
+        deadline_s = self._now() + kind.timeout_s
+        failover = Failover(
+            self.balancer,
+            kind.grant,
+            key=kind.choose_routing_key(),
+            is_repeatable=kind.is_repeatable,
+            is_impatient=kind.timeout_s < self._node.config.http.wait_timeout_ms / 1000,
+            deadline_s=deadline_s,
+        )
         try:
             with tracing.entry_span("run exchange"):
-                tracing.set_attributes(describe_grant(grant))
-                response = await self._fetch_and_verify(
-                    data_request,
-                    attempt,
-                    grant,
-                    transfer,
-                    entry,
-                    timeout_s,
-                    persist,
-                    is_retry=is_retry,
-                )
-            return response
-        except (ExchangeRefused, SpoolFull, Unavailable, asyncio.CancelledError) as error:
-            refusal = _to_refusal(error)
-            is_transient = error is refusal and refusal.code in TRANSIENT_FAILURES
-            if attempt.node_id is not None and not is_transient:
-                await self._store_failure(attempt, entry, refusal)
-            if isinstance(error, asyncio.CancelledError):
-                raise
-            raise refusal from None
+                tracing.set_attributes(describe_grant(kind.grant))
+                await self._wait_until_ready(deadline_s)
+                while True:
+                    node_id = await failover.choose_node()
+                    request, entry = self._create_request(caller, kind)
+                    result = self._create_result(caller.actor, kind.grant, kind.expected.media_type)
+                    transfer = IncomingTransfer(result, kind.expected.media_type, progress)
+                    attempt = Attempt(kind, request, node_id, transfer, failover, deadline_s)
+                    try:
+                        return await self._run_attempt(attempt, entry)
+                    except ExchangeRefused as refusal:
+                        failover.handle_failure(node_id, refusal, is_sent=attempt.is_sent)
+                        if kind.has_deadline and self._now() >= deadline_s:
+                            raise
+        except (SpoolFull, Unavailable) as error:  # this node's own, so no other node can help
+            raise _to_refusal(error) from None
         finally:
-            self._slots.release(data_request.actor)
-            if response is None:
-                transfer.result.discard()
+            self._slots.release(caller.actor)
 
-    def _store_entry(self, attempt: Attempt, entry: ConsumerEntry) -> asyncio.Future[None]:
-        """Store the vault entry of a request. The future is done once it is on disk.
+    async def _wait_until_ready(self, deadline_s: float) -> None:
+        """Ask for no data unless this node could verify its receipt and store its openings."""
+        while (reason := self._node.cut_off_reason) is not None:
+            if self._now() + READY_POLL_S > deadline_s:
+                raise ExchangeRefused("no-leader", f"nothing was requested, because {reason}")
+            await asyncio.sleep(READY_POLL_S)
+        await self._vault.ready()
+        await self._author.identity.wait_for_record_key()
 
-        Access log requests are not stored, so a portal has no list of the people who used it. The
-        provider has the openings of their receipts.
-        """
-        if not attempt.request.id_token:
-            return self._vault.put_entry(attempt.request.exchange_id, entry, period=attempt.period)
-        done = asyncio.get_running_loop().create_future()
-        done.set_result(None)
-        return done
-
-    async def _store_failure(
-        self, attempt: Attempt, entry: ConsumerEntry, refusal: ExchangeRefused
-    ) -> None:
-        """Store the openings of a failed request, which the provider may have recorded."""
-        request = attempt.request
-        with suppress(Unavailable):
-            if entry.receipt_record is not None or not self._vault.has_entry(request.exchange_id):
-                entry.failed = StoredFailure(refusal.code, refusal.detail, request.created_ms)
-                await self._store_entry(attempt, entry)
+    async def _run_attempt(self, attempt: Attempt, entry: ConsumerEntry) -> DataResponse:
+        """Run one exchange. If it fails, keep its openings: the provider may have a receipt."""
+        period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
+        try:
+            return await self._fetch_and_verify(attempt, entry, period)
+        except BaseException as error:
+            attempt.transfer.result.discard()
+            is_transient = isinstance(error, ExchangeRefused) and error.code in TRANSIENT_FAILURES
+            if attempt.is_sent and not is_transient:
+                await self._store_failure(attempt.request, entry, period, _to_refusal(error))
+            raise
 
     async def _fetch_and_verify(
-        self,
-        data_request: DataRequest | CallRequest,
-        attempt: Attempt,
-        grant: Grant,
-        transfer: IncomingTransfer,
-        entry: ConsumerEntry,
-        timeout_s: float,
-        persist: PersistAttempt | None,
-        *,
-        is_retry: bool,
+        self, attempt: Attempt, entry: ConsumerEntry, period: int
     ) -> DataResponse:
         """Fetch the data, verify it against the certified receipt, and acknowledge it.
 
         The openings of the receipt are added to `entry`, which is stored in the vault.
         """
-        request = attempt.request
-        result = transfer.result
-        await self._vault.ready()
-        parsed = call = None
-        if isinstance(data_request, CallRequest):
-            parsed = data_request.parsed
-            trace = data_request.traceparent
-            is_valid = re.match(tracing.TRACEPARENT_PATTERN, trace)
-            call = OutgoingCall(parsed.body, trace if is_valid else "", parsed.operation.may_resend)
-        header = await self._fetcher.fetch(attempt, grant, transfer, timeout_s, persist, call)
+        kind, request, result = attempt.kind, attempt.request, attempt.transfer.result
+        header = await self._fetcher.fetch(attempt)
+        self.balancer.record_success(attempt.node_id, kind.grant)
         entry.receipt_record = header.receipt_record
         entry.response_blinding = header.response_blinding
-        if parsed is not None:
-            entry.head = result.chunk(0)
         entry.subjects = header.subjects
-        stored = self._store_entry(attempt, entry)
+        if kind.expected.media_type == CALL_MEDIA_TYPE:
+            entry.head = result.chunk(0)
+        stored = self._store_entry(request, entry, period)
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
-        head = None if parsed is None else read_head(parsed.call.method, result)
         receipt, height, leaf_index = await self._verifier.verify(
-            request, grant, header, timeout_s, parsed
+            request, kind.grant, header, kind.expected, kind.timeout_s
         )
         await stored
-        single_chunk = None
-        if parsed is not None and head is not None:
-            verify_call(parsed.operation, receipt, result)
-            if parsed.operation.effect == "write":
-                await self._verifier.verify_outcome(request, grant, header, head, timeout_s)
-                await self._acknowledge_second_receipt(attempt, grant, header, timeout_s)
-        elif transfer.kind == "export":
-            verify_file(receipt, result, rows=header.rows)
-        elif result.is_small:
-            single_chunk = verify_rows(request, receipt, result)
-        else:
-            single_chunk = await in_thread(verify_rows, request, receipt, result)
-        if is_retry:
-            self.acknowledger.acknowledge_retry(attempt, header.receipt_record, receipt)
-        else:
-            self.acknowledger.acknowledge(attempt, header.receipt_record, receipt)
+        content = await kind.verify_content(Release(request, header, receipt, result))
+        if kind.expected.mode == "write" and header.second_record is not None:
+            await self._acknowledge_second_receipt(attempt, header.second_record)
+        self.acknowledger.acknowledge(request.grant_id, header.receipt_record, receipt)
         return DataResponse(
             request.exchange_id,
             result,
@@ -449,28 +401,50 @@ class Consumer:
             request.grant_version,
             header.response_blinding,
             request.request_blinding,
-            single_chunk,
+            content.single_chunk,
             header.media_type,
             header.rows,
-            head,
+            content.head,
             header.consents,
             header.warnings,
+            period,
         )
 
-    async def _acknowledge_second_receipt(
-        self, attempt: Attempt, grant: Grant, header: ReleaseHeader, timeout_s: float
-    ) -> None:
-        """Wait for the receipt for further persons in a write's response, if there is one."""
-        if header.second_record is None:
-            return
-        location = await wait_until_certified(self._node, header.second_record, timeout_s=timeout_s)
+    async def _acknowledge_second_receipt(self, attempt: Attempt, record_id: bytes) -> None:
+        """Wait for the receipt for further persons in a write's response."""
+        kind = attempt.kind
+        location = await wait_until_certified(self._node, record_id, timeout_s=kind.timeout_s)
         if location is None:
             raise ExchangeRefused("receipt-missing", "the receipt is not certified at this node")
         exchange_id = derive_second_exchange_id(attempt.request.exchange_id)
-        second = replace(attempt, request=replace(attempt.request, exchange_id=exchange_id))
-        self.acknowledger.acknowledge_stored(
-            second, header.second_record, location.leaf_index, grant.request.provider
+        self.acknowledger.acknowledge_once(
+            kind.grant,
+            exchange_id,
+            record_id,
+            height=location.height,
+            leaf_index=location.leaf_index,
         )
+
+    def _store_entry(
+        self, request: ExchangeRequest, entry: ConsumerEntry, period: int
+    ) -> asyncio.Future[None]:
+        """Store the vault entry of a request. The future is done once it is on disk.
+
+        Access log requests are not stored, so a portal has no list of the people who used it. The
+        provider has the openings of their receipts.
+        """
+        if not request.id_token:
+            return self._vault.put_entry(request.exchange_id, entry, period=period)
+        done = asyncio.get_running_loop().create_future()
+        done.set_result(None)
+        return done
+
+    async def _store_failure(
+        self, request: ExchangeRequest, entry: ConsumerEntry, period: int, refusal: ExchangeRefused
+    ) -> None:
+        entry.failed = StoredFailure(refusal.code, refusal.detail, request.created_ms)
+        with suppress(Unavailable):
+            await self._store_entry(request, entry, period)
 
     def get_grant(self, grant_id: bytes) -> Grant:
         """Return a grant whose consumer is this department, or raise `ExchangeRefused`."""
@@ -516,9 +490,7 @@ class Consumer:
         if refusal is not None:
             raise ExchangeRefused(refusal.code, refusal.detail)
 
-    async def restore(
-        self, request: ExchangeRequest, app: str, chunks: Iterator[bytes]
-    ) -> SpooledResult:
+    async def restore(self, grant: Grant, app: str, chunks: Iterator[bytes]) -> SpooledResult:
         """Spool a previously verified response that is read from disk.
 
         Errors from `chunks` propagate.
@@ -526,9 +498,7 @@ class Consumer:
         Raises:
             ExchangeRefused: The spool is full or its disk is unavailable.
         """
-        grant = get_grant(self._node.executed_view(), request.grant_id)
-        assert grant is not None, "the grant of a completed exchange exists"
-        result = self._create_result(app, grant)
+        result = self._create_result(app, grant, ROWS_MEDIA_TYPE)
 
         def fill() -> None:
             for chunk in chunks:
@@ -540,10 +510,8 @@ class Consumer:
             await in_thread(fill)
             is_complete = True
             return result
-        except SpoolFull as error:
-            raise ExchangeRefused("busy", str(error)) from None
-        except Unavailable as error:
-            raise _disk_refusal(error) from None
+        except (SpoolFull, Unavailable) as error:
+            raise _to_refusal(error) from None
         finally:
             if not is_complete:
                 result.discard()
@@ -589,59 +557,78 @@ class Consumer:
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    def _create_result(self, actor: str, grant: Grant) -> SpooledResult:
-        return self._spool.begin(owner=(actor, grant.request.provider))
+    def _create_result(self, actor: str, grant: Grant, media_type: str) -> SpooledResult:
+        spool = self._spool if media_type == ROWS_MEDIA_TYPE else self._export_spool
+        return spool.begin(owner=(actor, grant.request.provider))
 
-    def _create_attempt(self, data_request: DataRequest | CallRequest, grant: Grant) -> Attempt:
-        """Build the request for a new exchange. Raise `ExchangeRefused` for an invalid query."""
+    def _parse_query(
+        self, data_request: DataRequest
+    ) -> tuple[ExchangeRequest, Grant, Dataset, Query]:
+        """Resolve and validate a query once. This also keeps malformed queries off the ledger."""
+        grant = self.get_grant(data_request.grant_id)
+        terms = grant.request
+        dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
+        assert dataset is not None, "the dataset of a grant exists"
         try:
-            return self._build_attempt(data_request, grant)
+            fields, query = data_request.fields or terms.fields, encode_query(data_request.query)
+            template = replace(
+                self._build_template(data_request, grant, fields, query),
+                id_token=data_request.id_token,
+                access_log_period=data_request.access_log_period,
+            )
+            return template, grant, dataset, parse_request_query(template, grant, dataset)
         except QueryRefused as error:
             raise ExchangeRefused("query-refused", str(error)) from None
 
-    def _build_attempt(self, data_request: DataRequest | CallRequest, grant: Grant) -> Attempt:
-        dataset = get_dataset(
-            self._node.executed_view(), grant.request.provider, grant.request.dataset
-        )
-        if isinstance(data_request, CallRequest):
-            fields: tuple[str, ...] = (data_request.parsed.operation.name,)
-            query = _check_size(encode_call(data_request.parsed.call))
-            id_token, access_log_period = "", None
-        else:
-            fields = data_request.fields or grant.request.fields
-            query = encode_query(data_request.query)
-            id_token, access_log_period = data_request.id_token, data_request.access_log_period
-        case_blinding = secrets.token_bytes(32)
-        actor_blinding = secrets.token_bytes(32)
-        actor = (data_request.official or data_request.actor).encode()
-        first_ledger_id = self._node.first_ledger_id
-        request = ExchangeRequest(
+    def _build_template(
+        self, caller: DataRequest | CallRequest, grant: Grant, fields: tuple[str, ...], query: bytes
+    ) -> ExchangeRequest:
+        """Build what all attempts of a request have in common."""
+        unset = bytes(32)
+        return ExchangeRequest(
             version=1,
             ledger_id=self._node.ledger_id,
-            grant_id=data_request.grant_id,
-            exchange_id=secrets.token_bytes(32),
+            grant_id=grant.grant_id,
+            exchange_id=unset,
             consumer=self._author.department,
-            actor=commitment(first_ledger_id, role="actor", blinding=actor_blinding, content=actor),
+            actor=unset,
             grant_version=grant.version,
-            purpose=data_request.purpose,
+            purpose=caller.purpose,
             fields=fields,
             query=query,
-            request_blinding=secrets.token_bytes(32),
-            case=commitment(
-                first_ledger_id,
-                role="case",
-                blinding=case_blinding,
-                content=data_request.case.encode(),
-            ),
-            created_ms=self._node.clock.now_ms(),
-            id_token=id_token,
-            access_log_period=access_log_period,
-            application=data_request.application,
+            request_blinding=unset,
+            case=unset,
+            created_ms=0,
+            application=caller.application,
         )
-        if dataset is not None and isinstance(data_request, DataRequest):
-            parse_request_query(request, grant, dataset)  # keeps malformed queries off the ledger
-        period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
-        return Attempt(request, case_blinding, actor_blinding, self._node.events.height, period)
+
+    def _create_request(
+        self, caller: DataRequest | CallRequest, kind: ExchangeKind
+    ) -> tuple[ExchangeRequest, ConsumerEntry]:
+        """Create the request of a new exchange, and the vault entry that opens its commitments."""
+        template = kind.template
+        entry = ConsumerEntry(
+            grant_id=template.grant_id,
+            request_blinding=kind.choose_blinding(),
+            case=caller.case,
+            case_blinding=secrets.token_bytes(32),
+            app=caller.actor,
+            actor=caller.official or caller.actor,
+            actor_blinding=secrets.token_bytes(32),
+            query=template.query,
+            fields=template.fields,
+            application=template.application,
+        )
+        commit = partial(commitment, self._node.first_ledger_id)
+        request = replace(
+            template,
+            exchange_id=secrets.token_bytes(32),
+            actor=commit(role="actor", blinding=entry.actor_blinding, content=entry.actor.encode()),
+            request_blinding=entry.request_blinding,
+            case=commit(role="case", blinding=entry.case_blinding, content=entry.case.encode()),
+            created_ms=self._node.clock.now_ms(),
+        )
+        return request, entry
 
 
 def _to_refusal(error: BaseException) -> ExchangeRefused:
@@ -654,13 +641,9 @@ def _to_refusal(error: BaseException) -> ExchangeRefused:
         case SigningUnavailable():
             return ExchangeRefused(*describe_unavailable(error))
         case Unavailable():
-            return _disk_refusal(error)
+            log.error("cannot store exchange", error=str(error), remedy=error.remedy)
+            return ExchangeRefused(*describe_unavailable(error))
     return ExchangeRefused("cancelled", "this node stopped, or the caller cancelled the request")
-
-
-def _disk_refusal(error: Unavailable) -> ExchangeRefused:
-    log.error("cannot store exchange", error=str(error), remedy=error.remedy)
-    return ExchangeRefused(*describe_unavailable(error))
 
 
 _QUERY_JSON = json.JSONEncoder(ensure_ascii=False, sort_keys=True)
@@ -679,20 +662,3 @@ def _check_size(data: bytes) -> bytes:
     if len(data) > QUERY_BYTES_MAX:
         raise QueryRefused(f"{len(data)} bytes of JSON, at most {QUERY_BYTES_MAX} allowed")
     return data
-
-
-def _build_vault_entry(attempt: Attempt, data_request: DataRequest | CallRequest) -> ConsumerEntry:
-    """Build the vault entry with the openings of the request's commitments."""
-    request = attempt.request
-    return ConsumerEntry(
-        grant_id=request.grant_id,
-        request_blinding=request.request_blinding,
-        case=data_request.case,
-        case_blinding=attempt.case_blinding,
-        app=data_request.actor,
-        actor=data_request.official or data_request.actor,
-        actor_blinding=attempt.actor_blinding,
-        query=request.query,
-        fields=request.fields,
-        application=request.application,
-    )

@@ -1,7 +1,6 @@
-"""The consumer's encrypted store of exchange attempts and responses, by idempotency key.
+"""The consumer's encrypted store of responses, by idempotency key.
 
-An entry's name is derived from the application and its `Idempotency-Key`. The entry contains the
-attempt, written before the provider receives it, and later the response. Entries are short-lived,
+An entry's name is derived from the application and its `Idempotency-Key`. Entries are short-lived,
 so a corrupt store is replaced by an empty one.
 
 Deleted entries stay in LevelDB's files for a while. They are therefore encrypted under the key of
@@ -10,7 +9,7 @@ hashed under its key, because an idempotency key may be a case number.
 
 | key                        | value                                                  |
 |----------------------------|--------------------------------------------------------|
-| `a` location               | the name, the attempt, and the position of its receipt |
+| `a` location               | the name, and the position and openings of the receipt |
 | `c` location, chunk number | a chunk of the response                                |
 """
 
@@ -27,7 +26,6 @@ from ledger.quotas import FairEvictionIndex
 from node.credentials.identity import Identity
 from node.errors import Unavailable
 from node.exchange.consumer.client import DataResponse
-from node.exchange.consumer.release_fetcher import Attempt
 from node.exchange.vault import Scope, Vault
 from node.replica.errors import StoreCorrupt
 from node.storage.group_commit import GroupCommitWriter
@@ -38,7 +36,7 @@ from node.system.threads import in_thread
 log = structlog.get_logger("concordat.exchange")
 
 RETAINED_MS = 600_000
-"""How long after its first attempt an exchange can be retried."""
+"""How long a response is stored."""
 
 RETAINED_MAX = 20_000
 """Maximum number of entries for all applications. An application's oldest are evicted first."""
@@ -47,44 +45,41 @@ RETAINED_BYTES_MAX = 512 * 1024 * 1024
 """Maximum total size of the stored responses."""
 
 ENTRY_OVERHEAD_BYTES = 1_000
-"""Size charged for each entry in addition to its query and response."""
+"""Size charged for each entry in addition to its response."""
 
 _CHUNK_NUMBER_BYTES = 4
 _NAME_BYTES = 32
 
 
-class StoredResponse(msgspec.Struct, frozen=True):
-    """Metadata of a stored response: the location and opening of its receipt, and its size."""
+class IdempotencyEntry(msgspec.Struct, frozen=True):
+    """A stored response without its content. See `DataResponse` for the other attributes.
 
+    Attributes:
+        app: Name of the application's token.
+        request_digest: Digest of the application's request.
+        expires_ms: Unix time at which the entry expires.
+        voided: Number of the grant's voided exchanges before the exchange.
+    """
+
+    app: str
+    request_digest: bytes
+    expires_ms: int
+    voided: int
+    exchange_id: bytes
+    version: int
+    grant_id: bytes
     receipt_record: bytes
     height: int
     leaf_index: int
     chunks: int
     size_bytes: int
     blinding: bytes
+    request_blinding: bytes
     consents: ConsentSet
 
 
-class IdempotencyEntry(msgspec.Struct, frozen=True):
-    """An attempt and, once it has succeeded, its response.
-
-    Attributes:
-        app: Name of the application's token.
-        request_digest: Digest of the application's request.
-        expires_ms: Unix time at which the entry expires.
-        voided: Number of the grant's voided exchanges before the first attempt.
-    """
-
-    app: str
-    request_digest: bytes
-    expires_ms: int
-    attempt: Attempt
-    response: StoredResponse | None = None
-    voided: int = 0
-
-
 class IdempotencyStore:
-    """Stores attempts and responses. Use it on the event loop; `now_ms` returns Unix time."""
+    """Stores responses. Use it on the event loop; `now_ms` returns Unix time."""
 
     def __init__(
         self,
@@ -127,36 +122,41 @@ class IdempotencyStore:
         _, entry = await in_thread(self._read, self._locations[name])
         return entry if entry is not None and entry.expires_ms > self._now_ms() else None
 
-    async def begin(self, name: bytes, entry: IdempotencyEntry) -> None:
-        """Persist an attempt before it is sent, or raise `Unavailable`."""
-        location = await self._locate(name, entry)
-        if location is not None and self._admit(name, location, entry):
-            await self._writer.write(self._encrypt(b"a" + location, name + _ENCODER.encode(entry)))
+    async def put(
+        self, name: bytes, response: DataResponse, *, app: str, request_digest: bytes, voided: int
+    ) -> None:
+        """Persist a response, unless it exceeds the application's quota or the disk fails.
 
-    async def finish(self, name: bytes, entry: IdempotencyEntry, response: DataResponse) -> None:
-        """Persist a response. If it exceeds the application's quota, only the attempt is retained.
-
-        Raises:
-            Unavailable: The write failed. The attempt is retained.
+        The response is delivered anyway. A retry then becomes a new exchange.
         """
-        result = response.result
-        stored = StoredResponse(
-            response.receipt_record,
-            response.height,
-            response.leaf_index,
-            result.count,
-            result.size_bytes,
-            response.blinding,
-            response.consents,
+        entry = IdempotencyEntry(
+            app=app,
+            request_digest=request_digest,
+            expires_ms=self._now_ms() + RETAINED_MS,
+            voided=voided,
+            exchange_id=response.exchange_id,
+            version=response.version,
+            grant_id=response.grant_id,
+            receipt_record=response.receipt_record,
+            height=response.height,
+            leaf_index=response.leaf_index,
+            chunks=response.chunks,
+            size_bytes=response.size_bytes,
+            blinding=response.blinding,
+            request_blinding=response.request_blinding,
+            consents=response.consents,
         )
-        completed = msgspec.structs.replace(entry, response=stored)
-        location = await self._locate(name, entry)
-        if location is None:
+        try:
+            await self._write(name, entry, response)
+        except Unavailable as error:
+            log.warning("cannot store response for retries", error=str(error), remedy=error.remedy)
+
+    async def _write(self, name: bytes, entry: IdempotencyEntry, response: DataResponse) -> None:
+        result = response.result
+        location = await self._locate(name, Scope(response.grant_id, response.period))
+        if location is None or not self._admit(name, location, entry):
             return
-        if not self._admit(name, location, completed):
-            self._admit(name, location, entry)
-            return
-        puts = self._encrypt(b"a" + location, name + _ENCODER.encode(completed))
+        puts = self._encrypt(b"a" + location, name + _ENCODER.encode(entry))
         if result.is_small and result.count == 1:
             puts |= self._encrypt(_chunk_key(location, 0), result.chunk(0))
         else:
@@ -198,27 +198,23 @@ class IdempotencyStore:
         self._writer.close()
         self._store.close()
 
-    async def _locate(self, name: bytes, entry: IdempotencyEntry) -> bytes | None:
+    async def _locate(self, name: bytes, scope: Scope) -> bytes | None:
         """Return an entry's location, or None if its scope has been destroyed."""
-        scope = Scope(entry.attempt.request.grant_id, entry.attempt.period)
         await self._vault.create_scope(scope)
         cipher = self._vault.get_cipher(scope)
         return None if cipher is None else scope.to_bytes() + cipher.hash(name)
 
     def _admit(self, name: bytes, location: bytes, entry: IdempotencyEntry) -> bool:
         """Charge an entry to its quota and schedule its expiry. Return False if over quota."""
-        if self._locations.get(name, location) != location:  # an attempt of an earlier period
+        if self._locations.get(name, location) != location:  # a response of an earlier period
             self.delete(name)
-        size = len(entry.attempt.request.query) + ENTRY_OVERHEAD_BYTES
-        if entry.response is not None:
-            size += entry.response.size_bytes
+        size = ENTRY_OVERHEAD_BYTES + entry.size_bytes
         for evicted in self._quotas.add(name, entry.app, size):
             if evicted == name:
                 return False
             self.delete(evicted)
         self._locations[name] = location
-        if entry.response is not None:
-            self._chunk_counts[name] = entry.response.chunks
+        self._chunk_counts[name] = entry.chunks
         if (timer := self._timers.pop(name, None)) is not None:
             timer.cancel()
         remaining_s = max(0, entry.expires_ms - self._now_ms()) / 1_000

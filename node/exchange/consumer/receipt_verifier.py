@@ -6,15 +6,8 @@ The receipt is read from the consumer's own copy of the ledger, so the provider 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from contracts.access_modes import (
-    accessed_fields,
-    classify_query,
-    named_fields,
-)
-from contracts.catalogue import Dataset, QueryRefused, ReceiptMode, get_dataset
+from contracts.catalogue import ReceiptMode
 from contracts.exchanges import (
-    FILE_MEDIA_TYPES,
-    ROWS_MEDIA_TYPE,
     ExchangeRequest,
     Receipt,
     ReceiptLine,
@@ -28,7 +21,7 @@ from contracts.exchanges import (
 from contracts.grants import Grant, get_subject_tag_key
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.registry import CONTRACTS
-from contracts.services import CALL_MEDIA_TYPE, Operation, ResponseHead, encode_write, parse_call
+from contracts.services import ResponseHead, encode_write, parse_call
 from contracts.writes import WriteOutcome, call_commitment, derive_write_id
 from ledger.errors import Malformed, ProofMismatch
 from ledger.proofs import check_inclusion
@@ -46,16 +39,15 @@ from node.exchange.messages import (
     ReleaseHeader,
 )
 from node.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
-from node.exchange.request_query import parse_request_query
 from node.exchange.spool import SpooledResult, find_chunk_error
 from node.exchange.subject_tags import TagVerifier
 from node.protocols.headers import build_response_head
-from node.protocols.messages import InvalidResponse, ParsedRequest
+from node.protocols.messages import InvalidResponse
 from node.runtime.node import Node
 from node.system import tracing
 
 
-class _Expected(NamedTuple):
+class Expected(NamedTuple):
     """What a request determines about its receipt.
 
     Attributes:
@@ -83,16 +75,13 @@ class ReceiptVerifier:
         request: ExchangeRequest,
         grant: Grant,
         header: ReleaseHeader,
+        expected: Expected,
         timeout_s: float,
-        call: ParsedRequest | None = None,
     ) -> tuple[Receipt, int, int]:
         """Verify a release header against the certified receipt (promise P1) and the grant.
 
         An honest provider would have refused, and recorded, any request that exceeds the grant.
-
-        Args:
-            call: The request to a service, or None for a table. For a write, the caller must also
-                verify the content with `verify_outcome`.
+        For a write, the caller must also verify the content with `verify_outcome`.
 
         Returns:
             The receipt, its block height and its leaf index.
@@ -117,16 +106,8 @@ class ReceiptVerifier:
             or receipt.application != request.application
         ):
             raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another request")
-        is_write = call is not None and call.operation.effect == "write"
-        if not is_write and receipt.response != self._commit_to_response(header):
+        if expected.mode != "write" and receipt.response != self._commit_to_response(header):
             raise ExchangeRefused("receipt-mismatch", "the content does not match the receipt")
-        terms = grant.request
-        dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
-        assert dataset is not None, "the dataset of a grant exists"
-        if call is None:
-            expected = _expect_for_query(request, grant, dataset)
-        else:
-            expected = _expect_for_call(call)
         if header.media_type != expected.media_type:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")
         if line.mode != expected.mode:
@@ -177,7 +158,7 @@ class ReceiptVerifier:
         )
 
     async def _has_subjects(
-        self, expected: _Expected, header: ReleaseHeader, receipt: Receipt, line: ReceiptLine
+        self, expected: Expected, header: ReleaseHeader, receipt: Receipt, line: ReceiptLine
     ) -> bool:
         """Return True if the receipt has each named person's tag, with the fields about her.
 
@@ -248,39 +229,6 @@ def _has_leaves(
     return True
 
 
-def _expect_for_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) -> _Expected:
-    try:
-        query = parse_request_query(request, grant, dataset)
-    except QueryRefused as error:
-        raise ExchangeRefused("query-refused", str(error)) from None
-    accessed = accessed_fields(dataset, grant.request, request.fields, query)
-    return _Expected(
-        FILE_MEDIA_TYPES[query.file_format] if query.file_format else ROWS_MEDIA_TYPE,
-        classify_query(query),
-        named_fields(query, accessed),
-        may_find_others=len(accessed) > 1,
-    )
-
-
-def _expect_for_call(call: ParsedRequest) -> _Expected:
-    operation = call.operation
-    return _Expected(
-        CALL_MEDIA_TYPE,
-        operation.effect,
-        dict.fromkeys(call.call.subjects, frozenset([operation.name])),
-        # The receipt of a write precedes its response. Further persons get a second receipt.
-        may_find_others=operation.effect == "read" and bool(operation.response_subjects),
-    )
-
-
-def verify_call(operation: Operation, receipt: Receipt, result: SpooledResult) -> None:
-    """Verify the result of a call like a file. Raises ExchangeRefused, as `verify_file` does."""
-    if operation.effect == "write":  # its receipt precedes the response
-        _verify_chunk_sizes(result.sizes[1:])
-    else:
-        verify_file(receipt, result, rows=1, start=1)
-
-
 def read_head(method: str, result: SpooledResult) -> ResponseHead:
     """Return the head of a service's response to a request with this HTTP method.
 
@@ -307,14 +255,15 @@ def verify_file(receipt: Receipt, result: SpooledResult, *, rows: int, start: in
         ExchangeRefused: The size differs from the receipt, or the file was cut differently, so that
             a saved copy could not be verified.
     """
-    _verify_chunk_sizes(result.sizes[start:])
+    verify_chunk_sizes(result.sizes[start:])
     if round_up_bytes(result.size_bytes) != receipt.size_bytes:
         raise ExchangeRefused("receipt-mismatch", "the size differs from the receipt")
     if round_up_count(rows) != receipt.rows:
         raise ExchangeRefused("receipt-mismatch", "the number of rows differs from the receipt")
 
 
-def _verify_chunk_sizes(sizes: Sequence[int]) -> None:
+def verify_chunk_sizes(sizes: Sequence[int]) -> None:
+    """Raise `ExchangeRefused` unless a file was cut into chunks of `FILE_CHUNK_BYTES`."""
     if set(sizes[:-1]) - {FILE_CHUNK_BYTES} or (sizes and not 0 < sizes[-1] <= FILE_CHUNK_BYTES):
         raise ExchangeRefused("malformed-response", "a chunk of the file has the wrong size")
 

@@ -8,8 +8,6 @@ response can return it again, and only for `RETAINED_MS`.
 from contextlib import suppress
 from typing import Literal
 
-import structlog
-
 from contracts.periods import period_of
 from contracts.services import encode_write
 from contracts.writes import (
@@ -23,8 +21,6 @@ from contracts.writes import (
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.consumer.client import CallRequest, Consumer, DataResponse
 from node.exchange.consumer.idempotency import IdempotentExchanges, derive_owner
-from node.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyEntry
-from node.exchange.consumer.release_fetcher import Attempt
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated
 from node.exchange.messages import RESPONSE_HEAD
 from node.exchange.vault import Scope, Vault
@@ -32,8 +28,6 @@ from node.runtime.node import Node
 
 OVERDUE_MS = 600_000
 """A request without an outcome is reported as `unknown` after this time: its node may be lost."""
-
-log = structlog.get_logger("concordat.exchange")
 
 
 class WriteSender:
@@ -133,19 +127,10 @@ class WriteSender:
         raise WriteNotRepeated(f"write-{state}", detail, write)
 
     async def _send(self, request: CallRequest, blinding: bytes, call: bytes) -> DataResponse:
-        attempts: list[Attempt] = []
-
-        async def record_attempt(attempt: Attempt) -> None:
-            attempts.append(attempt)
-
         voided = self._consumer.get_grant(request.grant_id).voided
-        response = await self._consumer.call(request, blinding=blinding, persist=record_attempt)
-        expires_ms = self._node.clock.now_ms() + RETAINED_MS
-        entry = IdempotencyEntry(request.actor, call, expires_ms, attempts[-1], voided=voided)
-        try:
-            await self._store.finish(self._derive_name(response.exchange_id), entry, response)
-        except Unavailable as error:
-            log.warning("cannot store response for retries", error=str(error), remedy=error.remedy)
+        response = await self._consumer.call(request, blinding=blinding)
+        name = self._derive_name(response.exchange_id)
+        await self._store.put(name, response, app=request.actor, request_digest=call, voided=voided)
         return response
 
     async def _replay(self, write: WriteState) -> DataResponse | None:
@@ -153,7 +138,7 @@ class WriteSender:
         name = self._derive_name(write.request.exchange_id)
         entry = await self._store.find(name)
         response = None
-        if entry is not None and entry.response is not None:
+        if entry is not None:
             with suppress(ExchangeRefused):
                 response = await self._exchanges.replay(name, entry, self._timeout_s)
         if response is not None:

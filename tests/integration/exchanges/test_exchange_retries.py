@@ -80,32 +80,10 @@ def test_retry_returns_same_response_and_receipt(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-@pytest.mark.slow
-def test_small_response_with_many_subjects_is_charged_for_their_proofs(tmp_path: Path) -> None:
-    """Otherwise one consumer could exhaust the memory of the provider's node."""
-
-    def with_little_room(folder: Path) -> None:
-        with (folder / "registry" / "node.toml").open("a") as file:
-            file.write("\n[limits]\nspool_bytes_max = 1_048_576\n")
-
-    async def scenario(pair: Pair) -> None:
-        people = [f"SYN-9{number:03}" for number in range(1_000)]
-        query = {"where": {"id_number": {"in": people}}}
-        with closing(await ask(pair, query=query, timeout_s=30.0)) as received:
-            assert received.read_chunk().rows == ()
-        small = await idempotent_exchange(pair, "another key")
-        await wait_for_acknowledgements(pair, 2)
-        kept = pair.provider.provider._table.repeatable
-        assert received.exchange_id not in kept and small in kept
-
-    run(tmp_path, scenario, prepare=with_little_room)
-
-
 def test_retry_after_voided_receipt_starts_new_exchange(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         with closing(await ask(pair)) as first:
             void = Void(first.exchange_id, first.receipt_record, 0, "provider-restarted")
-        pair.provider.provider._table.repeatable.clear()
         await pair.provider.provider._voids._submit(pair.grant_id, void)
         await pair.consumer.node.read_barrier(timeout_s=10)
         assert await idempotent_exchange(pair) != first.exchange_id
@@ -184,35 +162,6 @@ def test_retries_join_exchange_in_progress(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_response_lost_between_nodes_is_resent_after_release_window(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Every connection breaks just before the response is sent, until the application retries."""
-
-    async def scenario(pair: Pair) -> None:
-        honest, cut = rpc.RpcServer._send_part, []
-
-        async def cutting(self: Any, number: int, part: Any) -> None:
-            cut.append(number)
-            rpc.abort(self._writer)
-            raise rpc._ConnectionLost
-
-        monkeypatch.setattr(rpc.RpcServer, "_send_part", cutting)
-        with pytest.raises(ExchangeRefused):
-            await ask(pair, timeout_s=0.5)
-        assert cut
-        monkeypatch.setattr(rpc.RpcServer, "_send_part", honest)
-        [opened] = pair.provider.provider._table._exchanges.values()
-        assert pair.provider.provider._clock.remaining_s(opened.gate) < 0, (
-            "the first window is over"
-        )
-        await simulate_restart(pair)
-        assert await idempotent_exchange(pair) == opened.prepared.request.exchange_id
-        await wait_for_acknowledgements(pair, 1)
-
-    run(tmp_path, scenario, window_ms=1_000)
-
-
 def test_retry_after_revocation_returns_no_data(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         await idempotent_exchange(pair)
@@ -246,7 +195,6 @@ def test_retry_during_suspension_does_not_break_later_retries(
             broken.setattr(rpc.RpcServer, "_send_part", cutting)
             with pytest.raises(ExchangeRefused):
                 await ask(pair, timeout_s=0.5)
-        await asyncio.sleep(1.0)  # the release window expires, and the exchange is retained
         await decide("grant.suspend")
         with pytest.raises(ExchangeRefused, match="grant-suspended"):
             await ask(pair)

@@ -240,7 +240,7 @@ async def look_up_with_key(pair: Pair) -> None:
 async def interrupt_lookup(pair: Pair) -> None:
     lost = ExchangeRefused("release-interrupted", "the connection was lost")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ReleaseFetcher, "_fetch_from", Mock(side_effect=lost))
+        patch.setattr(ReleaseFetcher, "fetch", Mock(side_effect=lost))
         with pytest.raises(ExchangeRefused, match="the connection was lost"):
             await look_up_with_key(pair)
 
@@ -249,20 +249,6 @@ def test_interrupted_exchange_can_be_retried_on_successor(harness: RestartablePa
     harness.run(interrupt_lookup)
     harness.start_successor()
     harness.run(look_up_with_key)
-
-
-def test_interrupted_exchange_can_be_retried_at_replacement_node(harness: RestartablePair) -> None:
-    async def step(pair: Pair) -> None:
-        await interrupt_lookup(pair)
-        store = pair.consumer.idempotent_exchanges.store
-        name = store.derive_name("token tester", "key")
-        entry = await store.find(name)
-        assert entry is not None
-        entry.attempt.node_id = bytes(32)  # not among the provider's nodes
-        await store.begin(name, entry)
-        await look_up_with_key(pair)
-
-    harness.run(step)
 
 
 @pytest.mark.extended

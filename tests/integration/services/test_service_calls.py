@@ -294,7 +294,7 @@ def test_only_large_bodies_need_further_requests(
         assert not pair.provider.provider._calls._body_quota.used
 
         async def steal(_: Any = None) -> None:
-            [exchange_id] = pair.consumer.consumer._fetcher._calls
+            [exchange_id] = pair.consumer.consumer._fetcher._attempts
             with pytest.raises(RpcError, match="unknown-exchange"):
                 await anext(pair.consumer.consumer.serve_body(bytes(32), exchange_id))
 

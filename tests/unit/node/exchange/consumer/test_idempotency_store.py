@@ -7,17 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from contracts.exchanges import ExchangeRequest
 from node.admin.init import init_node
 from node.credentials.identity import load_identity
 from node.exchange.consumer import idempotency_store
 from node.exchange.consumer.client import DataResponse
-from node.exchange.consumer.release_fetcher import Attempt
 from node.exchange.spool import Spool
 from node.exchange.vault import Vault
 from node.system.alarms import Alarms
 
 CHUNKS = 12
+ZERO = bytes(32)
 
 
 def now_ms() -> int:
@@ -43,14 +42,8 @@ def test_response_evicted_while_being_written_leaves_no_chunks(
             for _ in range(CHUNKS):
                 result.add(os.urandom(250_000))
             result.finish()
-            received = DataResponse(
-                name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32)
-            )
-            entry = idempotency_store.IdempotencyEntry(
-                "app", bytes(32), now_ms() + 60_000, attempt(name)
-            )
-            await store.begin(name, entry)
-            await store.finish(name, entry, received)
+            received = DataResponse(name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO)
+            await store.put(name, received, app="app", request_digest=ZERO, voided=0)
             received.close()
 
         await asyncio.gather(*(exchange(os.urandom(32)) for _ in range(4)))
@@ -76,36 +69,10 @@ def test_small_multi_chunk_response_is_stored_completely(tmp_path: Path) -> None
         for chunk in chunks:
             result.add(chunk)
         result.finish()
-        entry = idempotency_store.IdempotencyEntry(
-            "app", bytes(32), now_ms() + 60_000, attempt(name)
-        )
-        received = DataResponse(
-            name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32)
-        )
-        await store.begin(name, entry)
-        await store.finish(name, entry, received)
+        received = DataResponse(name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO)
+        await store.put(name, received, app="app", request_digest=ZERO, voided=0)
         assert [store.read_chunk(name, number) for number in range(2)] == chunks
         received.close()
         await store.close()
 
     asyncio.run(scenario())
-
-
-def attempt(exchange_id: bytes) -> Attempt:
-    digest = bytes(32)
-    request = ExchangeRequest(
-        version=1,
-        ledger_id=digest,
-        grant_id=digest,
-        exchange_id=exchange_id,
-        consumer="housing",
-        actor=digest,
-        grant_version=1,
-        purpose="dpv:RequestedServiceProvision",
-        fields=("name",),
-        query=b"{}",
-        request_blinding=digest,
-        case=digest,
-        created_ms=now_ms(),
-    )
-    return Attempt(request, digest, digest, 0, 1)

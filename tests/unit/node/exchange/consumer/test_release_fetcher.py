@@ -1,7 +1,6 @@
 """`node.exchange.consumer.release_fetcher`: a release that overflows the spool blocks no other."""
 
 from collections.abc import AsyncGenerator
-from math import inf
 from pathlib import Path
 
 import pytest
@@ -33,9 +32,8 @@ def test_full_spool_closes_call_immediately(tmp_path: Path) -> None:
         spool = Spool(tmp_path, bytes_max=1)
         result = spool.begin(owner=("app", "provider"))
         arriving, chunks = IncomingTransfer(result), call()
-        arriving.deadline_s = inf
         with pytest.raises(SpoolFull):
-            await arriving.receive(chunks)
+            await arriving.receive(chunks, lambda: None)
         assert ended
 
     event_loop.run(scenario())
