@@ -630,10 +630,17 @@ def test_whole_dataset_is_returned_only_on_explicit_request(tmp_path: Path) -> N
 
 def test_endless_release_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(pair: Pair) -> None:
-        fetcher = pair.consumer.consumer._fetcher
-        now = fetcher._now
-        monkeypatch.setattr(fetcher, "_now", lambda: now() - 3_600)  # it started an hour ago
-        assert await pair.refused({"id_number": "SYN-0001"}) == "provider-unavailable"
+        release = pair.provider.provider._release
+
+        async def stall(exchange: Any, *, start: int) -> AsyncIterator[bytes]:
+            part = await anext(release(exchange, start=start))
+            yield part()[0]  # only the header
+            await asyncio.Event().wait()
+
+        (await pair.exchange({"id_number": "SYN-0001"})).close()
+        monkeypatch.setattr(pair.provider.provider, "_release", stall)
+        monkeypatch.setattr("node.exchange.consumer.release_fetcher.get_setting", lambda *_: 0)
+        assert await pair.refused({"id_number": "SYN-0001"}, timeout_s=2) == "release-interrupted"
 
     run(tmp_path, scenario)
 

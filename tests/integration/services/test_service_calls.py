@@ -19,6 +19,7 @@ from support.service_pair import ServicePair, run_service_pair
 from support.services import PDF, PERSON, Reply, read_body
 from support.transfers import SkippingClock, after_each_chunk, wait_for_voids, wait_until_clean
 
+from contracts.catalogue import Query
 from contracts.exchanges import response_commitment
 from contracts.grants import GrantDecision, get_subject_tag_key
 from contracts.services import CALL_MEDIA_TYPE, ResponseHead, parse_call
@@ -183,7 +184,10 @@ def test_neither_node_trusts_the_others_account_of_a_call(
         assert on_table.code == "field-not-granted"
         query = DataRequest(harness.grant_id, services.PURPOSE, "", {"all": True}, None, "tester")
         with monkeypatch.context() as patch, pytest.raises(ExchangeRefused, match="is a service"):
-            patch.setattr("node.exchange.consumer.client.parse_request_query", lambda *_: None)
+            everything = Query((), limit=None, select_all=True)
+            patch.setattr(
+                "node.exchange.consumer.client.parse_request_query", lambda *_: everything
+            )
             await harness.pair.consumer.consumer.exchange(query, timeout_s=10)
         assert not harness.service.received and not harness.pair.receipts()
 

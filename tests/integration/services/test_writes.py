@@ -25,8 +25,9 @@ from node.admin.dev import _submit
 from node.config import load_config
 from node.credentials.identity import Identity
 from node.errors import InternalError, SigningUnavailable
-from node.exchange.consumer import release_fetcher, write_sender
+from node.exchange.consumer import balancer, release_fetcher, write_sender
 from node.exchange.consumer.idempotency import derive_owner
+from node.exchange.consumer.kinds import ExchangeKind
 from node.exchange.errors import ExchangeRefused
 from node.exchange.provider import write_executor
 from node.exchange.provider.receipt_certifier import ReceiptCertifier
@@ -100,6 +101,10 @@ class CrashableCluster:
     async def catch_up(self) -> None:
         for each in self.nodes.values():
             while await each.node.read_barrier(timeout_s=0.2) is None:
+                await asyncio.sleep(0.01)
+        node_ids = [each.node.identity.node_id for each in self.nodes.values()]
+        for each in self.nodes.values():
+            while not all(map(each.consumer.balancer.is_responsive, node_ids)):
                 await asyncio.sleep(0.01)
 
     def at_step(self, step: str, action: Action) -> None:
@@ -185,6 +190,9 @@ def run_scenarios(folder: Path, *scenarios: Callable[[CrashableCluster], Awaitab
         harness = CrashableCluster(folder, service)
         patch.setattr(write_executor, "RETRY_S", 0.02)
         patch.setattr(release_fetcher, "RESUMPTIONS_MAX", 1)
+        # The provider's first node gets every write while it is up.
+        patch.setattr(ExchangeKind, "choose_routing_key", lambda _: None)
+        patch.setattr(balancer, "EJECTION_S", 0)
         count_as_step(patch, harness, ResponseBuilder, "prepare")
         count_as_step(patch, harness, ReceiptCertifier, "certify")
         count_as_step(patch, harness, WriteExecutor, "_write_marker")
