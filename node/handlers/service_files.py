@@ -19,7 +19,13 @@ from node.handlers.context import DepartmentContext
 from node.handlers.downloads import Download
 from node.handlers.problems import Problem
 from node.handlers.scope import check_scope
-from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.peers.rpc import (
+    TRANSFER_BYTES_PER_S_MIN,
+    PeerUnavailable,
+    RpcError,
+    method_name_at,
+    read_response,
+)
 from node.runtime.lifecycle import Lifecycle
 from node.runtime.node import Node
 from node.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
@@ -31,7 +37,7 @@ SERVICE_FILE_METHOD = "service-file"
 CHUNK_BYTES = 256 * 1024
 
 FETCH_TIMEOUT_S = 20.0
-"""Time that each of the provider's nodes gets to send the file."""
+"""Maximum time without progress while one of the provider's nodes sends the file."""
 
 _MISMATCH = "the description file on the provider's node is not the published one"
 
@@ -101,10 +107,10 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
     for node_id in node_ids:
         method = method_name_at(view, node_id, SERVICE_FILE_METHOD, dataset.publisher)
         chunks = network.call(
-            node_id, method, dataset.offer.name.encode(), timeout_s=FETCH_TIMEOUT_S
+            node_id, method, dataset.offer.name.encode(), timeout_s=FETCH_TIMEOUT_S, dedicated=True
         )
         try:
-            async with asyncio.timeout(FETCH_TIMEOUT_S):
+            async with asyncio.timeout(DESCRIPTION_BYTES_MAX / TRANSFER_BYTES_PER_S_MIN):
                 data = await read_response(chunks, DESCRIPTION_BYTES_MAX)
             if await _is_published(data, dataset):
                 return data

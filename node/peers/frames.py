@@ -71,8 +71,8 @@ class PeerLimits:
         bulk_bytes_min: Messages of at least this size use the bulk connection.
         connections_max: Limit on inbound connections. At the limit, a new connection evicts an
             unauthenticated one.
-        connections_per_peer_max: Limit on one peer's inbound connections for messages, and on its
-            shared ones for RPCs. At the limit, a new connection replaces the oldest of its kind.
+        connections_per_peer_max: Limit on one peer's inbound connections of each kind: before the
+            hello, for messages, and for RPCs. A new connection replaces the oldest of its kind.
         transfers_per_peer_max: Limit on dedicated connections to or from one peer. At the limit, a
             new one waits. It leaves capacity beside the largest number of exports.
         ping_interval_s: Time between pings.

@@ -244,10 +244,7 @@ class InboundServer:
         assert task is not None
         tasks = self._tasks_by_peer.setdefault(sender, {})
         others = [other for other, other_kind in tasks.items() if other_kind == kind]
-        count_max = self._limits.connections_per_peer_max
-        if kind == "handshake":  # all of a peer's transfers may start at once
-            count_max += self._limits.transfers_per_peer_max
-        if kind != "transfer" and len(others) >= count_max:
+        if kind != "transfer" and len(others) >= self._limits.connections_per_peer_max:
             del tasks[others[0]]
             others[0].cancel()
         tasks[task] = kind

@@ -80,6 +80,9 @@ BURST_S = 0.01
 PING_GAP_S = 0.1
 """Minimum time between a server's last write and its next ping, in seconds."""
 
+TRANSFER_BYTES_PER_S_MIN = 2 * 1024
+"""The rate below which a caller may abandon a transfer, so that a trickle cannot last forever."""
+
 TRACED_METHODS = ("exchange", "call", "resume")
 """The methods that get a span. The others are background traffic, or concern a data subject."""
 

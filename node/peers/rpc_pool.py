@@ -4,14 +4,12 @@
 2. No new call is sent on a silent connection. A replacement is dialled, and whichever of the two
    responds first is used. Pending calls stay on the old one until they end or it times out.
 3. A dedicated connection carries one call. At most `PeerLimits.transfers_per_peer_max` are open,
-   and further calls wait.
+   and further calls wait. Their handshakes queue too, and a failed one fails the whole queue.
 """
 
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
-from functools import partial
-from typing import Any
 
 from ledger.errors import Malformed
 from node.peers.dialer import explain_dial_error
@@ -21,21 +19,13 @@ from node.peers.rpc import CallTimeout, PeerUnavailable, RpcClient
 from node.peers.send_queue import PeerConnection
 from node.peers.streams import DIAL_ERRORS
 
+TRANSFER_DIALS_MAX = 4
+"""Concurrent handshakes for transfers. More would slow each other down until they time out."""
+
 _CLOSED = "this node is shutting down, or the peer was removed"
 
 _Outcome = RpcClient | str
 """A connection, or the reason why there is none. Not an exception: every caller may have left."""
-
-
-class _Dial:
-    """A connection attempt, and the number of round trips that its handshake has completed."""
-
-    def __init__(self, dial: Callable[[Callable[[], None]], Coroutine[Any, Any, _Outcome]]) -> None:
-        self.round_trips = 0
-        self.task = asyncio.create_task(dial(self._count_round_trip))
-
-    def _count_round_trip(self) -> None:
-        self.round_trips += 1
 
 
 class RpcPool:
@@ -48,23 +38,27 @@ class RpcPool:
         self._outbound = outbound
         self._limits = limits
         self._shared: RpcClient | None = None
-        self._shared_dial: _Dial | None = None
+        self._shared_dial: asyncio.Task[_Outcome] | None = None
         self._clients: set[RpcClient] = set()
         self._dial_tasks: set[asyncio.Task[_Outcome]] = set()
         self._transfer_slots = asyncio.Semaphore(limits.transfers_per_peer_max)
+        self._transfer_dial_slots = asyncio.Semaphore(TRANSFER_DIALS_MAX)
+        self._round_trips = 0
+        self._failures = 0
+        self._failure_reason = ""
         self._is_closed = False
 
     @property
     def is_responsive(self) -> bool:
         """False while the peer is disconnected, or silent on the shared connection or a new one."""
-        if self._shared is not None and not self._shared.closed:
-            return self._connection.connected and not self._shared.is_silent
+        if self._shared is not None and not self._shared.closed and self._shared.is_silent:
+            return False
         return self._connection.connected and not self._connection.is_silent
 
     async def get_shared(self, *, timeout_s: float, silence_s: float | None) -> RpcClient:
         """Return the shared connection, opening it if necessary. Raises PeerUnavailable."""
         return self._get_usable() or await self._wait(
-            self._dial_shared(), self._get_usable, timeout_s=timeout_s, silence_s=silence_s
+            self._redial_shared(), self._get_usable, timeout_s=timeout_s, silence_s=silence_s
         )
 
     @contextlib.asynccontextmanager
@@ -85,10 +79,16 @@ class RpcPool:
             raise CallTimeout(f"{address}: {count} transfers are already in progress") from None
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(self._transfer_slots.release)
-            dial = self._start_dial("transfer")
-            cleanup.callback(dial.task.add_done_callback, _abort_result)
-            cleanup.callback(dial.task.cancel)
-            yield await self._wait(dial, lambda: None, timeout_s=timeout_s, silence_s=silence_s)
+            dial = self._start_dial(self._dial_transfer())
+            cleanup.callback(dial.add_done_callback, _abort_result)
+            cleanup.callback(dial.cancel)
+            client = await self._wait(dial, lambda: None, timeout_s=timeout_s, silence_s=silence_s)
+            try:
+                yield client
+            finally:
+                if client.is_silent:
+                    self._connection.is_silent = True
+                    self._redial_shared()  # its hello will show that the peer is back
 
     async def close(self) -> None:
         """Close all connections. Pending and later calls fail."""
@@ -102,33 +102,20 @@ class RpcPool:
         client = self._shared
         return None if client is None or client.closed or client.is_silent else client
 
-    def _dial_shared(self) -> _Dial:
-        if self._shared_dial is None or self._shared_dial.task.done():
-            self._shared_dial = self._start_dial("rpc")
+    def _redial_shared(self) -> asyncio.Task[_Outcome]:
+        if self._shared_dial is None or self._shared_dial.done():
+            self._shared_dial = self._start_dial(self._dial_shared())
         return self._shared_dial
 
-    def _start_dial(self, purpose: Purpose) -> _Dial:
-        dial = _Dial(partial(self._dial, purpose))
-        self._dial_tasks.add(dial.task)
-        dial.task.add_done_callback(self._dial_tasks.discard)
-        return dial
+    def _start_dial(self, dial: Coroutine[None, None, _Outcome]) -> asyncio.Task[_Outcome]:
+        task = asyncio.create_task(dial)
+        self._dial_tasks.add(task)
+        task.add_done_callback(self._dial_tasks.discard)
+        return task
 
-    async def _dial(self, purpose: Purpose, on_round_trip: Callable[[], None]) -> _Outcome:
-        if self._is_closed:
-            return _CLOSED
-        try:
-            reader, writer = await self._outbound.dial(self._connection, purpose, on_round_trip)
-        except (*DIAL_ERRORS, Malformed) as error:
-            return str(explain_dial_error(error).reason)
-        client = RpcClient(
-            reader,
-            writer,
-            address=self._connection.peer.address,
-            limits=self._limits,
-            on_silent=self._dial_shared if purpose == "rpc" else lambda: None,
-        )
-        self._clients = {client, *(other for other in self._clients if not other.closed)}
-        if purpose != "rpc":
+    async def _dial_shared(self) -> _Outcome:
+        client = await self._dial("rpc", on_silent=self._redial_shared)
+        if isinstance(client, str):
             return client
         if (recovered := self._get_usable()) is not None:
             client.abort()
@@ -138,9 +125,35 @@ class RpcPool:
         self._shared = client
         return client
 
+    async def _dial_transfer(self) -> _Outcome:
+        failures = self._failures
+        async with self._transfer_dial_slots:
+            if failures != self._failures:
+                return self._failure_reason
+            return await self._dial("transfer", on_silent=lambda: None)
+
+    async def _dial(self, purpose: Purpose, *, on_silent: Callable[[], object]) -> _Outcome:
+        def count_round_trip() -> None:
+            self._round_trips += 1
+
+        if self._is_closed:
+            return _CLOSED
+        try:
+            reader, writer = await self._outbound.dial(self._connection, purpose, count_round_trip)
+        except (*DIAL_ERRORS, Malformed) as error:
+            self._failures += 1
+            self._failure_reason = str(explain_dial_error(error).reason)
+            return self._failure_reason
+        address = self._connection.peer.address
+        client = RpcClient(
+            reader, writer, address=address, limits=self._limits, on_silent=on_silent
+        )
+        self._clients = {client, *(other for other in self._clients if not other.closed)}
+        return client
+
     async def _wait(
         self,
-        dial: _Dial,
+        dial: asyncio.Task[_Outcome],
         get_alternative: Callable[[], RpcClient | None],
         *,
         timeout_s: float,
@@ -150,20 +163,22 @@ class RpcPool:
         address = self._connection.peer.address
         interval_s = min(self._limits.call_ping_interval_s, timeout_s)
         waited_s = silent_s = 0.0
-        round_trips = dial.round_trips
-        while not (await asyncio.wait([dial.task], timeout=interval_s))[0]:
+        round_trips = self._round_trips
+        while not (await asyncio.wait([dial], timeout=interval_s))[0]:
             if (client := get_alternative()) is not None:
                 return client
             waited_s += interval_s
             silent_s += interval_s
-            if round_trips != dial.round_trips:
-                round_trips, silent_s = dial.round_trips, interval_s
+            if round_trips != self._round_trips:
+                round_trips, silent_s = self._round_trips, interval_s
             gives_up = silence_s is not None and silent_s >= silence_s
             if gives_up or silent_s >= self._limits.silent_after_s:
                 self._connection.is_silent = True
-            if gives_up or waited_s >= timeout_s:
+            if gives_up or (waited_s >= timeout_s and self._connection.is_silent):
                 raise PeerUnavailable(f"{address}: silent for {silent_s:g} s while connecting")
-        result = _CLOSED if self._is_closed or dial.task.cancelled() else dial.task.result()
+            if waited_s >= timeout_s:
+                raise PeerUnavailable(f"{address}: no connection within {timeout_s:g} s")
+        result = _CLOSED if self._is_closed or dial.cancelled() else dial.result()
         if isinstance(result, str):
             raise PeerUnavailable(f"{address}: {result}")
         return result

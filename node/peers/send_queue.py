@@ -83,7 +83,7 @@ class PeerConnection:
         small: Messages below `PeerLimits.bulk_bytes_min`.
         bulk: Larger messages. Their connection lasts no longer than that of the small ones.
         writer: The connection for small messages, or None while disconnected.
-        is_silent: True from an unanswered dial until the peer's next hello or ping reply.
+        is_silent: True from a silent dial or transfer until the peer's next hello or ping reply.
         dialer: Resolves and dials the peer's address.
         context: The TLS context shared by all connections to this peer.
         last_problem: Code and detail of the problem reported last, so that it is not repeated.

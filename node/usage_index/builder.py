@@ -55,6 +55,9 @@ PERIOD_BYTES = 8
 
 OPEN_TAGS_IDS_MAX = RECEIPTS_MAX
 
+BULK_REQUEST_BYTES_MIN = 8 * 1024
+"""A request for this many bytes of exchange ids gets a connection of its own."""
+
 RPC_TIMEOUT_S = 5.0
 """Timeout for each part of an RPC response."""
 
@@ -278,13 +281,16 @@ class IndexBuilder:
         """
         method = method_name_at(self._node.view(), node_id, name, provider)
         body = period.to_bytes(PERIOD_BYTES, "big") + argument
+        is_bulk = len(argument) >= BULK_REQUEST_BYTES_MIN
 
         async def call() -> bytes | None:
             network = self._node.network
             assert network is not None
             try:
                 async with asyncio.timeout(self._started_s + RPC_BUDGET_S - time.monotonic()):
-                    chunks = network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
+                    chunks = network.call(
+                        node_id, method, body, timeout_s=RPC_TIMEOUT_S, dedicated=is_bulk
+                    )
                     return await read_response(chunks, RESPONSE_BYTES_MAX) or None
             except RpcError as error:
                 if method != name and error.code == "unknown-method":

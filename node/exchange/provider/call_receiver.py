@@ -18,10 +18,16 @@ from contracts.services import Call, parse_call
 from contracts.state import consumer_grants_list
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
-from node.exchange.messages import BODY_METHOD, INLINE_BODY_BYTES_MAX, CallEnvelope
+from node.exchange.messages import BODY_METHOD, INLINE_BODY_BYTES_MAX, CallEnvelope, is_large
 from node.exchange.provider.call_adapter import CallAdapter
 from node.exchange.provider.response_builder import Denied
-from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.peers.rpc import (
+    TRANSFER_BYTES_PER_S_MIN,
+    PeerUnavailable,
+    RpcError,
+    method_name_at,
+    read_response,
+)
 from node.protocols.bodies import split_query
 from node.protocols.calls import parse_request
 from node.protocols.headers import is_precondition
@@ -37,7 +43,7 @@ BODIES_MAX = 16
 """Quota for fetched bodies, in units of `limits.call_body_bytes_max`. A consumer gets half."""
 
 BODY_TIMEOUT_S = 60.0
-"""Time allowed for fetching a request body."""
+"""Maximum time without progress while fetching a request body."""
 
 
 class CallReceiver:
@@ -129,8 +135,14 @@ class CallReceiver:
         assert network is not None
         name = method_name_at(self._node.executed_view(), sender, BODY_METHOD, request.consumer)
         try:
-            async with asyncio.timeout(BODY_TIMEOUT_S):
-                chunks = network.call(sender, name, request.exchange_id, timeout_s=BODY_TIMEOUT_S)
+            async with asyncio.timeout(BODY_TIMEOUT_S + size_bytes / TRANSFER_BYTES_PER_S_MIN):
+                chunks = network.call(
+                    sender,
+                    name,
+                    request.exchange_id,
+                    timeout_s=BODY_TIMEOUT_S,
+                    dedicated=is_large(size_bytes),
+                )
                 return await read_response(chunks, size_bytes)
         except (RpcError, PeerUnavailable, TimeoutError):
             detail = "the provider could not fetch the request body from the consumer's node"

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 from support.ports import free_ports
 
-from node.peers import PeerLimits, PeerUnavailable, RpcError
+from node.peers import CallTimeout, PeerLimits, PeerUnavailable, RpcError
 from node.peers.frames import (
     CHUNK,
     ERROR_RESPONSE,
@@ -308,7 +308,7 @@ async def test_abandoned_response_does_not_block_later_calls() -> None:
 async def test_timeout_closes_handler() -> None:
     async with consumer_and_provider() as (a, b, provider):
         assert await call(a, b, "echo", b"connected")
-        with pytest.raises(PeerUnavailable, match="did not respond in time") as late:
+        with pytest.raises(CallTimeout, match="did not respond in time") as late:
             async for _ in a.network.call(b.id, "wait", b"", timeout_s=0.5):
                 pass
         assert late.value.remedy
@@ -388,6 +388,12 @@ async def raw_caller(
         yield b, provider, r, w
 
 
+async def read_response_frame(reader: asyncio.StreamReader) -> tuple[FrameType, bytes]:
+    while (frame := await read_frame(reader))[0] is FrameType.PING:
+        pass
+    return frame
+
+
 def request(number: int, method: str, body: bytes = b"") -> bytes:
     return encode_format_frame(FrameType.REQUEST, Request(number, method, body))
 
@@ -396,9 +402,9 @@ def request(number: int, method: str, body: bytes = b"") -> bytes:
 async def test_response_is_chunks_then_end_frame_with_request_id() -> None:
     async with raw_caller() as (_, _, reader, writer):
         writer.write(request(41, "echo", b"x"))
-        chunks = [CHUNK.decode((await read_frame(reader))[1]) for _ in range(2)]
+        chunks = [CHUNK.decode((await read_response_frame(reader))[1]) for _ in range(2)]
         assert chunks == [Chunk(41, node_id("a")), Chunk(41, b"x")]
-        kind, payload = await read_frame(reader)
+        kind, payload = await read_response_frame(reader)
         assert kind is FrameType.END and STREAM_END.decode(payload) == StreamEnd(41)
 
 
@@ -406,9 +412,9 @@ async def test_response_is_chunks_then_end_frame_with_request_id() -> None:
 async def test_cancel_of_finished_or_unknown_request_is_ignored() -> None:
     async with raw_caller() as (_, _, reader, writer):
         writer.write(encode_format_frame(FrameType.CANCEL, StreamEnd(5)) + request(5, "nothing"))
-        assert (await read_frame(reader))[0] is FrameType.END
+        assert (await read_response_frame(reader))[0] is FrameType.END
         writer.write(encode_format_frame(FrameType.CANCEL, StreamEnd(5)) + request(5, "nothing"))
-        assert (await read_frame(reader))[0] is FrameType.END
+        assert (await read_response_frame(reader))[0] is FrameType.END
 
 
 @pytest.mark.parametrize(
@@ -492,7 +498,7 @@ async def test_client_that_never_reads_is_disconnected() -> None:
 async def test_request_over_limit_gets_busy_error_frame() -> None:
     async with raw_caller(PeerLimits(rpc_in_flight_max=1)) as (_, _, reader, writer):
         writer.write(request(1, "wait") + request(2, "wait"))
-        kind, payload = await read_frame(reader)
+        kind, payload = await read_response_frame(reader)
         assert kind is FrameType.ERROR and ERROR_RESPONSE.decode(payload).code == "busy"
         assert ERROR_RESPONSE.decode(payload).request_id == 2
 
@@ -513,7 +519,7 @@ async def client_of_scripted_server(*replies: bytes, close: bool = False) -> Asy
         if purpose != "rpc":  # the message connection is opened as well
             await reader.read()
             return
-        kind, payload = await read_frame(reader)
+        kind, payload = await read_response_frame(reader)
         assert kind is FrameType.REQUEST and REQUEST.decode(payload).request_id == 1
         writer.write(b"".join(replies))
         await writer.drain()
