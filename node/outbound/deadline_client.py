@@ -3,8 +3,8 @@
 The library's timeouts restart with every byte received, so an upstream that trickles its headers
 could block the calling thread for days.
 
-If a host has several addresses, each but the last gets only half of the remaining time. The address
-that last accepted a connection is tried first.
+If a host has several addresses, each but the last gets at most half of the remaining time. The
+address that last accepted a connection is tried first.
 """
 
 import socket
@@ -18,6 +18,11 @@ from typing import Any, TypeAlias
 
 import httpcore2
 import httpx2
+
+from node.system.threads import DelayedCall
+
+CONNECT_TIMEOUT_S = 2.5
+"""Seconds that an address has to accept a connection. One lost packet delays that by a second."""
 
 KEEPALIVE_S = 5.0
 """Seconds that an idle connection is kept for the next request."""
@@ -129,7 +134,7 @@ class _Backend(httpcore2.SyncBackend):
     ) -> httpcore2.NetworkStream:
         def connect(address: str, remaining_s: float) -> httpcore2.NetworkStream:
             stream = super(_Backend, self).connect_tcp(
-                address, port, remaining_s, local_address, socket_options
+                address, port, min(remaining_s, CONNECT_TIMEOUT_S), local_address, socket_options
             )
             self._resolver.record_success(host, port, address)
             on_timeout = partial(self._resolver.record_timeout, host, port, address)
@@ -165,6 +170,19 @@ class _Pool(httpx2.HTTPTransport):
             keepalive_expiry=KEEPALIVE_S,
             network_backend=_Backend(deadline),
         )
+        # The library closes expired connections only during a later request.
+        self._cleanup = DelayedCall(self._close_expired, delay_s=2 * KEEPALIVE_S)
+
+    def _close_expired(self) -> None:
+        for connection in self._pool.connections:
+            if connection.has_expired() and connection.is_idle():
+                connection.close()
+        if not all(connection.is_closed() for connection in self._pool.connections):
+            self._cleanup.schedule()
+
+    def close(self) -> None:
+        self._cleanup.cancel()
+        super().close()
 
     def handle_request(self, request: httpx2.Request) -> httpx2.Response:
         """Send a request, and retry once if the server closes the connection without a response.
@@ -172,6 +190,8 @@ class _Pool(httpx2.HTTPTransport):
         A server may close a keep-alive connection just as it is reused. An idempotent request may
         be retried (RFC 9112 §9.3.1).
         """
+        if not self._sends_once:
+            self._cleanup.schedule()
         try:
             return super().handle_request(request)
         except (httpx2.RemoteProtocolError, httpx2.ReadError, httpx2.WriteError):

@@ -128,6 +128,7 @@ class SqlSource(Source):
         self._notations = notations
         self._cache_lock = threading.Lock()
         self._table: Table | None = None
+        self._reflection_failure: SourceUnavailable | None = None
         self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
 
     def stream(
@@ -243,22 +244,30 @@ class SqlSource(Source):
 
     def _get_table(self, *, refresh: bool = False) -> Table:
         """Return the table's schema, from the cache unless it has expired."""
+        earlier_failure = self._reflection_failure
         with self._cache_lock:
+            # Those who waited for an attempt share its failure, or each would time out in turn.
+            if (failure := self._reflection_failure) and failure is not earlier_failure:
+                raise SourceUnavailable(str(failure), cause=failure.cause)
             table = self._table
             if table is None or refresh or time.monotonic() - table.reflected_s > SCHEMA_TTL_S:
-                previous = table
-                with self._translate_errors():
-                    table = sql_columns.reflect_table(
-                        self.name,
-                        self._dialect,
-                        self._driver.reflection_engine,
-                        self._table_name,
-                        self._schema,
-                    )
+                previous, table = table, self._reflect_table()
                 if previous is None or previous.kinds != table.kinds:
                     self._statements = LRUCache(STATEMENTS_MAX)
                 self._table = table
             return table
+
+    def _reflect_table(self) -> Table:
+        engine = self._driver.reflection_engine
+        try:
+            with self._translate_errors():
+                return sql_columns.reflect_table(
+                    self.name, self._dialect, engine, self._table_name, self._schema
+                )
+        except SourceUnavailable as error:
+            # A copy, because the traceback would keep the request's data in memory.
+            self._reflection_failure = SourceUnavailable(str(error), cause=error.cause)
+            raise
 
     def _find_columns(self, table: Table, fields: Iterable[SourceField]) -> dict[str, str]:
         """Return the column of each field, by field name."""

@@ -27,7 +27,7 @@ from node.sources.charsets import Charset
 from node.sources.coercion import (
     UnconvertibleText,
 )
-from node.sources.drivers.base import CONNECT_TIMEOUT_S
+from node.sources.drivers.base import RESPONSE_TIMEOUT_S
 from node.sources.lookup_keys import KEY_NAME
 
 ColumnKind = Literal[
@@ -157,7 +157,7 @@ def reflect_table(
     with warnings.catch_warnings(), engine.connect() as connection:
         warnings.simplefilter("ignore", exc.SAWarning)  # a type that SQLAlchemy does not know
         if dialect == "postgresql":  # other reads wait for the schema
-            connection.exec_driver_sql(f"SET LOCAL statement_timeout = {CONNECT_TIMEOUT_S * 1000}")
+            connection.exec_driver_sql(f"SET LOCAL statement_timeout = {RESPONSE_TIMEOUT_S * 1000}")
         inspector = sqlalchemy.inspect(connection)
         try:
             if dialect == "mysql":

@@ -38,7 +38,10 @@ _MYSQL_DATA = frozenset([1264, 1292, 1365, 1366, 1406, 1411, 1525, 1690, 1918, 3
 _MYSQL_TIMEOUT = frozenset([1969, 3024])
 
 _CONNECTION_FAILURES: dict[FailureCause, str] = {
-    "unreachable": "Can't connect|Connection refused|connection timeout|failed to resolve",
+    "unreachable": (
+        "Can't connect|Connection refused|connection timeout|failed to resolve"
+        "|connection to server .* failed: (?!FATAL|fe_sendauth)"
+    ),
     "timeout": "timed out|stopped responding",
     "interrupted": "Lost connection|gone away|closed the connection|terminating connection",
 }

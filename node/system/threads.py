@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
-from threading import Event, Lock, Thread
+from threading import Event, Lock, RLock, Thread, Timer
 from typing import Any, TypeVar
 
 from anyio import CancelScope
@@ -96,6 +96,35 @@ class DaemonThreadPool(Executor):
         with self._lock:  # first, so that the caller's next function finds this thread
             self._idle.append(inbox)
         report()
+
+
+class DelayedCall:
+    """Calls a function in a daemon thread, at most `delay_s` after each `schedule`. Thread-safe."""
+
+    def __init__(self, function: Callable[[], None], *, delay_s: float) -> None:
+        self._function = function
+        self._delay_s = delay_s
+        self._lock = RLock()  # `schedule` may be called by a finalizer
+        self._timer: Timer | None = None
+
+    def schedule(self) -> None:
+        """Start the delay, unless a call is already pending."""
+        with self._lock:
+            if self._timer is None:
+                self._timer = Timer(self._delay_s, self._call)
+                self._timer.daemon = True
+                self._timer.start()
+
+    def cancel(self) -> None:
+        """Drop the pending call, if any."""
+        with self._lock:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = None
+
+    def _call(self) -> None:
+        self.cancel()
+        self._function()
 
 
 async def in_thread(

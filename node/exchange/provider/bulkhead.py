@@ -178,9 +178,12 @@ class _Bulkhead:
         left_s = _get_left_s(request)
         if request.is_long or not self._short:
             return left_s / 2
+        latency_s = self.estimator.latency_s
+        wait_s = left_s / 2
+        if latency_s < left_s:  # a higher one may be that of a hang that has ended
+            wait_s = min(wait_s, left_s - SAFETY_FACTOR * latency_s)
         # Either estimate may date from another load, so a request has the benefit of the doubt.
-        interval_s = min(self.estimator.interval_s, self.estimator.latency_s / self._short)
-        wait_s = min(left_s / 2, left_s - SAFETY_FACTOR * self._short * interval_s)
+        interval_s = min(self.estimator.interval_s, latency_s / self._short)
         return wait_s if ahead * interval_s < wait_s else 0.0
 
     def _dispatch(self) -> None:

@@ -1,21 +1,31 @@
 """The `Driver` class, which serves any database that SQLAlchemy supports."""
 
 import threading
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 import sqlalchemy
+from sqlalchemy.pool import ConnectionPoolEntry, QueuePool
 
-CONNECT_TIMEOUT_S = 5
-"""Timeout for connecting to a database, in seconds."""
+from node.system.threads import DelayedCall
+
+CONNECT_TIMEOUT_S = 2
+"""Timeout for connecting and logging in, in seconds, unless the URL has a `connect_timeout`."""
+
+PING_TIMEOUT_S = 1.0
+"""A pooled connection that does not answer a ping within this time is replaced."""
+
+RESPONSE_TIMEOUT_S = 5
+"""Timeout of the statements that have none of their own, such as those that read the schema."""
+
+IDLE_S_MAX = 10.0
+"""Unused connections are closed within this time, long before a firewall would forget them."""
 
 CANCEL_POLL_S = 0.1
 """Interval at which a running statement is checked for cancellation, in seconds."""
-
-POOL_OPTIONS: Mapping[str, Any] = {"pool_size": 4, "max_overflow": -1}
-"""Overflow is unlimited, so a lookup never waits for an export. Thread pools bound the total."""
 
 RawRows = Iterable[Sequence[Any]]
 Password = Callable[[], str] | None
@@ -38,6 +48,49 @@ class Select:
     timeout_s: float
     is_computed: bool = False
     cancelled: threading.Event | None = None
+
+
+class _ShrinkingPool(QueuePool):
+    """A connection pool that closes the connections that are idle.
+
+    `pool_recycle` would close one only when it is needed again. By then a firewall may drop its
+    packets, and some libraries wait for the server to confirm the closing.
+    """
+
+    def __init__(self, creator: Any, **options: Any) -> None:
+        # No limit, because the source's bulkhead bounds the users. LIFO lets the surplus go idle.
+        options.update(pool_size=0, max_overflow=-1, use_lifo=True)
+        super().__init__(creator, **options)
+        self._idle_lock = threading.RLock()  # the garbage collector may return a connection
+        self._idle_since_s: dict[ConnectionPoolEntry, float] = {}
+        self._cleanup = DelayedCall(self._close_idle, delay_s=IDLE_S_MAX / 2)
+
+    def dispose(self) -> None:
+        self._cleanup.cancel()
+        with self._idle_lock:
+            self._idle_since_s.clear()
+        super().dispose()
+
+    def _do_get(self) -> ConnectionPoolEntry:
+        entry = super()._do_get()
+        with self._idle_lock:
+            self._idle_since_s.pop(entry, None)
+        return entry
+
+    def _do_return_conn(self, record: ConnectionPoolEntry) -> None:
+        with self._idle_lock:
+            self._idle_since_s[record] = time.monotonic()
+        super()._do_return_conn(record)
+        self._cleanup.schedule()
+
+    def _close_idle(self) -> None:
+        with self._idle_lock:
+            for entry, since_s in list(self._idle_since_s.items()):
+                if time.monotonic() - since_s >= IDLE_S_MAX / 2:
+                    del self._idle_since_s[entry]
+                    entry.close()  # it reconnects when it is used again
+            if self._idle_since_s:
+                self._cleanup.schedule()
 
 
 class Driver:
@@ -65,9 +118,11 @@ class Driver:
             ImportError: The database's library is not installed.
         """
         self.dialect = url.get_backend_name()
-        options = {**POOL_OPTIONS, "pool_pre_ping": True, **options}
+        options = {"poolclass": _ShrinkingPool, "pool_pre_ping": True, **options}
         self.engine = self.reflection_engine = sqlalchemy.create_engine(url, **options)
         refresh_password_on_connect(password, self.engine)
+        sqlalchemy.event.listen(self.engine, "checkout", self._on_checkout)
+        sqlalchemy.event.listen(self.engine, "checkin", self._on_checkin)
 
     @contextmanager
     def execute(self, select: Select) -> Iterator[RawRows]:
@@ -87,6 +142,16 @@ class Driver:
         """Close all connections."""
         self.engine.dispose()
         self.reflection_engine.dispose()
+
+    def _on_checkout(self, native: Any, _: object, __: object) -> None:
+        self._set_response_timeout(native, RESPONSE_TIMEOUT_S + 1.0)
+
+    def _on_checkin(self, native: Any, _: object) -> None:
+        if native is not None:  # or it was invalidated
+            self._set_response_timeout(native, PING_TIMEOUT_S)
+
+    def _set_response_timeout(self, native: Any, timeout_s: float) -> None:
+        """Limit a connection's wait for each of the server's responses, if that is possible."""
 
     @contextmanager
     def _connect(self, select: Select) -> Iterator[Any]:
@@ -118,6 +183,14 @@ class Driver:
 
     def _interrupt(self, native: Any) -> None:
         """Abort the connection's running statement from another thread, if that is possible."""
+
+
+def get_connect_timeout_s(url: sqlalchemy.URL) -> int:
+    """Return the URL's `connect_timeout`, or the default. Raises ValueError."""
+    value = url.query.get("connect_timeout", str(CONNECT_TIMEOUT_S))
+    if not (isinstance(value, str) and value.isdecimal() and int(value)):
+        raise ValueError("the URL's connect_timeout must be a positive number of seconds")
+    return int(value)
 
 
 def refresh_password_on_connect(password: Password, engine: sqlalchemy.Engine) -> None:

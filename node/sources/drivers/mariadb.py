@@ -10,12 +10,20 @@ from itertools import count
 from typing import Any
 
 import sqlalchemy
-from pymysql.constants import FIELD_TYPE
+from pymysql.constants import CR, FIELD_TYPE
 from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
+from pymysql.err import OperationalError
 
 from node.sources.base import SourceDataError
-from node.sources.drivers.base import CONNECT_TIMEOUT_S, Driver, Password, RawRows, Select
+from node.sources.drivers.base import (
+    RESPONSE_TIMEOUT_S,
+    Driver,
+    Password,
+    RawRows,
+    Select,
+    get_connect_timeout_s,
+)
 
 UNREAD_ROWS_MAX = 100
 """Number of unwanted rows that are skipped to keep a connection, since reconnecting is slow."""
@@ -43,19 +51,21 @@ class MariadbDriver(Driver):
 
     def __init__(self, url: sqlalchemy.URL, password: Password = None, *, source: str) -> None:
         """Create the engine. `source` is the source's name, for error messages."""
+        connect_timeout_s = get_connect_timeout_s(url)
         super().__init__(
             url.set(drivername="mysql+pymysql"),
             password,
             connect_args={
-                "connect_timeout": CONNECT_TIMEOUT_S,
-                "read_timeout": CONNECT_TIMEOUT_S,
+                "connect_timeout": connect_timeout_s,
+                "read_timeout": connect_timeout_s,  # for the login
+                "write_timeout": RESPONSE_TIMEOUT_S,
                 "charset": "utf8mb4",
                 "autocommit": None,  # leaves the session's setting as it is
                 "conv": {k: v for k, v in conversions.items() if k not in _STRING_TYPES},
             },
             paramstyle="pyformat",
         )
-        sqlalchemy.event.listen(self.engine, "do_connect", _encode_password)
+        sqlalchemy.event.listen(self.engine, "do_connect", _connect)
         self._source = source
 
     @contextmanager
@@ -63,8 +73,7 @@ class MariadbDriver(Driver):
         """See `Driver.execute`. Raises SourceDataError if the server warns about the result."""
         with self._connect(select) as connection:
             native = connection.driver_connection
-            # A fallback for a server that hangs. PyMySQL has no public way to change it per query.
-            native._read_timeout = select.timeout_s + 1.0
+            self._set_response_timeout(native, select.timeout_s + 1.0)  # if the server hangs
             cursor = native.cursor(SSCursor)
             is_finished = False
             try:
@@ -76,7 +85,7 @@ class MariadbDriver(Driver):
                 attempts = count() if select.is_computed else range(UNREAD_ROWS_MAX)
                 is_finished = any(cursor.fetchone() is None for _ in attempts)
             finally:
-                native._read_timeout = CONNECT_TIMEOUT_S
+                self._set_response_timeout(native, RESPONSE_TIMEOUT_S)
                 if not is_finished:
                     _abandon(cursor, connection)
             if is_finished and cursor.warning_count:
@@ -100,15 +109,26 @@ class MariadbDriver(Driver):
             "altered; select from the table as the node's user, run SHOW WARNINGS and fix the cause"
         )
 
+    def _set_response_timeout(self, native: Any, timeout_s: float) -> None:
+        native._read_timeout = timeout_s  # PyMySQL has no public way to change it
+
     def _interrupt(self, native: Any) -> None:
         with closing(self.engine.raw_connection()) as other, closing(other.cursor()) as cursor:
             cursor.execute(f"KILL QUERY {int(native.thread_id())}")
 
 
-def _encode_password(_: object, __: object, ___: object, options: dict[str, Any]) -> None:
-    """Send the password in UTF-8, as the servers' own clients do. PyMySQL would use Latin-1."""
+def _connect(dialect: Any, _: object, arguments: Any, options: dict[str, Any]) -> Any:
+    """Connect, and report a login that gets no response as a failure to connect."""
     if isinstance(options.get("password"), str):
+        # The servers' own clients send UTF-8. PyMySQL would use Latin-1.
         options["password"] = options["password"].encode()
+    try:
+        return dialect.connect(*arguments, **options)
+    except OperationalError as error:
+        if error.args[0] not in (CR.CR_SERVER_LOST, CR.CR_SERVER_GONE_ERROR):
+            raise
+        detail = "Can't connect: the server did not complete the login"
+        raise OperationalError(CR.CR_CONN_HOST_ERROR, detail) from None
 
 
 def _render(select: Select, cursor: Any) -> str:

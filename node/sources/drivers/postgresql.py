@@ -22,16 +22,20 @@ from node.outbound.deadline_client import HostResolver
 from node.sources.base import SourceDataError, fetch_pages
 from node.sources.drivers.base import (
     CANCEL_POLL_S,
-    CONNECT_TIMEOUT_S,
+    RESPONSE_TIMEOUT_S,
     Driver,
     Password,
     RawRows,
     Select,
+    get_connect_timeout_s,
     refresh_password_on_connect,
 )
 
 COPY_CHUNK_BYTES = 256 * 1024
 """Size at which the buffered output of COPY is yielded."""
+
+KEEPALIVE_IDLE_S = 20
+"""TCP keepalives hold a firewall open while an export waits for its first row."""
 
 TIMEOUT_MS_MAX = 2**31 - 1
 """The largest `statement_timeout` that PostgreSQL accepts."""
@@ -83,7 +87,8 @@ class PostgresqlDriver(Driver):
         """
         url = url.set(drivername="postgresql+psycopg")
         options = {
-            "connect_timeout": CONNECT_TIMEOUT_S,
+            "connect_timeout": get_connect_timeout_s(url),
+            "keepalives_idle": url.query.get("keepalives_idle", KEEPALIVE_IDLE_S),
             "client_encoding": "utf8",
             "prepare_threshold": None,  # prepared statements would outlive the transaction
         }
@@ -114,7 +119,7 @@ class PostgresqlDriver(Driver):
             psycopg.ClientCursor(native) as cursor,
             cursor.copy(cursor.mogrify(statement, select.parameters)),
         ):
-            native.response_timeout_s = CONNECT_TIMEOUT_S  # for aborting the statement
+            native.response_timeout_s = RESPONSE_TIMEOUT_S  # for aborting the statement
             yield from _read_copy(native.pgconn, deadline_s)
 
     @contextmanager
@@ -153,8 +158,11 @@ class PostgresqlDriver(Driver):
                 "may be incomplete or altered; find the cause in the database's log"
             )
 
+    def _set_response_timeout(self, native: Any, timeout_s: float) -> None:
+        native.response_timeout_s = timeout_s
+
     def _interrupt(self, native: Any) -> None:
-        native.cancel_safe(timeout=CONNECT_TIMEOUT_S)
+        native.cancel_safe(timeout=RESPONSE_TIMEOUT_S)
 
 
 def _read_copy(connection: pq.abc.PGconn, deadline_s: float) -> Iterator[bytes]:
@@ -216,7 +224,7 @@ class TimeoutConnection(psycopg.Connection[Any]):
     The server's statement timeout does not help if its machine hangs or packets are dropped.
     """
 
-    response_timeout_s = CONNECT_TIMEOUT_S + 1.0
+    response_timeout_s = RESPONSE_TIMEOUT_S + 1.0
 
     def wait(self, gen: Any, *arguments: Any, **options: Any) -> Any:
         """Run one of psycopg's operations, and close the connection if it times out."""
@@ -239,8 +247,8 @@ class TimeoutConnection(psycopg.Connection[Any]):
 def _connect(_: object, __: object, arguments: Any, options: Any) -> Any:
     """Connect to PostgreSQL with a client-side timeout.
 
-    If the host has several addresses, each gets only part of the connect timeout, and the one that
-    last succeeded is tried first.
+    If the host has several addresses, each gets the connect timeout, and the one that last
+    succeeded is tried first.
     """
     host = options.get("host", "")
     is_single_host_name = host and "hostaddr" not in options and not set(host) & set("/,")
@@ -251,12 +259,8 @@ def _connect(_: object, __: object, arguments: Any, options: Any) -> Any:
         addresses = _RESOLVER.resolve(host, port) if is_single_host_name else []
     if len(addresses) < 2:
         return TimeoutConnection.connect(*arguments, **options)
-    options = {
-        **options,
-        "host": ",".join([host] * len(addresses)),
-        "hostaddr": ",".join(addresses),
-        "connect_timeout": max(1, int(CONNECT_TIMEOUT_S / 2)),
-    }
+    hosts = ",".join([host] * len(addresses))
+    options = {**options, "host": hosts, "hostaddr": ",".join(addresses)}
     connection = TimeoutConnection.connect(*arguments, **options)
     _RESOLVER.record_success(host, port, connection.info.hostaddr)
     return connection

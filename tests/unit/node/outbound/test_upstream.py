@@ -5,7 +5,7 @@ import ssl
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from email.utils import formatdate
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ from support.private_ca import issue_certificates
 
 from node.config import OutgoingSection
 from node.errors import ConfigInvalid
+from node.outbound import deadline_client
 from node.outbound.http import Outgoing
 from node.sources.base import SourceUnavailable
 from node.sources.http import HttpDeclaration, HttpSource
@@ -239,3 +240,34 @@ def test_a_source_that_is_down_is_unavailable() -> None:
         with pytest.raises(SourceUnavailable):
             read(found)
         found.close()
+
+
+def test_idle_connection_is_closed_without_a_further_request(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(deadline_client, "KEEPALIVE_S", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/"
+        with closing(HttpSource("people", HttpDeclaration(url=url, pagination="none"))) as source:
+            threading.Thread(target=read, args=(source,), daemon=True).start()
+            with server.accept()[0] as connection:
+                connection.settimeout(30)
+                connection.recv(65536)
+                connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]")
+                assert connection.recv(1) == b""
+
+
+def test_host_that_drops_packets_is_unreachable_long_before_the_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(deadline_client, "CONNECT_TIMEOUT_S", 0.1)
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as server, ExitStack() as stack:
+        with suppress(TimeoutError):  # the kernel drops what exceeds the backlog
+            for _ in range(200):
+                stack.enter_context(socket.create_connection(server.getsockname(), 0.1))
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/"
+        declaration = HttpDeclaration(url=url, pagination="none")
+        source = stack.enter_context(closing(HttpSource("people", declaration)))
+        with pytest.raises(SourceUnavailable) as raised:
+            read(source, timeout_s=3600)
+    assert raised.value.cause == "unreachable"

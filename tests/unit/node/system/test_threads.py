@@ -8,7 +8,7 @@ import pytest
 from support import event_loop
 
 from node.errors import Unavailable
-from node.system.threads import in_thread
+from node.system.threads import DaemonThreadPool, in_thread
 
 
 def test_thread_may_fail_after_caller_is_cancelled() -> None:
@@ -77,3 +77,20 @@ def test_cancelled_call_leaves_the_queue_of_its_executor() -> None:
     with ThreadPoolExecutor(1) as executor:
         event_loop.run(run(executor))
     assert calls == []
+
+
+def test_daemon_pool_starts_threads_on_demand_and_reuses_the_latest() -> None:
+    pool, barrier = DaemonThreadPool("test", idle_s=1.0), threading.Barrier(8, timeout=30)
+
+    def meet() -> threading.Thread:
+        barrier.wait()
+        return threading.current_thread()
+
+    threads = {future.result() for future in [pool.submit(meet) for _ in range(8)]}
+    assert all(thread.daemon for thread in threads)
+    assert isinstance(pool.submit(divmod, 1, 0).exception(), ZeroDivisionError)
+    assert len({pool.submit(threading.current_thread).result() for _ in range(20)}) == 1
+    for thread in threads:
+        thread.join(30)
+        assert not thread.is_alive()
+    assert pool.submit(abs, -1).result() == 1
