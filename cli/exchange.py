@@ -139,6 +139,9 @@ def exchange_find(
     for gap in pages[0]["gaps"]:
         start, end = format_time(gap["from_ms"]), format_time(gap["until_ms"])
         output.note(f"incomplete: a restore has lost this node's exchanges from {start} to {end}")
+    if other_nodes := pages[0]["other_nodes"]:
+        names = ", ".join(node_id[:16] for node_id in other_nodes)
+        output.note(f"only this node was searched; repeat with --url of the other nodes: {names}")
     items = [item for page in pages for item in page["items"]]
     items.sort(key=lambda item: item["time_ms"])
     output.result(items, lambda: _print_exchanges(items, case, actor))

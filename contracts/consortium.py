@@ -435,6 +435,12 @@ def get_serving_department(view: View, department: str) -> str:
     return department if host is None or host.status == "retired" else member.host.department
 
 
+def list_serving_nodes(view: View, department: str) -> tuple[bytes, ...]:
+    """Return the ids of the nodes that serve a department: its own, or those of its host."""
+    member = get_member(view, get_serving_department(view, department))
+    return () if member is None else member.nodes
+
+
 def may_act_for(view: View, node_id: NodeId, department: str) -> bool:
     """Return True if a node may send requests on behalf of a department.
 

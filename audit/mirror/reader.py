@@ -19,6 +19,7 @@ from audit.sources.mirror_source import (
 from audit.verify.verifier import LedgerSource
 from ledger.errors import LedgerError, OlderFormatVersion
 from ledger.genesis import GenesisFile, parse_genesis_file
+from ledger.store_keys import state_key
 
 
 class Mirror:
@@ -47,6 +48,10 @@ class Mirror:
     def ledger(self) -> LedgerSource:
         """The verified leaves, attachments and certificates, and the keys that proofs need."""
         return self._resources.enter_context(MirrorSource(self.path, self.status))
+
+    def get(self, key: bytes) -> bytes | None:
+        """Read the ledger's state, which makes the mirror a contract's `View`."""
+        return self.ledger.get(state_key(key))
 
     @cached_property
     def database(self) -> Database:

@@ -213,7 +213,8 @@ class Database:
             return f"All {exchanges} exchanges have an opening."
         return (
             f"{exchanges - opened} of {exchanges} exchanges have no opening in the mirror, so "
-            "their requested fields are unknown. Run `concordat audit openings PROVIDER_URL`."
+            "their requested fields are unknown. Run `concordat audit openings PROVIDER_URL...` "
+            "with all of the provider's nodes."
         )
 
     def restrict_file_access(self) -> None:

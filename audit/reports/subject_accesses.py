@@ -99,18 +99,10 @@ class Coverage:
     expired_until_ms: int = 0
 
 
-class _MirrorView(NamedTuple):
-    mirror: Mirror
-
-    def get(self, key: bytes) -> bytes | None:
-        """Read the mirror's state, like a contract's view."""
-        return self.mirror.ledger.get(state_key(key))
-
-
 def list_retained_periods(mirror: Mirror) -> dict[str, list[int]]:
     """Return the numbers of each provider's retained periods, oldest first."""
     names = iter_providers(mirror.ledger.get)
-    return {name: list(get_provider_periods(_MirrorView(mirror), name).retained) for name in names}
+    return {name: list(get_provider_periods(mirror, name).retained) for name in names}
 
 
 class SubjectAudit:
@@ -123,7 +115,7 @@ class SubjectAudit:
     def __init__(self, mirror: Mirror, identifier: str, *, now_ms: int) -> None:
         self._now_ms = now_ms
         self._mirror_ms = mirror.status.time_ms
-        self._view = _MirrorView(mirror)
+        self._view = mirror
         self._mirror = mirror
         self._identifier = identifier
         self._datasets = {
@@ -260,7 +252,7 @@ class SubjectAudit:
         lacks_disclosure = period.has_disclosure_between(until_ms, self._mirror_ms)
         consumers = {self._grants[x].consumer for x in log.unopened_grant_ids if x in self._grants}
         gaps = {
-            "it has lost a tag key": not is_whole,
+            "a tag key is lost, or on a node that is down": not is_whole,
             f"accesses that it cannot attribute: {index.index.unopened}": index.index.unopened,
             f"they were made by {', '.join(sorted(consumers))}": consumers,
             "it did not use its newest index": until_ms < period.indexed_until_ms,

@@ -70,11 +70,11 @@ SUBJECT_VIOLATIONS: dict[str, Explanation] = {
     ),
     "subjects-retagged": Explanation(
         "The provider replaced the tag key within a period, which reset the count of persons.",
-        "Ask the provider how it lost the key, and which data subjects were counted twice.",
+        "Ask the provider whether the key was lost or a node was down, and who was counted twice.",
     ),
     "subjects-unopened": Explanation(
         "Some receipts under a limited grant have no opening.",
-        "Ask the provider for the openings; if they were destroyed, the limit cannot be checked.",
+        "Ask every node of the provider. If the openings are lost, the limit cannot be checked.",
     ),
     "query-mismatch": Explanation(
         "The opened query does not match the receipt's commitment.",

@@ -38,6 +38,7 @@ from cli.output import (
     progress_bar,
 )
 from common.text_files import read_text_lines
+from contracts.consortium import list_serving_nodes
 from ledger.errors import Malformed
 from ledger.timestamps import LATEST_MS
 
@@ -89,9 +90,10 @@ def openings(
     """Fetch from one provider which fields its exchanges requested, and add them to the mirror.
 
     The queries `field-readers` and `over-broad` need this. Each node has only the openings of the
-    exchanges that it served and still retains, so name all of the provider's nodes. A file in the
-    format of `GET /v1/openings` can stand in for a node, such as one that needs another token. The
-    node first logs the access and its reason on the ledger (`audit query admin-events`).
+    exchanges that it served and still retains, so name all of the provider's nodes. The command
+    says if one is missing. A file in the format of `GET /v1/openings` can stand in for a node, such
+    as one that needs another token. The node first logs the access and its reason on the ledger
+    (`audit query admin-events`).
 
     By default, the node sends nothing about persons, and the fields are only its statement. With
     --tags it also sends the pseudonyms of the data subjects. The command then verifies the fields
@@ -113,6 +115,8 @@ def openings(
     selection = Selection(grant or "", from_ms, to_ms)
     request = {"grant_id": grant, "from_ms": from_ms, "to_ms": to_ms, "reason": reason}
     request |= {"tags": tags or queries, "queries": queries}
+    file_count = len({each for each in sources if not is_live(each)})
+    statuses = [connect(each, token).get("/v1/status") for each in sources if is_live(each)]
     with ExitStack() as stack:
         files = [(each, stack.enter_context(_fetch(each, token, request))) for each in sources]
         mirror = stack.enter_context(Mirror.open(mirror_path))
@@ -130,14 +134,35 @@ def openings(
         result = {
             "provider": summary.provider,
             "openings": {name: summary.counts[name] for name in _RESULTS},
+            **_compare_nodes(mirror, summary.provider, statuses, file_count),
             **(_recount(mirror, files, summary, selection) if tags or queries else {}),
             "verified": status_json(mirror.status),
         }
     output.result(result, lambda: _print_result(result))
+    if result["nodes_missed"]:
+        output.note(_describe_missed_nodes(result))
     if not output.is_json:
         output.note(describe_status(mirror.status))
     if summary.counts["mismatched"] or result.get("violations"):
         raise SystemExit(ExitCode.FINDING)
+
+
+def _compare_nodes(
+    mirror: Mirror, provider: str | None, statuses: Sequence[dict[str, Any]], file_count: int
+) -> dict[str, Any]:
+    """Return the provider's nodes that were not asked, and how many no file can stand in for."""
+    provider = provider or next((each["department"] for each in statuses), None)
+    nodes = {each.hex() for each in list_serving_nodes(mirror, provider)} if provider else set()
+    not_asked = sorted(nodes - {each["node_id"] for each in statuses})
+    return {"nodes_not_asked": not_asked, "nodes_missed": max(0, len(not_asked) - file_count)}
+
+
+def _describe_missed_nodes(result: dict[str, Any]) -> str:
+    names = ", ".join(node_id[:16] for node_id in result["nodes_not_asked"])
+    return (
+        f"incomplete: the openings of {result['nodes_missed']} of the provider's nodes are missing "
+        f"(not asked: {names}). Repeat the command with the URLs of all its nodes."
+    )
 
 
 def _fetch(source: str, token: str | None, request: dict[str, Any]) -> IO[bytes]:

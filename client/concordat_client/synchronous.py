@@ -870,6 +870,9 @@ class Client:
             if cursor is None and page.get("gaps"):
                 message = f"the list is incomplete: a restore has lost the times {page['gaps']}"
                 warnings.warn(message, RuntimeWarning, stacklevel=3)
+            if cursor is None and page.get("other_nodes"):
+                message = f"the list covers one node; also ask the nodes {page['other_nodes']}"
+                warnings.warn(message, RuntimeWarning, stacklevel=3)
             for item in page.get("items", ()):
                 yield item
             cursor = page.get("next")

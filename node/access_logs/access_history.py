@@ -33,6 +33,7 @@ from ledger.codec import encode
 from ledger.store_keys import Get
 from node.access_logs.access_log import AccessLogService
 from node.errors import Unavailable
+from node.exchange.subject_tags import TagKeyUnavailable
 from node.exchange.vault import Scope, Vault
 from node.peers.rpc import RpcError
 from node.runtime.node import Node
@@ -101,9 +102,10 @@ class AccessHistory:
 
     async def find(self, identifiers: Sequence[str]) -> FoundAccesses:
         """Return a person's accesses in all retained periods, without proofs."""
+        is_current = await self._unindexed.catch_up()
         periods = get_provider_periods(self._node.view(), self._department).retained
         query = _Query(identifiers, asyncio.get_running_loop())
-        return await self._search(list(periods.values()), query)
+        return await self._search(list(periods.values()), query, is_current=is_current)
 
     async def audit_subject(self, identifier: str, number: int | None = None) -> SubjectAccesses:
         """Return a person's access log of one period, and her accesses that it does not cover.
@@ -115,14 +117,15 @@ class AccessHistory:
             SourceUnavailable: The index or a tag key is not available at the moment.
         """
         provider, loop = self._department, asyncio.get_running_loop()
+        is_current = await self._unindexed.catch_up()
         periods = get_provider_periods(self._node.view(), provider).retained
         if number is None:
             number = max(periods, default=None)
         if number is None or number not in periods:
-            return SubjectAccesses(provider, list(periods), number, None, [], True)
+            return SubjectAccesses(provider, list(periods), number, None, [], is_current)
         # The log is built last, so that a new index causes an overlap and not a gap.
         query = _Query([identifier], loop, unindexed_only=True)
-        found = await self._search([periods[number]], query)
+        found = await self._search([periods[number]], query, is_current=is_current)
         log = await self._run(self._encode_log, number, query)
         unindexed = [
             UnindexedAccess(each.grant_id.hex(), each.access_id.hex(), each.terms.fields)
@@ -140,13 +143,15 @@ class AccessHistory:
         async with self._thread_lock:
             return await in_thread(function, *arguments)
 
-    async def _search(self, periods: Sequence[Period], query: _Query) -> FoundAccesses:
+    async def _search(
+        self, periods: Sequence[Period], query: _Query, *, is_current: bool
+    ) -> FoundAccesses:
         found, updated = FoundAccesses(), set()
         with suppress(TimeoutError):
             async with asyncio.timeout(UPDATE_TIMEOUT_S):
                 for period in reversed(periods):
                     with suppress(Unavailable):
-                        if await self._unindexed.update(period):
+                        if await self._unindexed.update(period) and is_current:
                             updated.add(period.number)
         for number in (period.number for period in periods):
             await self._run(self._search_period, number, query, found, number in updated)
@@ -164,7 +169,7 @@ class AccessHistory:
         searched = set()
         with suppress(Unavailable), self._unindexed.open_index(period) as index:
             for grant, used in grants:
-                with suppress(RpcError):  # another node has the tag key
+                with suppress(RpcError):  # a tag key could not be stored or replaced
                     self._search_grant(index.get, grant, used, query, found)
                     searched.add(grant.grant_id)
         for grant, _ in grants:
@@ -189,7 +194,11 @@ class AccessHistory:
             state = grant.get_tag_epoch(epoch)
             if state is None:
                 continue
-            key = self._access_log.load_tag_key(grant_id, epoch, query.loop)
+            try:
+                key = self._access_log.load_tag_key(grant_id, epoch, query.loop)
+            except TagKeyUnavailable:
+                found.unsearched.add(grant_id)
+                continue
             if key is None:
                 found.unopened.add(grant_id)
                 continue

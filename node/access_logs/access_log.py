@@ -46,6 +46,7 @@ from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import get_period
 from contracts.reports import REPORTED_ID_SUFFIX
 from contracts.state import View
+from contracts.subjects import tag_from_proof
 from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
@@ -55,7 +56,7 @@ from ledger.vrf import VrfKey
 from node.errors import Unavailable
 from node.exchange.errors import SignInRefused
 from node.exchange.openings import queried_subjects
-from node.exchange.subject_tags import TagKeys
+from node.exchange.subject_tags import TagKeys, TagKeyUnavailable
 from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
 from node.oidc.id_token import VerifiedSubject, check_portal_node, verify_id_token
 from node.oidc.issuer_keys import IssuerKeys
@@ -296,7 +297,12 @@ class AccessLogService:
                 for grant_id, epoch in parse_tag_keys(covered):
                     check_cancelled()
                     grant = self._get_grant(grant_id)
-                    key = self.load_tag_key(grant_id, epoch, loop)
+                    try:
+                        key = self.load_tag_key(grant_id, epoch, loop)
+                    except TagKeyUnavailable:
+                        if epoch >= grant.subjects_epoch:
+                            raise  # a log without the current key is invalid
+                        continue  # verifiers state this gap
                     if key is None:
                         continue
                     for identifier, proofs in zip(identifiers, accesses, strict=True):
@@ -313,7 +319,10 @@ class AccessLogService:
     def load_tag_key(
         self, grant_id: bytes, epoch: int, loop: asyncio.AbstractEventLoop
     ) -> VrfKey | None:
-        """Return an epoch's private key, or None if it is lost, expired or absent. Blocking."""
+        """Return an epoch's private key, or None if it is lost, expired or absent. Blocking.
+
+        Raises the same as `TagKeys.fetch_seed`.
+        """
         public_key = get_subject_tag_key(self._node.view(), grant_id, epoch)
         if public_key is None or self._get_grant(grant_id).get_tag_epoch(epoch) is None:
             return None
@@ -341,18 +350,24 @@ class AccessLogService:
         """Return the ids of the newest accesses whose query named the person. Blocking."""
         lists = [(grant_id, accesses) for grant_id, accesses in log.list_accesses() if accesses]
         count = 1 + DETAILED_ACCESSES_MAX // (1 + len(lists))
+        tags = {tag_from_proof(proof.tag_proof) for proof in chain(*log.accesses)}
         with closing(self._node.store.snapshot()) as ledger:
             return tuple(
                 each.access
                 for grant_id, accesses in lists
                 for each in accesses[-count:]
-                if self._is_named(ledger.get, grant_id, each.access, log.identifiers)
+                if self._is_named(ledger.get, grant_id, each.access, log.identifiers, tags)
             )
 
     def _is_named(
-        self, ledger: Get, grant_id: bytes, access: bytes, identifiers: Sequence[str]
+        self,
+        ledger: Get,
+        grant_id: bytes,
+        access: bytes,
+        identifiers: Sequence[str],
+        tags: set[bytes],
     ) -> bool:
-        """Return True if this node served an exchange, and its query named the person."""
+        """Return True if an exchange's query named the person with these identifiers and tags."""
         try:
             receipt = read_receipt(ledger, access)
         except Malformed:
@@ -360,9 +375,10 @@ class AccessLogService:
         if receipt.exchange_id.endswith(REPORTED_ID_SUFFIX):
             return False  # the consumer's node knows nothing about it
         entry = self._vault.get(receipt.exchange_id)
-        return isinstance(entry, ProviderEntry) and _names_person(
-            self._node.view(), self._get_grant(grant_id), entry, identifiers
-        )
+        if isinstance(entry, ProviderEntry):
+            return _names_person(self._node.view(), self._get_grant(grant_id), entry, identifiers)
+        copy = self._vault.get_tags(receipt.exchange_id)
+        return copy is not None and not tags.isdisjoint(copy.named or ())
 
 
 def _names_person(view: View, grant: Grant, entry: Entry, identifiers: Iterable[str]) -> bool:

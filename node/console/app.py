@@ -54,6 +54,7 @@ from node.handlers.context import DepartmentContext
 from node.handlers.grant_descriptions import get_department_title, load_field_titles
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import PROBLEMS, Problem
+from node.runtime.department_rpc import list_siblings
 from node.runtime.ledger_time import get_standstill_end_ms
 from node.storage.leveldb import StateView
 
@@ -354,6 +355,7 @@ class Console:
             "now_ms": local_node.clock.now_ms(),
             "standstill_end_ms": get_standstill_end_ms(local_node),
             "own_department": ctx.department.name,
+            "has_siblings": lambda: bool(list_siblings(local_node, ctx.department.name)),
             "department": department_title,
             "departments": lambda names: ctx._(", ").join(map(department_title, names)),
             "dataset_title": lambda dataset_id: dataset_title(view, dataset_id, ctx.translator),

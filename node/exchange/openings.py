@@ -27,6 +27,7 @@ from contracts.periods import period_end_ms
 from contracts.reports import list_subjects, parse_report
 from contracts.services import CALL_MEDIA_TYPE, parse_call
 from contracts.state import View, grant_key
+from contracts.subjects import tag_from_proof
 from ledger import store_keys
 from ledger.errors import Malformed
 from ledger.timestamps import LATEST_MS
@@ -154,13 +155,28 @@ def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
     return frozenset()
 
 
-def _open_request(vault: Vault, view: View, entry: ProviderEntry) -> RequestOpening:
+def list_named_tags(vault: Vault, view: View, exchange_id: bytes) -> tuple[bytes, ...]:
+    """Return the tags of the persons named by a request that this node served. Blocking."""
+    entry = vault.get(exchange_id)
+    if not isinstance(entry, ProviderEntry):
+        return ()
+    return tuple(sorted(map(tag_from_proof, _get_named_proofs(vault, view, entry).values())))
+
+
+def _get_named_proofs(vault: Vault, view: View, entry: ProviderEntry) -> dict[str, bytes]:
     key = get_subject_tag_key(view, entry.grant_id, entry.subjects_epoch)
+    if key is None:
+        return {}
     subjects = sorted(queried_subjects(view, entry))
-    proofs = {subject: vault.get_tag_proof(key, subject) for subject in subjects if key}
+    proofs = {subject: vault.get_tag_proof(key, subject) for subject in subjects}
+    return {subject: proof for subject, proof in proofs.items() if proof is not None}
+
+
+def _open_request(vault: Vault, view: View, entry: ProviderEntry) -> RequestOpening:
+    proofs = _get_named_proofs(vault, view, entry)
     return RequestOpening(
         fields=list(entry.fields),
         query=entry.query.decode("utf-8", "replace"),
         request_blinding=entry.request_blinding.hex(),
-        proofs={subject: proof.hex() for subject, proof in proofs.items() if proof is not None},
+        proofs={subject: proof.hex() for subject, proof in proofs.items()},
     )

@@ -7,33 +7,38 @@ backups:
 
     generate ── store in the vault ── send to the other nodes ── record the public key ── use
 
-A node that is missing the recorded key requests it from the others. If they all respond that they
-do not have it, the key is lost. The node then generates another, whose record starts a new epoch.
+1. A node that has missed a key fetches it from its siblings in the background, or on first use.
+2. A key is *lost* once every sibling denies having it. If it is the current one, the node generates
+   another, whose record starts a new epoch.
+3. A key is *unavailable* while a sibling that may have it does not respond. A lookup then starts a
+   new epoch too, but only one per grant and period, because each resets the count of data subjects.
 """
 
 import asyncio
-import contextlib
 import secrets
 from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing, suppress
 from hashlib import sha256
 
 import structlog
 from cachetools import LRUCache
 
-from contracts.consortium import get_member, get_serving_department
+from audit.usage_index import iter_period_grants
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import period_of
 from contracts.subjects import SubjectsKey, is_key_due, verify_tag_proof
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
+from ledger.store_keys import Get
 from ledger.types import Hash, Natural, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.exchange.batcher import ACTOR, TIMEOUT_S
 from node.exchange.vault import Scope, TagKey, Vault
-from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, first_chunk, method_name_at
+from node.peers.rpc import ResponsePart, RpcError, method_name_at
 from node.replica import ports
+from node.runtime.department_rpc import call_node, list_siblings
 from node.runtime.node import Node, OutcomeUnknown
 from node.system.threads import in_thread
 
@@ -52,8 +57,8 @@ ATTEMPTS_MAX = 3
 SEND_TIMEOUT_S = 1.0
 """Timeout for sending a new key to another node, which can still fetch it later."""
 
-FETCH_TIMEOUT_S = 5.0
-"""Timeout for fetching a key from another node."""
+RECORD_WAIT_S = 2.0
+"""How long a node waits for the record of a sibling that was first to start an epoch."""
 
 CACHED_TAGS_MAX = 32_768
 """Maximum number of verified tags that a consumer caches, at about 250 bytes each."""
@@ -85,6 +90,15 @@ class SharedKey(Format, frozen=True):
 
 
 _SHARED_KEY: Decoder[SharedKey] = Decoder(SharedKey, what="subject tag key", bytes_max=256)
+
+
+class TagKeyUnavailable(RpcError):
+    """This node lacks a tag key, and a sibling that may have it does not respond."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "tag-key-unavailable", "a node of the provider that may have the key does not respond"
+        )
 
 
 class TagKeys:
@@ -124,7 +138,8 @@ class TagKeys:
         If the current key is lost, a new epoch is started, which makes the loss public.
 
         Raises:
-            RpcError: A node that may have the key does not respond, or a new key was not recorded.
+            TagKeyUnavailable: A node that may have the key does not respond.
+            RpcError: The key could not be stored, or a new one was not recorded.
         """
         grant = get_grant(self._node.executed_view(), grant_id)
         if grant is None:
@@ -137,9 +152,30 @@ class TagKeys:
             await self.get_or_create(grant)
         return seed
 
+    def list_missing(self, ledger: Get, period: int) -> list[SharedKey]:
+        """Return requests for the unexpired keys of a period that the vault lacks. Blocking."""
+        view, missing = self._node.view(), []
+        for grant, used in iter_period_grants(ledger, view, self._author.department, period):
+            for epoch in used.epochs:
+                state = grant.get_tag_epoch(epoch)
+                public_key = get_subject_tag_key(view, grant.grant_id, epoch)
+                if state and public_key and self._vault.get_tag_key(public_key) is None:
+                    missing.append(SharedKey(public_key, None, grant.grant_id, state.period))
+        return missing
+
+    async def fetch_missing(self, requests: Sequence[SharedKey]) -> bool:
+        """Fetch and store keys, without starting an epoch. Return False if some are unavailable."""
+        is_settled = True
+        for request in requests:
+            try:
+                await self._fetch_from_peers(request)
+            except RpcError:
+                is_settled = False
+        return is_settled
+
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `tag-key` RPC for the other nodes of this department."""
-        if sender not in self._peer_nodes():
+        if sender not in self._list_siblings():
             raise RpcError("not-the-provider", "only nodes of the same department share keys")
         try:
             shared = _SHARED_KEY.decode(body)
@@ -165,18 +201,30 @@ class TagKeys:
             public_key = get_subject_tag_key(view, grant_id, epoch)
             if public_key is not None and not is_key_due(grant, period):
                 period = grant.tag_epochs[-1].period
-                seed = self._vault.get_tag_key(public_key)
-                if seed is None:
-                    seed = await self._fetch_from_peers(
-                        SharedKey(public_key, None, grant_id, period)
-                    )
+                seed = await self._load_current_seed(grant, public_key)
                 if seed is not None:
                     key = TagKey(grant_id, epoch, VrfKey(seed), period)
                     self._cache[grant_id] = key
                     return key
-                log.warning("subject tag key is lost", grant=grant_id.hex(), epoch=epoch)
             await self._start_epoch(grant_id, epoch + 1, period)
         raise RpcError("busy", "other nodes of the provider are recording keys for this grant")
+
+    async def _load_current_seed(self, grant: Grant, public_key: bytes) -> bytes | None:
+        """Return the private key of a grant's current epoch, or None if it is to be replaced."""
+        period = grant.tag_epochs[-1].period
+        seed = self._vault.get_tag_key(public_key)
+        about = {"grant": grant.grant_id.hex(), "epoch": grant.subjects_epoch}
+        try:
+            request = SharedKey(public_key, None, grant.grant_id, period)
+            seed = seed or await self._fetch_from_peers(request)
+        except TagKeyUnavailable:
+            if sum(each.period == period for each in grant.tag_epochs) > 1:
+                raise
+            log.warning("subject tag key is unavailable; starting a new epoch", **about)
+            return None
+        if seed is None:
+            log.warning("subject tag key is lost", **about)
+        return seed
 
     def _current_period(self) -> int:
         return period_of(self._node.view(), self._node.ledger_clock.now_ms())
@@ -187,7 +235,9 @@ class TagKeys:
         public_key = VrfKey(seed).public_key
         shared = SharedKey(public_key, seed, grant_id, period)
         await self._store_key(shared, seed)
-        await asyncio.gather(*(self._send_key(node_id, shared) for node_id in self._peer_nodes()))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SEND_TIMEOUT_S):
+                await asyncio.gather(*(self._call(each, shared) for each in self._list_siblings()))
         body = SubjectsKey(grant_id, epoch, public_key, period)
         try:
             record = self._author.build(UnsignedRecord("subjects.key", body, ACTOR)).to_bytes()
@@ -196,34 +246,40 @@ class TagKeys:
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
         if isinstance(outcome, OutcomeUnknown):
             raise RpcError("not-certified", "the subject tag key was not certified in time")
-        if isinstance(outcome, ports.Rejected) and outcome.code != "epoch-mismatch":
-            raise RpcError(outcome.code, outcome.detail)
+        if isinstance(outcome, ports.Rejected):
+            if outcome.code != "epoch-mismatch":
+                raise RpcError(outcome.code, outcome.detail)
+            await self._wait_for_epoch(grant_id, epoch)
 
-    async def _send_key(self, node_id: bytes, shared: SharedKey) -> None:
-        with contextlib.suppress(PeerUnavailable, RpcError):
-            await self._call(node_id, shared, timeout_s=SEND_TIMEOUT_S)
+    async def _wait_for_epoch(self, grant_id: bytes, epoch: int) -> None:
+        """Wait for a sibling's key record: the leader's rejection can arrive before its block."""
+        heights = self._node.events.heights(-1, certified=False)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RECORD_WAIT_S), aclosing(heights):
+                async for _ in heights:
+                    if get_subject_tag_key(self._node.executed_view(), grant_id, epoch):
+                        return
 
     async def _fetch_from_peers(self, request: SharedKey) -> bytes | None:
-        """Fetch a key from the other nodes and store it. Return None if none of them has it.
+        """Ask all siblings for a key at once, and store it. Return None if they all deny having it.
 
         Raises:
-            RpcError: A node that may have the key does not respond.
+            TagKeyUnavailable: None of them sent the key, and one did not deny having it.
         """
-        failure: Exception | None = None
-        for node_id in self._peer_nodes():
-            try:
-                seed = await self._call(node_id, request, timeout_s=FETCH_TIMEOUT_S)
-            except (PeerUnavailable, RpcError) as error:
-                code = error.code if isinstance(error, RpcError) else ""
-                if code != "unknown-method" or self._method_name_at(node_id) == TAG_KEY_METHOD:
-                    failure = error  # otherwise that node does not host this department
-                continue
-            if seed is not None:
-                await self._store_key(request, seed)
-                return seed
-        if failure is not None:
-            log.warning("cannot fetch subject tag key from another node", error=str(failure))
-            raise RpcError("tag-key-unavailable", "another node of the provider has the key")
+        calls = [asyncio.create_task(self._call(each, request)) for each in self._list_siblings()]
+        is_lost = True
+        try:
+            for call in asyncio.as_completed(calls):
+                seed = await call
+                if seed:
+                    await self._store_key(request, seed)
+                    return seed
+                is_lost &= seed is not None
+        finally:
+            for pending in calls:
+                pending.cancel()
+        if not is_lost:
+            raise TagKeyUnavailable
         return None
 
     async def _store_key(self, shared: SharedKey, seed: bytes) -> None:
@@ -236,23 +292,21 @@ class TagKeys:
         except Unavailable as error:
             raise RpcError(*describe_unavailable(error)) from None
 
-    async def _call(self, node_id: bytes, shared: SharedKey, *, timeout_s: float) -> bytes | None:
-        """Return the other node's response, or None if it is empty."""
-        network = self._node.network
-        assert network is not None
-        method = self._method_name_at(node_id)
-        body = encode(shared)
-        return await first_chunk(network.call(node_id, method, body, timeout_s=timeout_s))
+    async def _call(self, node_id: bytes, shared: SharedKey) -> bytes | None:
+        """Return a sibling's response, which is empty if it lacks the key, or None if it fails."""
+        node, department = self._node, self._author.department
+        assert node.network is not None, "a running node has a network"
+        if not node.network.is_responsive(node_id):
+            return None
+        response = await call_node(node, node_id, department, TAG_KEY_METHOD, encode(shared))
+        if not isinstance(response, RpcError):
+            return response
+        # A node of the host need not serve every hosted department.
+        method = method_name_at(node.view(), node_id, TAG_KEY_METHOD, department)
+        return b"" if response.code == "unknown-method" and method != TAG_KEY_METHOD else None
 
-    def _method_name_at(self, node_id: bytes) -> str:
-        return method_name_at(self._node.view(), node_id, TAG_KEY_METHOD, self._author.department)
-
-    def _peer_nodes(self) -> tuple[bytes, ...]:
-        """Return the ids of the other nodes that serve this department."""
-        view = self._node.view()
-        serving_member = get_member(view, get_serving_department(view, self._author.department))
-        nodes = () if serving_member is None else serving_member.nodes
-        return tuple(node_id for node_id in nodes if node_id != self._node.identity.node_id)
+    def _list_siblings(self) -> list[bytes]:
+        return list_siblings(self._node, self._author.department)
 
 
 class TagVerifier:

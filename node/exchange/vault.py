@@ -78,11 +78,17 @@ class UnfinishedExchange:
 
 
 class ExchangeTags(NamedTuple):
-    """The opening of a receipt's subject tags, with the grant and the epoch of their key."""
+    """The opening of a receipt's subject tags, with the grant and the epoch of their key.
+
+    Attributes:
+        named: In a copy, the tags of the persons whom the request named. None if this node served
+            the exchange, and so has the query itself.
+    """
 
     grant_id: bytes
     epoch: int
     opening: OpenedTags
+    named: tuple[bytes, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from node.handlers.pagination import PAGE_ROWS_MAX
 from node.handlers.problems import Problem, explain_failure
 from node.handlers.schemas.sharing import ExchangePage, ExchangeSummary
 from node.handlers.scope import check_scope
+from node.runtime.department_rpc import list_siblings
 from node.storage.leveldb import StateView
 from node.system.threads import REQUEST_POOL, in_thread
 
@@ -71,19 +72,21 @@ def search_exchanges(
         assert actor is not None, "the caller requires a case or an actor"
         requests = department.vault.find_requests("actor", actor, after=after)
     items: list[ExchangeSummary] = []
-    last, gaps = after, department.vault.list_gaps()
+    other_nodes = [node_id.hex() for node_id in list_siblings(department.node, department.name)]
+    build_page = partial(ExchangePage, gaps=department.vault.list_gaps(), other_nodes=other_nodes)
+    last = after
     with open_snapshot(department) as view:
         for scanned, (exchange_id, entry) in enumerate(requests):
             if scanned >= PAGE_ROWS_MAX:
-                return ExchangePage(gaps=gaps, items=items, next=last.hex())
+                return build_page(items=items, next=last.hex())
             if actor in (None, entry.actor) and _may_see(token, entry):
                 summary = _summarize(view, exchange_id, entry)
                 if token.covers(summary.dataset):
                     if len(items) >= limit:
-                        return ExchangePage(gaps=gaps, items=items, next=last.hex())
+                        return build_page(items=items, next=last.hex())
                     items.append(summary)
             last = exchange_id
-    return ExchangePage(gaps=gaps, items=items, next=None)
+    return build_page(items=items, next=None)
 
 
 def _may_see(token: Token, entry: ConsumerEntry) -> bool:
@@ -161,6 +164,8 @@ def load_exchange(
         for gap in department.vault.list_gaps():
             start, end = format_time(gap.from_ms), format_time(gap.until_ms)
             detail += f"; a restore has lost this node's exchanges from {start} to {end}"
+        if list_siblings(department.node, department.name):
+            detail += f"; another node of {department.name} may have it"
         raise Problem("no-openings", detail)
     with open_snapshot(department) as view:
         summary = _summarize(view, bytes.fromhex(exchange_id), entry)

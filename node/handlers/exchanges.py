@@ -3,7 +3,7 @@
 from contracts.access_modes import find_query_refusal
 from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, find_request_refusal
-from contracts.grants import get_grant
+from contracts.grants import Grant, get_grant
 from contracts.refusals import REFUSALS
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest, DataResponse, encode_query
@@ -11,9 +11,9 @@ from node.exchange.consumer.idempotency import IdempotencyConflict
 from node.exchange.errors import ExchangeRefused
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import ResultDiscarded
+from node.handlers.catch_up import catch_up, get_usable_grant, retry_if_amended
 from node.handlers.consent_url import exchange_problem
 from node.handlers.context import DepartmentContext
-from node.handlers.id_resolution import resolve_id
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
 from node.handlers.scope import check_is_table, check_may_use
@@ -32,12 +32,10 @@ async def create_exchange(
     idempotency_key: str | None = None,
 ) -> ExchangeResult | DryRunResult:
     """Fetch data under a grant. This node verifies the data against its certified receipt."""
-    if len(payload.grant_id) < 64:
-        payload.grant_id = resolve_id(department, payload.grant_id, what="grant", token=token)
-    grant_state = get_grant(department.node.executed_view(), bytes.fromhex(payload.grant_id))
-    if grant_state is None:
-        raise Problem("not-found", f"there is no grant {payload.grant_id}")
-    check_may_use(department.name, token, grant_state)
+    if dry_run:
+        await catch_up(department)  # no provider is asked that would know of a newer version
+    grant_state = await get_usable_grant(department, token, payload.grant_id)
+    payload.grant_id = grant_state.grant_id.hex()
     check_is_table(department.node.executed_view(), grant_state)
     if dry_run:
         try:
@@ -57,13 +55,16 @@ async def create_exchange(
         application=token.application,
     )
     timeout_s = (timeout_ms or department.node.config.http.wait_timeout_ms) / 1000
-    try:
+
+    async def send(_: Grant) -> DataResponse:
         if idempotency_key is None:
-            received = await department.consumer.exchange(request, timeout_s=timeout_s)
-        else:
-            received = await department.idempotent_exchanges.exchange(
-                request, idempotency_key, timeout_s=timeout_s
-            )
+            return await department.consumer.exchange(request, timeout_s=timeout_s)
+        return await department.idempotent_exchanges.exchange(
+            request, idempotency_key, timeout_s=timeout_s
+        )
+
+    try:
+        received = await retry_if_amended(department, grant_state, send)
     except IdempotencyConflict:
         raise Problem(
             "idempotency-key-reused", f"{idempotency_key} was used for another exchange"

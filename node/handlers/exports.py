@@ -7,25 +7,22 @@ from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.consumer.export_jobs import ExportJob, UnknownExport
 from node.exchange.consumer.idempotency import IdempotencyConflict, derive_owner
 from node.exchange.errors import ExchangeRefused
+from node.handlers.catch_up import catch_up, get_usable_grant
 from node.handlers.context import DepartmentContext
-from node.handlers.id_resolution import resolve_id
 from node.handlers.problems import Problem, explain_failure, refusal_problem
 from node.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
 from node.handlers.scope import check_is_table, check_may_use
 
 
-def start_export(
+async def start_export(
     department: DepartmentContext,
     token: Token,
     payload: ExportRequestBody,
     idempotency_key: str | None,
 ) -> ExportJob:
     """Start a job, or return the one with the same idempotency key. Raises Problem."""
-    grant_id = resolve_id(department, payload.grant_id, what="grant", token=token)
-    grant = get_grant(department.node.executed_view(), bytes.fromhex(grant_id))
-    if grant is None:
-        raise Problem("not-found", f"there is no grant {grant_id}")
-    check_may_use(department.name, token, grant)
+    await catch_up(department)  # an outdated version would fail the job after it has started
+    grant = await get_usable_grant(department, token, payload.grant_id)
     check_is_table(department.node.executed_view(), grant)
     since = {} if payload.since is None else {"since": payload.since}
     request = DataRequest(

@@ -17,6 +17,7 @@ from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import InvalidRowFilter, RowCondition, RowFilter, normalize_row_filter
 from contracts.vocabularies import get_current_terms
 from node.credentials.tokens import Token
+from node.handlers.catch_up import catch_up, read_caught_up
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import (
@@ -34,9 +35,6 @@ YEAR_MS = 365 * 86_400_000
 
 CLOCK_SKEW_MS = 60_000
 """How far a clock may have moved backwards between two attempts of a request."""
-
-CATCH_UP_S = 5.0
-"""Timeout of the read barrier with which a node catches up on an unknown dataset or grant."""
 
 
 async def request_grant(
@@ -56,7 +54,7 @@ async def amend_grant(
     options: WriteOptions,
 ) -> WriteResult | DryRunResult:
     """Request a new version of a grant as its consumer, to change or renew it."""
-    await _catch_up_with_grant(department, grant_id, version=1)
+    await catch_up(department)  # the omitted terms are those of the current version
 
     def body(first_attempt: contract.GrantAmend | None) -> contract.GrantAmend:
         first_request = None if first_attempt is None else first_attempt.request
@@ -87,12 +85,16 @@ async def approve_grant(
     Raises:
         Problem: The version is unknown, the ledger refuses the approval, or the wait timed out.
     """
+
+    def read_grant() -> contract.Grant:
+        grant = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
+        if grant is None or grant.versions < version:
+            raise Problem("not-found", f"there is no version {version} of grant {grant_id}")
+        return grant
+
     approved_part = None
     if part is not None:
-        await _catch_up_with_grant(department, grant_id, version=version)
-        grant_state = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
-        if grant_state is None or grant_state.versions < version:
-            raise Problem("not-found", f"this node has no version {version} of grant {grant_id}")
+        grant_state = await read_caught_up(department, read_grant)
         request = get_requested_terms(grant_state)
         approved_part = build_partial_approval(department, request, part)
     body = contract.GrantApprove(bytes.fromhex(grant_id), version, approved_part)
@@ -106,15 +108,7 @@ async def catch_up_with_dataset(department: DepartmentContext, payload: GrantReq
     has already confirmed. If no leader answers, the state stays as it is.
     """
     if get_dataset(department.node.view(), payload.provider, payload.dataset) is None:
-        await department.node.read_barrier(timeout_s=CATCH_UP_S)
-
-
-async def _catch_up_with_grant(
-    department: DepartmentContext, grant_id: str, *, version: int
-) -> None:
-    grant = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
-    if grant is None or grant.versions < version:
-        await department.node.read_barrier(timeout_s=CATCH_UP_S)
+        await catch_up(department)
 
 
 def get_requested_terms(grant: contract.Grant) -> contract.GrantRequest:

@@ -465,7 +465,10 @@ def _find_gap(
     """Return why a valid log with the cutoff `until_ms` may lack accesses, or None."""
     if not is_whole:
         detail = f"{provider} has omitted the accesses under a tag key that has not expired"
-        remedy = "Ask the provider's operator whether the key can be restored from a backup."
+        remedy = (
+            "Try again later: the node with the key may be down. Otherwise ask the provider's "
+            "operator whether the key can be restored from a backup."
+        )
         return MissingView(code="log-incomplete", detail=detail, remedy=remedy)
     if was_skipped_by_clock_jump(department.node, min(until_ms, period.end_ms)):
         detail = f"the clocks were ahead, so the usage index of {provider} lacks recent accesses"

@@ -2,12 +2,14 @@
 
 import asyncio
 import time
+from functools import partial
 
 from contracts.catalogue import Dataset, get_dataset, parse_dataset
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.state import consumer_grants_list
 from ledger import store_keys
 from node.credentials.tokens import Token
+from node.handlers.catch_up import is_invalid, read_caught_up
 from node.handlers.context import DepartmentContext
 from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import iter_latest_items
@@ -63,11 +65,24 @@ def list_grants(
     return [grant for grant in grants if grant and may_see_grant(token, department.name, grant)]
 
 
+async def find_call_grant(
+    department: DepartmentContext, token: Token, dataset: Dataset, named: str, operation: str
+) -> Grant:
+    """Return the grant for a call. Raises the same as `list_grants` and `select_grant`."""
+    service = f"{dataset.publisher}/{dataset.offer.name}"
+
+    def read() -> Grant:
+        grants = list_grants(department, token, dataset, named)
+        return select_grant(department.node, grants, service, operation)
+
+    return await read_caught_up(department, read, lambda grant: is_invalid(department, grant))
+
+
 def select_grant(node: Node, grants: list[Grant], service: str, operation: str) -> Grant:
     """Return the only valid grant that covers an operation of `service` (provider/name).
 
-    If none is valid, return the one that most likely was meant. The provider then decides, because
-    this node may lag behind, and records its denial.
+    If none is valid, return the one that most likely was meant. The provider then decides, and
+    records its denial.
 
     Raises:
         Problem: No grant covers the operation, or several valid ones do.
@@ -123,10 +138,11 @@ class XRoadIndex:
         Raises:
             Problem: There is no such service, or several publishers claim the identifier.
         """
-        found = self._find(department, token, xroad_id, named_grant)
+        find = partial(self._find, department, token, xroad_id, named_grant)
+        found = await read_caught_up(department, find, lambda found: not found)
         if not found or time.monotonic() - self._scanned_s > XROAD_INDEX_AGE_S_MAX:
             await self._refresh(department.node)
-            found = self._find(department, token, xroad_id, named_grant)
+            found = find()
         if not found:
             raise Problem("not-found", "this token has no grant on a service with this X-Road ID")
         if len({dataset.publisher for dataset in found}) > 1:

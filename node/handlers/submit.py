@@ -16,6 +16,7 @@ from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from node.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
 from node.credentials.tokens import Token, principal_key
 from node.errors import Unavailable
+from node.handlers.catch_up import read_caught_up
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DryRunResult, WriteResult
@@ -102,7 +103,7 @@ async def _build_and_submit(
         ) from None
     except (Malformed, ValueError) as error:
         raise Problem("invalid-request", str(error)) from None
-    check_write_scope(department, token, record)
+    await read_caught_up(department, lambda: check_write_scope(department, token, record))
     return await submit(department, record, draft.actor, wait=options.wait, dry_run=options.dry_run)
 
 
@@ -127,7 +128,7 @@ async def submit_signed(
     is_own = record.header.department == department.name
     if not is_own and (contract is None or contract.by_host):
         raise Problem("wrong-role", f"this node only accepts records of {department.name}")
-    check_write_scope(department, token, record)
+    await read_caught_up(department, lambda: check_write_scope(department, token, record))
     return await submit(department, record, token.name, wait=wait, dry_run=dry_run)
 
 

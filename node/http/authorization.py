@@ -9,6 +9,7 @@ from typing import Annotated
 from fastapi import Depends, Path, Request
 
 from node.credentials.tokens import Token
+from node.handlers.catch_up import resolve_grant_id
 from node.handlers.context import DepartmentContext
 from node.handlers.id_resolution import resolve_id
 from node.handlers.problems import Problem
@@ -75,7 +76,8 @@ Operator = Annotated[Token, Depends(require_role("operator"))]
 
 
 async def _resolve_grant_id(request: Request, grant_id: Annotated[ShortId, Path()]) -> str:
-    return resolve_id(get_department(request), grant_id, what="grant", token=request.state.token)
+    department, token = get_department(request), request.state.token
+    return await resolve_grant_id(department, token, grant_id, is_read=request.method == "GET")
 
 
 async def _resolve_proposal_id(request: Request, proposal_id: Annotated[ShortId, Path()]) -> str:

@@ -12,14 +12,16 @@ from starlette.responses import StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from contracts.catalogue import Dataset
+from contracts.grants import Grant
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import CallRequest, DataResponse
 from node.exchange.consumer.export_jobs import BARRIER_INTERVAL_S
 from node.exchange.errors import ExchangeRefused
+from node.handlers.catch_up import retry_if_amended
 from node.handlers.consent_url import exchange_problem
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, refusal_problem
-from node.handlers.service_grants import list_grants, select_grant
+from node.handlers.service_grants import find_call_grant
 from node.http.authorization import get_department
 from node.http.downloads import stream_download
 from node.protocols.calls import parse_request
@@ -103,26 +105,29 @@ async def call_service(
     if parsed.xroad:
         case, official = parsed.xroad.case, parsed.xroad.official
     department = get_department(request)
-    grants = list_grants(department, token, dataset, get_header(request, "Concordat-Grant"))
-    service = f"{dataset.publisher}/{dataset.offer.name}"
-    grant = select_grant(department.node, grants, service, parsed.operation.name)
-    call_request = CallRequest(
-        grant_id=grant.grant_id,
-        purpose=grant.request.purpose,
-        case=get_header(request, "Concordat-Case") or case,
-        actor=token.name,
-        official=get_header(request, "Concordat-Official") or official,
-        application=token.application,
-        parsed=parsed,
-        traceparent=request.headers.get("traceparent", ""),
-    )
+    named = get_header(request, "Concordat-Grant")
+    grant = await find_call_grant(department, token, dataset, named, parsed.operation.name)
     write_headers = {}
+    if parsed.operation.effect == "write":
+        write_headers["Idempotency-Key"] = _get_idempotency_key(request)
+
+    async def send(grant: Grant) -> DataResponse:
+        call_request = CallRequest(
+            grant_id=grant.grant_id,
+            purpose=grant.request.purpose,
+            case=get_header(request, "Concordat-Case") or case,
+            actor=token.name,
+            official=get_header(request, "Concordat-Official") or official,
+            application=token.application,
+            parsed=parsed,
+            traceparent=request.headers.get("traceparent", ""),
+        )
+        if write_headers:
+            return await department.writes.send(call_request, write_headers["Idempotency-Key"])
+        return await department.consumer.call(call_request)
+
     try:
-        if parsed.operation.effect == "write":
-            key = write_headers["Idempotency-Key"] = _get_idempotency_key(request)
-            received = await department.writes.send(call_request, key)
-        else:
-            received = await department.consumer.call(call_request)
+        received = await retry_if_amended(department, grant, send)
     except ExchangeRefused as error:
         problem = exchange_problem(department, grant.grant_id, error)
         problem.headers = {**problem.headers, **write_headers}

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from contracts.consortium import get_member, get_serving_department, get_setting
+from contracts.consortium import get_setting, list_serving_nodes
 from contracts.state import View
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.runtime.node import Node
@@ -12,7 +12,21 @@ RESPONSE_BYTES_MAX = 1024 * 1024
 RPC_TIMEOUT_S = 5.0
 """How long a caller waits for the nodes of one department."""
 
+SILENCE_S = 2.0
+"""One of several nodes is not waited for once it has sent nothing for this long, despite pings."""
+
 OUTAGE_WAIT_MS_MIN = 20_000
+
+
+def list_siblings(node: Node, department: str) -> list[bytes]:
+    """Return the ids of the nodes that serve a department, except for this node."""
+    node_ids = list_serving_nodes(node.view(), department)
+    return [node_id for node_id in node_ids if node_id != node.identity.node_id]
+
+
+def get_silence_s(view: View, department: str) -> float | None:
+    """Return `silence_s` for a call to a department. Its only node gets the whole timeout."""
+    return SILENCE_S if len(list_serving_nodes(view, department)) > 1 else None
 
 
 def get_outage_wait_ms(view: View) -> int:
@@ -28,10 +42,13 @@ async def call_node(
 ) -> bytes | RpcError | None:
     """Call a department at one node. Return the response, its error, or None if neither arrives."""
     assert node.network is not None, "a running node has a network"
+    silence_s = get_silence_s(node.view(), department)
     try:
         method = method_name_at(node.view(), node_id, name, department)
         async with asyncio.timeout(RPC_TIMEOUT_S):
-            chunks = node.network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
+            chunks = node.network.call(
+                node_id, method, body, timeout_s=RPC_TIMEOUT_S, silence_s=silence_s
+            )
             return await read_response(chunks, RESPONSE_BYTES_MAX)
     except RpcError as error:
         return error
@@ -42,12 +59,14 @@ async def call_node(
 async def call_department(node: Node, department: str, name: str, body: bytes) -> list[bytes]:
     """Call all nodes of a department concurrently, and return the responses that arrive in time.
 
+    Nodes that are known to be down are left out, unless all are.
+
     Raises:
         RpcError: No node succeeded, and at least one returned an error.
     """
-    view = node.view()
-    serving_member = get_member(view, get_serving_department(view, department))
-    node_ids = () if serving_member is None else serving_member.nodes
+    node_ids = list_serving_nodes(node.view(), department)
+    assert node.network is not None, "a running node has a network"
+    node_ids = tuple(filter(node.network.is_responsive, node_ids)) or node_ids
     results = await asyncio.gather(
         *(call_node(node, node_id, department, name, body) for node_id in node_ids)
     )

@@ -5,7 +5,8 @@ into time slices, so that rebuilding an old period does not delay the current on
 throttled, so that it does not slow down exchanges.
 
 A provider's node keeps a copy of the tags that it fetches from the department's other nodes. They
-therefore survive the loss or the restore of the node that served the exchange.
+therefore survive the loss or the restore of the node that served the exchange. The copy says which
+of the persons the request named, but the query stays at that node.
 """
 
 import asyncio
@@ -27,17 +28,17 @@ from audit.usage_index import (
     iter_pending_batches,
     verify_opened_tags,
 )
-from contracts.consortium import get_member, get_serving_department
 from contracts.exchanges import Receipt
 from contracts.grants import get_grant
 from contracts.periods import get_period
-from ledger.codec import Decoder
+from ledger.codec import Decoder, Format
 from ledger.errors import Malformed
 from ledger.store_keys import Get
+from ledger.types import Hash
 from node.errors import Unavailable
 from node.exchange.vault import ExchangeTags, Scope, Vault
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
-from node.runtime.department_rpc import get_outage_wait_ms
+from node.runtime.department_rpc import get_outage_wait_ms, get_silence_s, list_siblings
 from node.runtime.node import Node
 from node.storage.leveldb import StateView
 from node.system.periodic import Step, run_periodically
@@ -81,8 +82,20 @@ THROTTLE_STEP_S = 0.002
 
 Result = TypeVar("Result")
 
-_TAGS_RESPONSE: Decoder[tuple[OpenedTags | None, ...]] = Decoder(
-    tuple[OpenedTags | None, ...], what="opened tags", bytes_max=RESPONSE_BYTES_MAX
+
+class SharedTags(Format, frozen=True):
+    """An item of the response to `open-tags`.
+
+    Attributes:
+        named: The tags of the persons whom the request named. Always empty for a recounter.
+    """
+
+    opening: OpenedTags
+    named: tuple[Hash, ...] = ()
+
+
+_TAGS_RESPONSE: Decoder[tuple[SharedTags | None, ...]] = Decoder(
+    tuple[SharedTags | None, ...], what="opened tags", bytes_max=RESPONSE_BYTES_MAX
 )
 
 
@@ -173,20 +186,20 @@ class IndexBuilder:
         """Like `collect_openings`, but a provider also stores the tags that it lacks. Blocking."""
         items = [each.receipt for each in receipts]
         openings = self.collect_openings(provider, period, items, local_only=local_only)
-        if provider == self._department and self.list_other_nodes(provider):
+        if provider == self._department and list_siblings(self._node, provider):
             self._vault.put_copied_tags(self._iter_new_tags(receipts, openings))
-        return openings
+        return [None if each is None else each.opening for each in openings]
 
     def _iter_new_tags(
-        self, receipts: Sequence[PendingReceipt], openings: Sequence[OpenedTags | None]
+        self, receipts: Sequence[PendingReceipt], openings: Sequence[SharedTags | None]
     ) -> Iterator[tuple[Scope, bytes, ExchangeTags]]:
         load_grant = cache(partial(get_grant, self._node.view()))
-        for pending, opening in zip(receipts, openings, strict=True):
+        for pending, shared in zip(receipts, openings, strict=True):
             self.throttle()
             exchange_id, grant = pending.receipt.exchange_id, load_grant(pending.grant_id)
             epoch = None if grant is None else grant.get_tag_epoch(pending.epoch)
-            if opening and epoch and self._vault.get_tags(exchange_id) is None:
-                tags = ExchangeTags(pending.grant_id, pending.epoch, opening)
+            if shared and epoch and self._vault.get_tags(exchange_id) is None:
+                tags = ExchangeTags(pending.grant_id, pending.epoch, shared.opening, shared.named)
                 yield Scope(pending.grant_id, epoch.period), exchange_id, tags
 
     def collect_openings(
@@ -196,7 +209,7 @@ class IndexBuilder:
         receipts: Sequence[Receipt],
         *,
         local_only: bool = False,
-    ) -> list[OpenedTags | None]:
+    ) -> list[SharedTags | None]:
         """Return the verified tags of receipts, from the vault or the provider's nodes. Blocking.
 
         Consumers choose exchange ids, so two nodes may have different exchanges under one id. Only
@@ -207,17 +220,18 @@ class IndexBuilder:
             receipts: At most OPEN_TAGS_IDS_MAX.
             local_only: Do not call other nodes.
         """
-        openings: list[OpenedTags | None] = [None] * len(receipts)
+        openings: list[SharedTags | None] = [None] * len(receipts)
         first_ledger_id = self._node.first_ledger_id
         exchange_ids = [receipt.exchange_id for receipt in receipts]
 
         def accept_matching(
-            positions: Sequence[int], candidates: Iterable[OpenedTags | None]
+            positions: Sequence[int], candidates: Iterable[SharedTags | None]
         ) -> None:
-            for position, opening in zip(positions, candidates, strict=False):
+            for position, shared in zip(positions, candidates, strict=False):
                 self.throttle()
+                opening = None if shared is None else shared.opening
                 if verify_opened_tags(first_ledger_id, receipts[position], opening) is not None:
-                    openings[position] = opening
+                    openings[position] = shared
 
         if provider == self._department:
             accept_matching(range(len(receipts)), map(self._get_local_opening, exchange_ids))
@@ -239,7 +253,9 @@ class IndexBuilder:
                 missing = missing[max(1, len(candidates)) :]
 
         # Nodes that have failed before come last, because each call may take until its timeout.
-        nodes = sorted(self.list_other_nodes(provider), key=lambda each: each in self._outages_s)
+        nodes = sorted(
+            list_siblings(self._node, provider), key=lambda each: each in self._outages_s
+        )
         failures, is_waiting = [], False
         for node_id in nodes:
             try:
@@ -264,13 +280,6 @@ class IndexBuilder:
         self._outages_s[node_id] = (first_s, now_s)
         return now_s - first_s >= wait_s
 
-    def list_other_nodes(self, provider: str) -> list[bytes]:
-        """Return the ids of the nodes that serve a provider, except for this node."""
-        view = self._node.view()
-        member = get_member(view, get_serving_department(view, provider))
-        nodes = () if member is None else member.nodes
-        return [node_id for node_id in nodes if node_id != self._node.identity.node_id]
-
     def call(
         self, node_id: bytes, provider: str, name: str, period: int, argument: bytes
     ) -> bytes | None:
@@ -282,6 +291,7 @@ class IndexBuilder:
         method = method_name_at(self._node.view(), node_id, name, provider)
         body = period.to_bytes(PERIOD_BYTES, "big") + argument
         is_bulk = len(argument) >= BULK_REQUEST_BYTES_MIN
+        silence_s = get_silence_s(self._node.view(), provider)
 
         async def call() -> bytes | None:
             network = self._node.network
@@ -289,7 +299,12 @@ class IndexBuilder:
             try:
                 async with asyncio.timeout(self._started_s + RPC_BUDGET_S - time.monotonic()):
                     chunks = network.call(
-                        node_id, method, body, timeout_s=RPC_TIMEOUT_S, dedicated=is_bulk
+                        node_id,
+                        method,
+                        body,
+                        timeout_s=RPC_TIMEOUT_S,
+                        dedicated=is_bulk,
+                        silence_s=silence_s,
                     )
                     return await read_response(chunks, RESPONSE_BYTES_MAX) or None
             except RpcError as error:
@@ -311,9 +326,9 @@ class IndexBuilder:
         finally:
             self._pending_calls.discard(pending)
 
-    def _get_local_opening(self, exchange_id: bytes) -> OpenedTags | None:
+    def _get_local_opening(self, exchange_id: bytes) -> SharedTags | None:
         tags = self._vault.get_tags(exchange_id)
-        return None if tags is None else tags.opening
+        return None if tags is None else SharedTags(tags.opening)
 
     def throttled(self, get: Get) -> Get:
         """Wrap a store's `get`. Indexing reads all the time, so that throttles all of it."""

@@ -18,7 +18,7 @@ from pathlib import Path
 import structlog
 
 from audit.proofs.build import Unprovable
-from audit.usage_index import OpenedTags, read_for_peer
+from audit.usage_index import read_for_peer
 from contracts.consortium import get_node, get_serving_department, get_setting
 from contracts.grants import get_grant
 from contracts.periods import get_grant_period
@@ -32,13 +32,15 @@ from ledger.types import HASH_BYTES
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
 from node.exchange.batcher import TIMEOUT_S
+from node.exchange.openings import list_named_tags
+from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import Vault
 from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleRequestGuard
 from node.replica import ports
 from node.runtime.node import Node
 from node.runtime.prover import NotCertified
 from node.system.threads import in_thread
-from node.usage_index.builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBuilder
+from node.usage_index.builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBuilder, SharedTags
 from node.usage_index.publisher import IndexPublisher
 from node.usage_index.recounter import IndexRecounter, list_due_recounters
 from node.usage_index.stores import IndexStores, StoreId
@@ -65,7 +67,9 @@ _Jobs = dict[tuple[str, int], Callable[[], Awaitable[bool]]]
 class UsageIndexer:
     """Builds a department's own usage indexes, and those that it has to recount."""
 
-    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, directory: Path) -> None:
+    def __init__(
+        self, *, node: Node, author: RecordSigner, vault: Vault, tag_keys: TagKeys, directory: Path
+    ) -> None:
         self._node = node
         self._author = author
         self._vault = vault
@@ -80,6 +84,7 @@ class UsageIndexer:
             node=node,
             department=name,
             vault=vault,
+            tag_keys=tag_keys,
             publisher=self.publisher,
             builder=IndexBuilder(node, name, vault, self._stores),
             settled_ms=self.settled_ms,
@@ -238,7 +243,8 @@ class UsageIndexer:
 
         Args:
             until_ms: If given, only tags under keys that were used in the period are opened, and
-                none of a grant that is still deferred at this time.
+                none of a grant that is still deferred at this time. Nor does the response say
+                whom a request named, which only the department's own nodes may learn.
         """
         view = self._node.view()
 
@@ -251,14 +257,21 @@ class UsageIndexer:
                 return False
             return epoch in used.epochs and is_disclosed(grant, until_ms)
 
-        response: list[OpenedTags | None] = []
+        def share(exchange_id: bytes) -> SharedTags | None:
+            tags = self._vault.get_tags(exchange_id)
+            if tags is None or not may_open(tags.grant_id, tags.epoch):
+                return None
+            if until_ms is not None:
+                return SharedTags(tags.opening)
+            if tags.named is not None:
+                return SharedTags(tags.opening, tags.named)
+            return SharedTags(tags.opening, list_named_tags(self._vault, view, exchange_id))
+
+        response: list[SharedTags | None] = []
         size = 0
-        for tags in map(self._vault.get_tags, ids):
-            opened = None
-            if tags is not None and may_open(tags.grant_id, tags.epoch):
-                opened = tags.opening
-                size += len(encode(opened))
-            response.append(opened)
+        for shared in map(share, ids):
+            response.append(shared)
+            size += 0 if shared is None else len(encode(shared))
             if size > RESPONSE_TARGET_BYTES:
                 break
         return encode(tuple(response))

@@ -37,6 +37,7 @@ from ledger.store_keys import find_header, read_leaf
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 from node.replica.ports import Alarm
+from node.runtime.department_rpc import list_siblings
 from node.runtime.node import Node
 from node.runtime.prover import CertifiedSnapshot, create_prover
 from node.system.files import write_atomically
@@ -205,7 +206,7 @@ class IndexRecounter:
     def _find_omission(self, state: IndexState) -> OmittedAccess | None:
         provider, index = state.event.department, state.index
         with self._stores.open(_get_store_id(state)) as store:
-            for node_id in self._builder.list_other_nodes(provider):
+            for node_id in list_siblings(self._node, provider):
                 get_remote = partial(
                     self._builder.call, node_id, provider, INDEX_ENTRY_METHOD, index.period
                 )

@@ -13,6 +13,8 @@ projection of the ledger, and these rules keep it exact:
 5. The table is updated every `UPDATE_INTERVAL_S` and before each search, even if the next index is
    late. A search therefore reads only the latest receipts, and the person's own rows. Updates and
    searches both pause while a lost index is rebuilt.
+
+The periodic update also fetches the tag keys that this node has missed.
 """
 
 import asyncio
@@ -45,8 +47,10 @@ from ledger.errors import Malformed
 from ledger.store_keys import Get
 from node.errors import Unavailable
 from node.exchange.access_table import AccessCursor, AccessRow, AccessTable
+from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import Scope, Vault
 from node.peers.rpc import PeerUnavailable, RpcError
+from node.runtime.department_rpc import list_siblings
 from node.runtime.node import Node
 from node.storage.leveldb import StateView
 from node.usage_index.builder import IndexBuilder
@@ -56,6 +60,9 @@ UPDATE_INTERVAL_S = 60.0
 
 RETRY_S = 2.0
 """The interval while the node catches up, or waits for its vault or an index, after a restore."""
+
+CATCH_UP_S = 3.0
+"""Timeout of the read barrier with which a node learns of its siblings' latest receipts."""
 
 
 class _Step(NamedTuple):
@@ -81,6 +88,7 @@ class AccessTableUpdater:
         node: Node,
         department: str,
         vault: Vault,
+        tag_keys: TagKeys,
         publisher: IndexPublisher,
         builder: IndexBuilder,
         settled_ms: Callable[[], int],
@@ -88,10 +96,12 @@ class AccessTableUpdater:
         self._node = node
         self._department = department
         self._vault = vault
+        self._tag_keys = tag_keys
         self._publisher = publisher
         self._builder = builder
         self._settled_ms = settled_ms
         self._finished_periods: set[int] = set()
+        self._periods_with_keys: set[int] = set()  # ended, and no key is left to fetch
         self._lost: dict[int, dict[bytes, AccessCursor]] = {}  # cursors with unopened receipts
         self._has_counted = False
         self._update_lock = asyncio.Lock()
@@ -106,17 +116,39 @@ class AccessTableUpdater:
 
     async def poll(self) -> float | None:
         """Update the table of each retained period. Return `RETRY_S` if one is not ready."""
-        pause_s = None if self._settled_ms() and not self._vault.is_locked else RETRY_S
+        is_ready = await self.catch_up() and self._settled_ms() and not self._vault.is_locked
+        pause_s = None if is_ready else RETRY_S
         retained = get_provider_periods(self._node.view(), self._department).retained
         self._finished_periods.intersection_update(retained)
+        self._periods_with_keys.intersection_update(retained)
         self._lost = {number: self._lost[number] for number in self._lost.keys() & retained}
         for period in reversed(retained.values()):
             try:
+                await self._fetch_keys(period)
                 await self.update(period)
             except Unavailable:  # the indexer and the stores report their own faults
                 pause_s = RETRY_S
         self._has_counted |= pause_s is None
         return pause_s
+
+    async def catch_up(self) -> bool:
+        """Wait for the receipts of what siblings have served so far. Return False on failure."""
+        node = self._node
+        if not list_siblings(node, self._department):
+            return True
+        if node.cut_off_reason is not None:
+            return False
+        return await node.read_barrier(timeout_s=CATCH_UP_S) is not None
+
+    async def _fetch_keys(self, period: Period) -> None:
+        number = period.number
+        if number in self._periods_with_keys or not list_siblings(self._node, self._department):
+            return
+        has_ended = period.end_ms <= self._settled_ms()
+        ledger = self._builder.throttled(self._node.store.get)
+        missing = await self._builder.run(self._tag_keys.list_missing, ledger, number)
+        if await self._tag_keys.fetch_missing(missing) and has_ended:
+            self._periods_with_keys.add(number)
 
     def is_counting_losses(self) -> bool:
         """Return True if the vault was restored, and `count_unopened` may be too low. Blocking."""

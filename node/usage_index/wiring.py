@@ -2,6 +2,7 @@
 
 from node.config import Config
 from node.credentials.record_signer import RecordSigner
+from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import Vault
 from node.runtime.lifecycle import Lifecycle
 from node.usage_index.builder import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD
@@ -9,11 +10,13 @@ from node.usage_index.indexer import UsageIndexer
 
 
 def set_up_usage_index(
-    lifecycle: Lifecycle, config: Config, signer: RecordSigner, vault: Vault
+    lifecycle: Lifecycle, config: Config, signer: RecordSigner, vault: Vault, tag_keys: TagKeys
 ) -> UsageIndexer:
     """Index a department's receipts, and recount the indexes that are assigned to it."""
     directory = config.path(config.node.spool) / "uses"
-    indexer = UsageIndexer(node=lifecycle.node, author=signer, vault=vault, directory=directory)
+    indexer = UsageIndexer(
+        node=lifecycle.node, author=signer, vault=vault, tag_keys=tag_keys, directory=directory
+    )
     lifecycle.resources.callback(indexer.close)
     lifecycle.add_rpc_handlers(
         {OPEN_TAGS_METHOD: indexer.serve_tags, INDEX_ENTRY_METHOD: indexer.serve_index_entry},

@@ -50,7 +50,8 @@ async def collect_openings(
 ) -> list[OpenedTags | None]:
     """Have a node ask for the tags of the provider's receipts, as it does to build an index."""
     builder = department.usage_indexer._builder
-    return await builder.run(builder.collect_openings, "registry", period, receipts)
+    shared = await builder.run(builder.collect_openings, "registry", period, receipts)
+    return [None if each is None else each.opening for each in shared]
 
 
 async def add_block(department: DepartmentContext) -> None:

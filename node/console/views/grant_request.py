@@ -54,9 +54,9 @@ from node.console.views.partial_approval import (
     parse_partial_approval,
 )
 from node.exchange.batcher import ACTOR as GATEWAY
+from node.handlers.catch_up import resolve_grant_id
 from node.handlers.context import DepartmentContext
 from node.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
-from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.serializers import retention_view
@@ -124,7 +124,10 @@ class PriorUsage(NamedTuple):
 
 async def _handle_request(ctx: PageContext) -> PageResponse:
     """Show a grant request, or handle a submitted decision."""
-    grant_id = bytes.fromhex(resolve_id(ctx.department, ctx.path_params["grant_id"], what="grant"))
+    prefix, is_read = ctx.path_params["grant_id"], not ctx.submitted
+    grant_id = bytes.fromhex(
+        await resolve_grant_id(ctx.department, ctx.token, prefix, is_read=is_read)
+    )
     problem = None
     if ctx.submitted:
         try:

@@ -14,7 +14,8 @@ class AlertView(BaseModel):
         baseline: The value that it is compared with. For `denials` and `unconfirmed`, a ratio of
             one in this many.
         total: The number of requests or responses that `observed` is part of, or 0.
-        fields: The fields that were never requested before.
+        fields: The fields that were never requested before at this node. The provider's other
+            nodes may have served them.
     """
 
     topic: Topic

@@ -735,9 +735,11 @@ class ExchangePage(BaseModel):
 
     Attributes:
         gaps: The list is incomplete for these times, because the node was restored from a backup.
+        other_nodes: The department's other nodes. The list lacks the exchanges that they requested.
     """
 
     gaps: list[VaultGap]
+    other_nodes: list[Hex32]
     items: list[ExchangeSummary]
     next: str | None
 

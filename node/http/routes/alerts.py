@@ -14,7 +14,10 @@ router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
 @router.get("/alerts")
 def list_alerts(department: DepartmentDep, token: Auditor) -> list[AlertView]:
-    """List the anomalies of the last seven days, newest first."""
+    """List the anomalies of the last seven days, newest first.
+
+    The rule `new-field` covers only the exchanges that this node served. The others cover all.
+    """
     with open_snapshot(department) as view:
         anomalies = find_alerts(department, view)
     return [_alert_view(alert) for alert in anomalies if token.covers(alert.grant.dataset)]

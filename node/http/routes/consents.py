@@ -13,6 +13,7 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from node.consent.messages import TERMS, ConsentEntry
 from node.exchange.errors import ExchangeRefused
+from node.handlers.catch_up import catch_up_with_grant
 from node.handlers.context import DepartmentContext
 from node.handlers.my_data import authenticate_person
 from node.handlers.problems import PROBLEMS, Problem
@@ -44,6 +45,7 @@ async def create_consent_terms(
     Show them to the person. If she agrees, have her sign in with the returned `nonce`.
     """
     grant_id = bytes.fromhex(payload.grant_id)
+    await catch_up_with_grant(department, grant_id)
     with _as_problems():
         terms = department.consent.portal.build_terms(
             grant_id, valid_until_ms=payload.valid_until_ms
@@ -62,6 +64,7 @@ async def give_consent(department: DepartmentDep, _: Portal, payload: ConsentBod
     await authenticate_person(department, payload.id_token)
     values = payload.terms.model_dump()
     values |= {name: bytes.fromhex(values[name]) for name in _BINARY_TERMS}
+    await catch_up_with_grant(department, values["grant_id"])
     with _as_problems():
         terms = TERMS.decode(encode(ConsentTerms(**values)))  # validates the remaining limits
         return _describe(department, await department.consent.portal.give(terms, payload.id_token))

@@ -46,7 +46,7 @@ async def create_export(
     idempotency_key: ExportKey = None,
 ) -> ExportView:
     """Start a job that copies one snapshot of a dataset. `Location` is the job's URL."""
-    job = start_export(department, token, payload, idempotency_key)
+    job = await start_export(department, token, payload, idempotency_key)
     root_path = department.node.config.console.root_path
     response.headers["Location"] = f"{root_path}/v1/exports/{job.export_id}"
     return export_view(job)

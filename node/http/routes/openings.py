@@ -12,8 +12,8 @@ from ledger.timestamps import LATEST_MS
 from node.credentials.tokens import Token
 from node.exchange.openings import export_openings
 from node.handlers.access_logging import log_data_access
+from node.handlers.catch_up import resolve_grant_id
 from node.handlers.context import DepartmentContext
-from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import ShortId
@@ -22,6 +22,7 @@ from node.http.authorization import Auditor, DepartmentDep
 from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.parameters import ReasonQuery
 from node.http.routing import StrictRoute
+from node.runtime.department_rpc import list_siblings
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
@@ -53,10 +54,13 @@ async def stream_openings(
     Each line has the requested fields and, unless `tags` is false, the tags of the exchange's data
     subjects. `concordat audit openings` reads them. The access is first logged in a certified audit
     record.
+
+    A node has only the openings of the exchanges that it served. The response header
+    `Concordat-Other-Nodes` lists the IDs of the provider's other nodes, if any: ask them too.
     """
     grant_filter = None
     if grant_id is not None:
-        grant_id = resolve_id(department, grant_id, what="grant", token=token)
+        grant_id = await resolve_grant_id(department, token, grant_id, is_read=False)
         grant_filter = get_visible_grant(department, token, grant_id).grant_id
     await department.vault.ready()
     act = "queries-shown" if queries else "openings-shown"
@@ -64,8 +68,11 @@ async def stream_openings(
     chunks = _iter_chunks(
         department, token, grant_filter, from_ms=from_ms, to_ms=to_ms, tags=tags, queries=queries
     )
+    headers = dict(UNBUFFERED)
+    if siblings := list_siblings(department.node, department.name):
+        headers["Concordat-Other-Nodes"] = ", ".join(node_id.hex() for node_id in siblings)
     return StreamingResponse(
-        _stream_while_authorized(department, token, chunks), media_type=NDJSON, headers=UNBUFFERED
+        _stream_while_authorized(department, token, chunks), media_type=NDJSON, headers=headers
     )
 
 

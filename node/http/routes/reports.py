@@ -16,6 +16,7 @@ from fastapi import APIRouter, Header, Request, Response
 from pydantic import BaseModel
 
 from contracts.catalogue import Dataset
+from contracts.grants import get_grant
 from contracts.reports import HexDigest, MessageId, Report, reported_exchange_id
 from node.credentials.tokens import Token
 from node.exchange.errors import ExchangeRefused
@@ -25,6 +26,7 @@ from node.exchange.reported.bulk import (
     RefusedStreamEntry,
     StreamEntry,
 )
+from node.handlers.catch_up import catch_up, catch_up_with_grant
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, refusal_problem
 from node.handlers.scope import get_reportable_grant
@@ -202,6 +204,7 @@ async def _check(
     build_report: Callable[[Dataset], Report],
     response: Response,
 ) -> CheckResult:
+    await catch_up_with_grant(department, bytes.fromhex(grant_id))
     try:
         grant, dataset = get_reportable_grant(department, token, bytes.fromhex(grant_id))
         ids = await department.provider.report_checker.check(grant, build_report(dataset))
@@ -240,7 +243,7 @@ async def _ingest(
             for start in range(0, len(frames), BATCH_ENTRIES):
                 batch = frames[start : start + BATCH_ENTRIES]
                 parsed = await asyncio.to_thread(_parse_frames, position, batch, parse)
-                yield _enforce_scope(department, token, parsed)
+                yield await _enforce_scope(department, token, parsed)
                 position += len(batch)
                 malformed += sum(isinstance(entry, RefusedStreamEntry) for entry in parsed)
                 if malformed > MALFORMED_MAX:
@@ -272,10 +275,15 @@ async def _ingest(
     )
 
 
-def _enforce_scope(department: DepartmentContext, token: Token, entries: _Entries) -> _Entries:
+async def _enforce_scope(
+    department: DepartmentContext, token: Token, entries: _Entries
+) -> _Entries:
     """Replace entries whose grant the token may not report under with refusals, in order."""
     refusals: dict[bytes, tuple[str, str]] = {}
-    for grant_id in {entry.grant_id for entry in entries if isinstance(entry, StreamEntry)}:
+    grant_ids = {entry.grant_id for entry in entries if isinstance(entry, StreamEntry)}
+    if any(get_grant(department.node.view(), grant_id) is None for grant_id in grant_ids):
+        await catch_up(department)
+    for grant_id in grant_ids:
         try:
             get_reportable_grant(department, token, grant_id)
         except ExchangeRefused as error:

@@ -11,6 +11,7 @@ from urllib.parse import unquote
 from fastapi import APIRouter, Request, Response
 
 from contracts.services import Method
+from node.handlers.catch_up import read_caught_up
 from node.handlers.problems import Problem
 from node.handlers.service_grants import XRoadIndex, ambiguous_xroad_id, get_service
 from node.http.authorization import App, DepartmentDep
@@ -27,7 +28,9 @@ _XROAD_HEADERS = ("X-Road-Client", "X-Road-Id", "X-Road-Issue", "X-Road-UserId")
 async def call_by_name(request: Request, department: DepartmentDep, token: App) -> Response:
     """Call an operation of a service."""
     (provider, name), path = _split_url(request, "/v1/services/{provider}/{service}")
-    dataset = get_service(department, token, provider, name)
+    dataset = await read_caught_up(
+        department, lambda: get_service(department, token, provider, name)
+    )
     request.state.is_soap = dataset.service is not None and dataset.service.protocol == "soap"
     wants_wsdl = request.method in ("GET", "HEAD") and request.url.query.lower() == "wsdl"
     if request.state.is_soap and wants_wsdl:

@@ -23,6 +23,7 @@ from node.exchange import subject_tags
 from node.exchange.provider.subject_collector import SubjectCollector
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
 from node.peers.rpc import RpcError
+from node.runtime import department_rpc
 from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow
@@ -180,12 +181,13 @@ def test_all_nodes_of_department_share_tag_key(
             keys[0].clear_cache()
             # a node that does not serve this hosted department
             with monkeypatch.context() as hosted:
-                hosted.setattr(subject_tags, "method_name_at", lambda *_: "tag-key/registry")
+                for module in (subject_tags, department_rpc):
+                    hosted.setattr(module, "method_name_at", lambda *_: "tag-key/registry")
                 second = await keys[0].get_or_create(known)
             assert second.epoch == 2
             await lose_tag_key(one.vault, second.prover.public_key)
             keys[0].clear_cache()
-        with pytest.raises(RpcError, match="tag-key-unavailable"):
+        with pytest.raises(RpcError, match="tag-key-unavailable"):  # a second replacement
             await keys[0].get_or_create(known)
         assert grant_seen_by(one, grant_id).subjects_epoch == 2
 

@@ -135,7 +135,11 @@ def test_recount_exposes_provider_that_omits_access(
         consumer.usage_indexer._stores.close()
         folder = consumer.usage_indexer._stores.directory
         begun_again = UsageIndexer(
-            node=consumer.node, author=consumer.signer, vault=consumer.vault, directory=folder
+            node=consumer.node,
+            author=consumer.signer,
+            vault=consumer.vault,
+            tag_keys=consumer.provider.tag_keys,
+            directory=folder,
         )
         await begun_again.poll()
         assert consumer.node.alarms.get_details("usage-index-mismatch") == [alarm], (

@@ -46,7 +46,7 @@ from node.peers.rpc import RpcError
 from node.server.source_monitor import find_source_errors, published_fields
 from node.storage.leveldb import LedgerStore
 from node.system.threads import in_thread
-from node.usage_index.builder import IndexBuilder
+from node.usage_index.builder import IndexBuilder, SharedTags
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
@@ -186,10 +186,12 @@ def test_recounting_department_recognizes_only_subjects_it_queried(
 
         def keeping(
             self: IndexBuilder, provider: str, *about: Any, **options: Any
-        ) -> list[OpenedTags | None]:
+        ) -> list[SharedTags | None]:
             shown = honest(self, provider, *about, **options)
             if self is office.usage_indexer._builder:
-                kept.update(zip([each.exchange_id for each in about[1]], shown, strict=True))
+                assert not any(each and each.named for each in shown), "only siblings learn that"
+                opened = [each and each.opening for each in shown]
+                kept.update(zip([each.exchange_id for each in about[1]], opened, strict=True))
             return shown
 
         monkeypatch.setattr(IndexBuilder, "collect_openings", keeping)

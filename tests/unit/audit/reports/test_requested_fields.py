@@ -113,3 +113,23 @@ def test_damaged_file_is_reported(auditor: Auditor) -> None:
 def test_report_without_fields_states_none(reported: tuple[str, ...], expected: Any) -> None:
     entry = Mock(fields=("name",), query=encode_report(Report(grant_id="0" * 64, fields=reported)))
     assert requested_fields(Mock(offer=Mock(delivery="external")), entry) == expected
+
+
+def test_auditor_is_told_of_a_node_that_was_not_asked(
+    auditor: Auditor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert json.loads(auditor.fetch(*auditor.openings).stdout)["nodes_missed"] == 0
+    first, second = bytes([1] * 32), bytes([2] * 32)
+    monkeypatch.setattr("cli.audit.openings.list_serving_nodes", lambda *_: (first, second))
+    node = Mock()
+    node.get.return_value = {"department": "health", "node_id": first.hex()}
+    node.stream.return_value = []
+    monkeypatch.setattr("cli.audit.openings.connect", lambda *_: node)
+
+    done = auditor.run("openings", "http://first")
+    assert json.loads(done.stdout)["nodes_not_asked"] == [second.hex()]
+    assert f"not asked: {second.hex()[:16]}" in " ".join(done.stderr.split())
+    file = auditor.mirror.with_name("openings.ndjson")
+    assert (
+        json.loads(auditor.run("openings", "http://first", str(file)).stdout)["nodes_missed"] == 0
+    )
