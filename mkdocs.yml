@@ -64,6 +64,7 @@ nav:
       - Running behind a reverse proxy: guides/reverse-proxy.md
       - Configuring the console: guides/configuring-the-console.md
       - Signing in with Keycloak: guides/keycloak.md
+      - High availability: guides/high-availability.md
       - Monitoring: guides/monitoring.md
       - Tracing: guides/tracing.md
       - Using witnesses: guides/witnesses.md

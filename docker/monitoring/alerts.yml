@@ -90,7 +90,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} sees frequent leader elections"
-          description: "A slow disk, a slow network or a lack of CPU time delays the voters beyond the election timeout. `concordat-node doctor` names the likely cause. Remove it, or raise rpc.election_ticks on every voter."
+          description: "Run `concordat-node doctor` there and on the other voters: the `elections` check reports slow disks, unreachable voters and pauses, each with a remedy."
 
       - alert: ConcordatSourceDown
         expr: concordat_source_up == 0 or increase(concordat_source_errors_total[10m]) > 5
@@ -99,6 +99,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the source of {{ $labels.dataset }} is failing"
           description: "Other departments get no data from it. Run `concordat-node doctor` there: the `sources` check shows the cause."
+
+      - alert: ConcordatSourceOverloaded
+        expr: rate(concordat_source_shed_total[10m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} sheds requests for {{ $labels.dataset }}"
+          description: "Its source cannot serve them in time. Run `concordat-node doctor` there: the `source-load` check gives the remedy."
+
+      - alert: ConcordatProviderNodeEjected
+        # The series exists only during an ejection, which lasts seconds and is renewed.
+        expr: max_over_time(concordat_provider_node_ejected[5m]) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} avoids a node of {{ $labels.provider }}"
+          description: "Requests to that node keep failing. Run `concordat-node doctor` there: the `providers` check gives the error. Contact the provider's operator."
 
       - alert: ConcordatDepartmentUnreachable
         expr: concordat_peers_connected == 0

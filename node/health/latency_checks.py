@@ -1,10 +1,10 @@
-"""Health checks for slow disks and frequent elections, each with the likely cause and its remedy.
+"""Health checks for slow disks and frequent elections, each with the evidence and a remedy.
 
 Raft needs syncs, round trips and pauses to be much shorter than the election timeout (Raft §5.6).
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from node.config import Config, RpcSection
 from node.errors import LocalizedText
@@ -84,15 +84,22 @@ def check_peer_disks(rpc: RpcSection, syncs_ms: Mapping[str, int]) -> list[Healt
 
 
 def check_elections(
-    rpc: RpcSection, *, elections: int, leaderless_s: float, lag_s: float, has_slow_disk: bool
+    rpc: RpcSection,
+    *,
+    elections: int,
+    leaderless_s: float,
+    lag_s: float,
+    has_slow_disk: bool,
+    unreachable_voters: Sequence[str],
 ) -> HealthCheck:
-    """Check that the leader is stable, and otherwise name the likely cause.
+    """Check that the leader is stable, and otherwise name a cause for which there is evidence.
 
     Args:
         elections: Number of elections in the last minute.
         leaderless_s: Time without a leader, or 0 if missing connections explain that.
         lag_s: The longest delay of the event loop in the last minute.
         has_slow_disk: Whether the ledger store of this node or of another voter is slow.
+        unreachable_voters: Descriptions of the voters that do not respond to this node.
     """
     text = LocalizedText("%(count)s in the last minute", count=elections)
     if leaderless_s >= LEADERLESS_TIMEOUTS_MIN * rpc.election_timeout_s:
@@ -103,26 +110,30 @@ def check_elections(
     if has_slow_disk:
         text = LocalizedText("%(summary)s, probably because of a slow disk", summary=text)
         remedy = LocalizedText("Follow the advice about the slow disk.")
+    elif unreachable_voters:
+        text = LocalizedText(
+            "%(summary)s; unreachable voters: %(names)s",
+            summary=text,
+            names=format_names(unreachable_voters),
+        )
+        remedy = LocalizedText("Fix the `peers` check first.")
     elif lag_s >= rpc.election_timeout_s / 2:
         text = LocalizedText(
-            "%(summary)s, probably because this node lacks CPU time: it paused for up to %(ms)s ms",
+            "%(summary)s; this node paused for up to %(ms)s ms",
             summary=text,
             ms=round(lag_s * 1000),
         )
         remedy = LocalizedText(
-            "Give the node more CPU time, raise its container's CPU limit, and check for swapping."
+            "Check whether its machine lacks CPU time, swaps or was suspended, and check its "
+            "container's CPU limit."
         )
         remedy = _suggest_timeout(remedy, rpc, lag_s)
     else:
-        text = LocalizedText(
-            "%(summary)s, probably because the network is slow or another voter lacks CPU time",
-            summary=text,
-        )
+        text = LocalizedText("%(summary)s; this node has found no cause", summary=text)
         remedy = LocalizedText(
             "Check the latency and packet loss between the voters with `ping`, and ask their "
             "operators to run `concordat-node doctor`."
         )
-        remedy = _suggest_timeout(remedy, rpc, rpc.election_timeout_s)
     return HealthCheck("elections", "warning", text, remedy)
 
 

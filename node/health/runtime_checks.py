@@ -20,6 +20,7 @@ from ledger.timestamps import LATEST_MS
 from ledger.types import NodeId
 from node.consent.sync import ConsentSync
 from node.errors import LocalizedText, join_localized
+from node.exchange.consumer.balancer import LoadBalancer
 from node.health.checks import (
     HealthCheck,
     LocalStats,
@@ -36,6 +37,7 @@ from node.health.checks import (
     run_local_checks,
     sample_free_space,
 )
+from node.health.exchange_checks import SourceLoadMonitor, check_ejections
 from node.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
 from node.health.lateness import LatenessMonitor, ServedDepartment
 from node.health.missing_consents import check_missing_consents
@@ -91,6 +93,14 @@ _CONNECTING = DialFailure(
     LocalizedText("a connection attempt is in progress"), LocalizedText("Wait a few seconds.")
 )
 
+_SILENT = DialFailure(
+    LocalizedText("it has stopped responding"),
+    LocalizedText(
+        "The node is frozen, its machine is down, or the network drops the packets. Ask its "
+        "operator to run `concordat-node doctor`."
+    ),
+)
+
 
 class HealthResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """A node's Unix time and, only for its own operator, its health checks.
@@ -125,19 +135,26 @@ class Health:
         self._local_checks: Sequence[HealthCheck] = ()
         self.local_stats = LocalStats(None, {}, None, ())
         self.lateness = LatenessMonitor(node)
+        self.source_load = SourceLoadMonitor(node.metrics)
         self._consent_syncs: list[ConsentSync] = []
+        self._balancers: list[LoadBalancer] = []
         self._installed = VERSION
         self._peer_syncs_ms: dict[str, int] = {}
-        self._unresponsive_voters: set[NodeId] = set()
         self._is_healthy = False
         self._cache_expires_s = 0.0
 
     def add_department(
-        self, name: str, indexer: UsageIndexer, retention: RetentionEnforcer, consents: ConsentSync
+        self,
+        name: str,
+        indexer: UsageIndexer,
+        retention: RetentionEnforcer,
+        consents: ConsentSync,
+        balancer: LoadBalancer,
     ) -> None:
         """Include the background work of a department that this node serves in the checks."""
         self.lateness.departments.append(ServedDepartment(name, indexer, retention))
         self._consent_syncs.append(consents)
+        self._balancers.append(balancer)
 
     @property
     def checks(self) -> list[HealthCheck]:
@@ -189,8 +206,7 @@ class Health:
         """Query the other voters' disks while elections repeat or one is slow, until cancelled."""
 
         async def query_if_needed() -> None:
-            has_findings = self._peer_syncs_ms or self._unresponsive_voters
-            if has_findings or self._check_elections(has_slow_disk=False).state != "ok":
+            if self._peer_syncs_ms or self._check_elections(has_slow_disk=False).state != "ok":
                 await self._query_peer_disks()
 
         await run_periodically(query_if_needed, interval_s=PEER_POLL_INTERVAL_S)
@@ -198,7 +214,6 @@ class Health:
     async def _query_peer_disks(self) -> None:
         network = self._node.network
         assert network is not None, "the node has been started"
-        unresponsive = set()
 
         async def query(peer: NodeId) -> int:
             try:
@@ -206,32 +221,31 @@ class Health:
                     chunks = network.call(peer, HEALTH_METHOD, b"", timeout_s=PEER_TIMEOUT_S)
                     data = await read_response(chunks, PEER_RESPONSE_BYTES_MAX)
                 return msgspec.json.decode(data, type=HealthResponse).slow_sync_ms
-            except (PeerUnavailable, TimeoutError):
-                unresponsive.add(peer)
-                return 0
-            except (RpcError, msgspec.DecodeError, RecursionError):
+            except (PeerUnavailable, TimeoutError, RpcError, msgspec.DecodeError, RecursionError):
                 return 0
 
         voters = [voter for voter in self._node.tip().voters.voters if voter in network.connected]
         results = zip(voters, await asyncio.gather(*map(query, voters)), strict=True)
         self._peer_syncs_ms = {self.describe_node(voter): ms for voter, ms in results if ms}
-        self._unresponsive_voters = unresponsive
 
     def live_checks(self) -> list[HealthCheck]:
         """Check the latency, ledger, peers, clocks, version, issuers, alarms and late work."""
         peers = self.peers
         config, view = self._node.config, self._node.view()
         issuers = list_issuer_urls(config, view)
+        ejections = [each for balancer in self._balancers for each in balancer.list_ejections()]
         return [
             *self._check_latency(),
             self._check_ledger(),
             check_peers(peers),
+            *check_ejections(ejections, self.describe_node),
             check_trusted_time(self._node.clock.read()) or self._check_clocks(peers),
             self._check_version(),
             *check_issuers([self._issuer_keys.get_status(url) for url in issuers]),
             *check_portal_issuer(config, list_portal_issuers(config, view)),
             *self._check_hsm(),
             *self._check_maintenance(),
+            *self.source_load.iter_checks(),
             *self._check_alarms(),
             *self.lateness.report.checks,
             *check_missing_consents(self._consent_syncs),
@@ -255,13 +269,14 @@ class Health:
         missing = self._missing_voters()
         if missing is not None:
             return HealthCheck("elections", "warning", *missing)
-        is_electing = self.not_ready_reason() is _ELECTING
+        is_electing = self._find_obstacle() is None
         return check_elections(
             node.config.rpc,
             elections=node.elections.recent_elections,
             leaderless_s=node.elections.leaderless_s if is_electing else 0.0,
             lag_s=node.elections.longest_lag_s,
             has_slow_disk=has_slow_disk,
+            unreachable_voters=[self.describe_node(voter) for voter in self._unreachable_voters()],
         )
 
     def _check_ledger(self) -> HealthCheck:
@@ -292,22 +307,35 @@ class Health:
         """
         node = self._node
         is_member = node.identity.node_id in node.replica.members
-        connected = frozenset() if node.network is None else node.network.connected
         peers = []
         for peer in consortium.get_active_nodes(node.executed_view()):
             member = consortium.get_node(node.executed_view(), peer)
             if peer == node.identity.node_id or member is None:
                 continue
             if is_member or member.department != node.config.node.department:
-                dial_failure = (
-                    None
-                    if peer in connected
-                    else node.peer_monitor.unreachable.get(peer, _CONNECTING)
-                )
                 address = node.config.peers.get(peer.hex(), member.description.rpc_address)
                 skew_ms = node.peer_monitor.skew_ms.get(peer, 0)
-                peers.append(PeerState(member.department, address, dial_failure, skew_ms))
+                peers.append(PeerState(member.department, address, self._diagnose(peer), skew_ms))
         return peers
+
+    def _diagnose(self, peer: NodeId) -> DialFailure | None:
+        """Return why a peer does not respond, or None if it does."""
+        network = self._node.network
+        if self._is_responsive(peer):
+            return None
+        if network is not None and peer in network.connected:
+            return _SILENT
+        return self._node.peer_monitor.unreachable.get(peer, _CONNECTING)
+
+    def _is_responsive(self, peer: NodeId) -> bool:
+        # Being connected is not enough: a dead node's connection stays open for a while.
+        node = self._node
+        return peer == node.identity.node_id or (
+            node.network is not None and node.network.is_responsive(peer)
+        )
+
+    def _unreachable_voters(self) -> list[NodeId]:
+        return [voter for voter in self._node.tip().voters.voters if not self._is_responsive(voter)]
 
     def _check_clocks(self, peers: Sequence[PeerState]) -> HealthCheck:
         node = self._node
@@ -429,6 +457,17 @@ class Health:
 
     def not_ready_reason(self) -> NotReadyReason | None:
         """Return why the node cannot get records certified, or None if it is ready."""
+        if obstacle := self._find_obstacle():
+            return obstacle
+        cut_off = self._node.cut_off_reason
+        has_leader = self._node.replica.raft.leader is not None
+        # The voters that this node does not reach may well have a leader.
+        if cut_off is not None and (has_leader or self._unreachable_voters()):
+            return NotReadyReason(cut_off, _CUT_OFF_REMEDY)
+        return None if has_leader else _ELECTING
+
+    def _find_obstacle(self) -> NotReadyReason | None:
+        """Return what keeps this node from being ready, whatever the outcome of an election."""
         node = self._node
         if outage := node.out_of_service:
             return NotReadyReason(outage, _out_of_service_remedy(node.status))
@@ -447,9 +486,7 @@ class Health:
         if on_hold := self._voters_on_hold():
             return on_hold
         if node.replica.raft.leader is not None:
-            cut_off = node.cut_off_reason
-            reason = None if cut_off is None else NotReadyReason(cut_off, _CUT_OFF_REMEDY)
-            return self._missing_voters() or reason
+            return self._missing_voters()
         reason = self._missing_voters() or self._missing_inbound_connections()
         if reason is not None:
             return reason
@@ -460,7 +497,7 @@ class Health:
                 ),
                 _WAIT_REMEDY,
             )
-        return _ELECTING
+        return None
 
     def _voters_on_hold(self) -> NotReadyReason | None:
         """Report the voters that are on hold, if the others are too few for a certificate."""
@@ -491,7 +528,7 @@ class Health:
     def _missing_inbound_connections(self) -> NotReadyReason | None:
         node = self._node
         assert node.network is not None, "the node has been started"
-        if len(node.tip().voters.voters) > 1 and not node.network.inbound_peers:
+        if node.network.connected and not node.network.inbound_peers:
             return NotReadyReason(
                 LocalizedText(
                     "this node reaches others, but none reaches it: the ledger lists %(node)s, "
@@ -510,18 +547,16 @@ class Health:
         """Name the unreachable voters, if no block can be certified without some of them."""
         node = self._node
         connected = frozenset() if node.network is None else node.network.connected
-        reached = connected | {node.identity.node_id}
-        if node.replica.raft.leader is None:
-            reached -= self._unresponsive_voters  # a hung node's connection stays open for a while
         for voters in node.tip().voters.sets():
             byzantine_voters = node.genesis.genesis.byzantine_voters
             needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
-            unreachable = [voter for voter in voters if voter not in reached]
+            unreachable = [voter for voter in voters if not self._is_responsive(voter)]
             if len(voters) - len(unreachable) >= needed:
                 continue
             # A leader has a majority, even if this node does not reach one.
             leader = node.replica.raft.leader
-            if leader in reached and needed == signatures_needed(len(voters), byzantine_voters=0):
+            is_majority_enough = needed == signatures_needed(len(voters), byzantine_voters=0)
+            if leader is not None and self._is_responsive(leader) and is_majority_enough:
                 continue
             text = LocalizedText(
                 "%(needed)s of %(all)s voters must sign; unreachable: %(names)s",

@@ -18,6 +18,7 @@ def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys) -> Health:
     lifecycle.add_worker(health.run, needs_trusted_clock=False)
     lifecycle.add_worker(health.watch_peer_disks, needs_trusted_clock=False)
     lifecycle.add_worker(health.lateness.run, needs_trusted_clock=False)
+    lifecycle.add_worker(health.source_load.run, needs_trusted_clock=False)
     return health
 
 

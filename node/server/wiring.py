@@ -110,7 +110,9 @@ def _set_up_department(
     bulk_imports = set_up_bulk_imports(lifecycle, config, bulk_signer, vault, provider)
     retention = set_up_retention(lifecycle, signer, vault, indexer, tag_keys, consumer.client)
     approver = set_up_auto_approval(lifecycle, signer)
-    shared.health.add_department(signer.department, indexer, retention, consent.sync)
+    shared.health.add_department(
+        signer.department, indexer, retention, consent.sync, consumer.client.balancer
+    )
 
     department = DepartmentContext(
         shared=shared,

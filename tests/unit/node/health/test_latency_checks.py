@@ -139,13 +139,14 @@ def test_longer_timeout_is_suggested_only_if_it_helps(
     [
         ({"elections": 4, "lag_s": 3.0, "leaderless_s": 4.0}, "4 in the last minute", ""),
         ({"elections": 5, "lag_s": 3.0, "has_slow_disk": True}, "a slow disk", "slow disk"),
-        ({"elections": 5, "lag_s": 0.8}, "this node lacks CPU time", "election_ticks = 80 "),
-        ({"elections": 5, "lag_s": 0.1}, "the network is slow", "election_ticks = 50 "),
+        ({"elections": 5, "lag_s": 0.8}, "paused for up to 800 ms", "election_ticks = 80 "),
+        ({"elections": 5, "lag_s": 0.1}, "found no cause", "ping"),
+        ({"elections": 5, "lag_s": 0.8, "unreachable_voters": ["tax"]}, "voters: tax", "`peers`"),
         ({"leaderless_s": 7.0}, "no leader for 7 s", "ping"),
     ],
 )
 def test_cause_of_elections_is_named(observed: dict[str, Any], cause: str, remedy: str) -> None:
     quiet = {"elections": 0, "leaderless_s": 0.0, "lag_s": 0.0, "has_slow_disk": False}
-    check = check_elections(RpcSection(), **(quiet | observed))
+    check = check_elections(RpcSection(), **({"unreachable_voters": []} | quiet | observed))
     assert cause in check.text and remedy in check.remedy
     assert check.state == ("warning" if remedy else "ok")

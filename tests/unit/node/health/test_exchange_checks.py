@@ -1,0 +1,43 @@
+"""`node.health.exchange_checks`: overloaded and failing sources, and ejected nodes."""
+
+from support import event_loop
+
+from ledger.types import NodeId
+from node.exchange.consumer.balancer import Ejection
+from node.health.exchange_checks import SAMPLES_MAX, SourceLoadMonitor, check_ejections
+from node.runtime.metrics import Metrics
+
+
+def test_shedding_is_reported_for_its_source_for_one_minute() -> None:
+    metrics = Metrics()
+    monitor = SourceLoadMonitor(metrics)
+    metrics.source_shed.labels("people").inc(7)
+    metrics.source_shed.labels("flats")
+    for _ in range(SAMPLES_MAX):
+        [check] = monitor.iter_checks()
+        assert check.state == "warning" and "concurrency_max" in check.remedy
+        assert "people cannot keep up" in check.text and check.text.endswith(": 7")
+        event_loop.run(monitor.sample())
+    assert list(monitor.iter_checks()) == []
+
+
+def test_source_that_hangs_is_not_called_overloaded() -> None:
+    metrics = Metrics()
+    monitor = SourceLoadMonitor(metrics)
+    metrics.source_shed.labels("people").inc(40)
+    metrics.source_errors.labels("people").inc(16)
+    [check] = monitor.iter_checks()
+    assert "failed reads: 16, requests shed: 40" in check.text
+    assert "concurrency_max" not in check.remedy
+
+
+def test_ejected_nodes_are_named_with_their_errors() -> None:
+    assert check_ejections([], bytes.decode) == []
+    ejections = [
+        Ejection(NodeId(b"first"), "registry", "people", "source-unavailable"),
+        Ejection(NodeId(b"second"), "tax", None, "provider-unavailable"),
+    ]
+    [check] = check_ejections(ejections, bytes.decode)
+    assert check.state == "warning"
+    assert "first (source-unavailable) for registry/people" in check.text
+    assert check.text.endswith("second (provider-unavailable)")
