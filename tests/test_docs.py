@@ -96,8 +96,6 @@ def exchange_codes() -> set[str]:
         "ExchangeRefused",
         "Rejected",
         "Refusal",
-        "StopReason",
-        "Denied",
     )
     elsewhere = codes_in("node", "RpcError", "SignInRefused", "CallRefused")
     storage_code, _ = describe_unavailable(Unavailable("the disk is full"))

@@ -27,7 +27,13 @@ from contracts.writes import WriteOutcome, WriteRequest, derive_second_exchange_
 from ledger.blocks import BlockHeader
 from ledger.records import Record
 
-INTERRUPTIONS = ("cancelled", "out-of-service", "provider-restarted", "release-window-expired")
+INTERRUPTIONS = (
+    "cancelled",
+    "not-ready",
+    "out-of-service",
+    "provider-restarted",
+    "release-window-expired",
+)
 """The reasons for a void that has no denial beside it. Nor has any void after the first byte."""
 
 PROVIDER_FAULTS = (

@@ -85,13 +85,12 @@ def set_up_provider(
         **_create_spools(config),
     )
     lifecycle.add_rpc_handlers(
-        {
-            "exchange": provider.serve,
-            CALL_METHOD: provider.serve_call,
-            "resume": provider.resume,
-            "close": provider.close,
-        },
+        {"exchange": provider.serve, CALL_METHOD: provider.serve_call},
         department=signer.department,
+        even_out_of_service=True,  # only they know whether they can promise `not-ready`
+    )
+    lifecycle.add_rpc_handlers(
+        {"resume": provider.resume, "close": provider.close}, department=signer.department
     )
     lifecycle.on_startup(provider.recover)
     lifecycle.on_shutdown(provider.stop)

@@ -48,17 +48,23 @@ class Lifecycle:
         self._shutdown_callbacks: list[Callable[[], Awaitable[None]]] = []
 
     def add_rpc_handlers(
-        self, handlers: Mapping[str, RpcHandler], *, department: str | None = None
+        self,
+        handlers: Mapping[str, RpcHandler],
+        *,
+        department: str | None = None,
+        even_out_of_service: bool = False,
     ) -> None:
         """Serve RPC methods, by name, while the node is in service.
 
         Args:
             department: The department that they serve, or None if they belong to the node.
+            even_out_of_service: The handlers decide themselves what to do in that case.
         """
         for method, handler in handlers.items():
             if department is not None and department != self.node.config.node.department:
                 method = hosted_method_name(method, department)
-            self._rpc_handlers[method] = handler
+            served = self._out_of_service_handlers if even_out_of_service else self._rpc_handlers
+            served[method] = handler
 
     def add_out_of_service_handler(self, method: str, handler: RpcHandler) -> None:
         """Serve an RPC method even while the node is out of service."""

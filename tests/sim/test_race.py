@@ -8,8 +8,8 @@ from node.exchange.provider.release_gate import (
     GateContext,
     PendingRevocations,
     ReleaseGate,
-    StopReason,
 )
+from node.peers.rpc import RpcError
 from sim.race import WINDOW_MS, run_races
 
 
@@ -57,7 +57,7 @@ def test_gate_that_skips_rule_is_caught(missed: str, message: str) -> None:
 
         def _find_stop_reason(
             self, context: GateContext, pending_revocations: PendingRevocations
-        ) -> StopReason | None:
+        ) -> RpcError | None:
             found = super()._find_stop_reason(context, pending_revocations)
             return None if found is not None and found.code == missed else found
 

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import msgspec
 from unit.contracts.harness import CONSUMER, PROVIDER, Scenario, offer
 
-from contracts.catalogue import Description, Field
+from contracts.catalogue import Dataset, Description, Field, get_dataset
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant
 from contracts.limits import Counts
@@ -25,13 +25,15 @@ from ledger.codec import encode
 from ledger.vrf import VrfKey
 from node.credentials.identity import create_identity
 from node.exchange.messages import CHUNK
-from node.exchange.provider.response_builder import Denied, PreparedResponse, ResponseBuilder
+from node.exchange.provider.authorizer import AuthorizedRequest
+from node.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
 from node.exchange.spool import Spool
 from node.exchange.vault import TagKey, Vault
 from node.peers.rpc import RpcError
 from node.sources.base import Source, SourceRegistry
 from node.sources.files import FileSource
 from node.sources.sql import SqlSource
+from node.system.threads import in_thread
 
 MARRIAGES = Description(
     title="Marriages",
@@ -62,6 +64,12 @@ def write_source(path: Path, rows: Sequence[Sequence[Any]]) -> Source:
         database.execute(f"CREATE TABLE marriages ({columns})")
         database.executemany("INSERT INTO marriages VALUES (?, ?, ?, ?, ?)", rows)
     return SqlSource("marriages", url=f"sqlite:///{path}", table="marriages")
+
+
+async def prepare(builder: ResponseBuilder, authorized: AuthorizedRequest) -> PreparedResponse:
+    """Prepare the response to a query, without a bulkhead."""
+    job = await builder.create_job(authorized, await builder.create_adapter(authorized))
+    return await builder.prepare(job, in_thread)
 
 
 @dataclass(frozen=True)
@@ -111,7 +119,7 @@ class Pipeline:
             executed_view=lambda: self._scenario.state,
             view=lambda: self._scenario.state,
             ledger_clock=SimpleNamespace(now_ms=lambda: 0),
-            metrics=Mock(),
+            metrics=MagicMock(),
             events=SimpleNamespace(height=1),
             first_ledger_id=bytes(32),
         )
@@ -144,8 +152,10 @@ class Pipeline:
         self._limits.result_rows_max = rows_max
         self._sources.replace_all(SourceRegistry({"marriages": source}))
         people = {subject_tag(key.prover, grant.grant_id, name): name for name in self._people}
+        dataset = get_dataset(self._scenario.state, PROVIDER, "marriages")
+        assert dataset is not None
         with closing(source):
-            yield Session(self._runner, self._builder, grant, people)
+            yield Session(self._runner, self._builder, grant, dataset, people)
 
 
 @dataclass
@@ -155,6 +165,7 @@ class Session:
     runner: asyncio.Runner
     builder: ResponseBuilder
     grant: Grant
+    dataset: Dataset
     people: Mapping[bytes, str]
     used: Counts = Counts()
 
@@ -166,14 +177,18 @@ class Session:
             *(terms.purpose, tuple(fields), json.dumps(query).encode(), zeros, zeros, 0),
         )
         try:
-            prepared = self.runner.run(self.builder.prepare(request, self.grant))
-        except (Denied, RpcError) as error:
+            prepared = self.runner.run(
+                prepare(self.builder, AuthorizedRequest(request, self.grant, self.dataset))
+            )
+        except RpcError as error:
             return Outcome((error.code, error.detail), [], (), None, {})
         refusal = terms.limits.find_quota_refusal(
             self.used.plus(prepared.exact_amount), name="grant"
         )
         if refusal is not None:
-            prepared = self.builder.replace_with_refusal(prepared, refusal)
+            prepared = self.builder.replace_with_refusal(
+                prepared, RpcError(refusal.code, refusal.detail)
+            )
         self.used = self.used.plus(prepared.exact_amount)
         return self._observe(prepared)
 

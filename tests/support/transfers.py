@@ -19,6 +19,13 @@ async def wait_until_clean(pair: Pair) -> None:
         await asyncio.sleep(0.01)
 
 
+async def wait_until_reading(pair: Pair, count: int = 1) -> None:
+    """Wait until this many exchanges have got a slot of their source."""
+    preparations = pair.provider.provider._preparations
+    while sum(each.has_started for each in preparations.values()) < count:
+        await asyncio.sleep(0)
+
+
 async def wait_for_voids(pair: Pair, count: int) -> list[str]:
     """Return the reasons of the first `count` voids."""
     async for _ in pair.provider.node.events.heights(-1, certified=True):
@@ -32,7 +39,7 @@ def after_each_chunk(pair: Pair, action: Callable[[int], Any]) -> Iterator[None]
     """Await `action(chunks sent)` at the provider whenever another chunk has passed the gate."""
     provider = pair.provider.provider
 
-    async def release(exchange: Any, *, start: int) -> AsyncIterator[ResponsePart]:
+    async def release(exchange: Any, *, start: int | None) -> AsyncIterator[ResponsePart]:
         sent = exchange.sent
         async for part in Provider._release(provider, exchange, start=start):
             yield part

@@ -2,14 +2,14 @@
 
 Start with `server.Provider.serve`, which leads a request through these steps:
 
-1. Authenticate the request and check it against its grant (`authorizer`).
-2. Reserve it against the grant's limits (`reservations`). For a service call, also receive and
-   check the HTTP request (`call_receiver`).
-3. Read the granted data into the spool (`response_builder`, `row_filter`). An `adapter` does this
-   in a thread of the `source_pool`: `query_adapter`, `export_adapter` or `call_adapter`.
-4. Identify the data subjects (`subject_collector`), and build the receipt (`response_builder`).
-5. Submit the receipt and wait until it is certified (`receipt_certifier`).
-6. Release the data chunk by chunk (`release_gate`, `release_clock`). The `exchange_table` tracks
+1. Refuse it if another node should serve it (`readiness`). Otherwise start its `preparation`.
+2. Check it against its grant (`authorizer`), and reserve it against the limits (`reservations`).
+3. Select the `adapter` for its kind: `query_adapter` (with `row_filter` and `subject_collector`),
+   `export_adapter`, or `call_adapter` once the HTTP request is checked (`call_receiver`).
+4. Wait for a slot of the source, or be shed (`bulkhead`).
+5. Read the data into the spool, tag its subjects, and build the receipt (`response_builder`).
+6. Submit the receipt and wait until it is certified (`receipt_certifier`).
+7. Release the data chunk by chunk (`release_gate`, `release_clock`). The `exchange_table` tracks
    the release, and a revocation stops it as soon as it is submitted (`revocations`).
 
 A refused request is recorded as a denial (`denials`), and the receipt of an incomplete release is

@@ -2,9 +2,15 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from typing import ClassVar, Literal
 
 from contracts.catalogue import ReceiptMode
 from node.exchange.spool import SpooledResult
+from node.peers.rpc import RpcError
+from node.sources.base import Source, SourceUnavailable
+
+Interruption = Literal["disconnect", "close", "stop", "grant-change"]
+"""The consumer disconnects or closes the exchange, the node stops, or the grant ends or changes."""
 
 
 class Adapter(ABC):
@@ -13,26 +19,34 @@ class Adapter(ABC):
     Everything else is the same for all content: authorization, tags, spool, receipt and release.
 
     Attributes:
-        timeout_s: How long `fetch` may take.
+        interrupted_by: What cancels a running `fetch`. It then gets no receipt, so a read that tags
+            persons for a consumer must not be interruptible.
+        timeout_s: How long the source may take.
+        abandon_after_s: When the pipeline stops waiting for `fetch`, or None for never.
+        is_long: Whether `fetch` may occupy a slot of the source's bulkhead for a long time.
         named: The identifiers that the request names.
         subjects: The accessed fields about each data subject found so far, by identifier. Before
             `fetch`, it has what the request alone determines, which the consumer verifies.
         may_find_others: Whether a request that names persons can have further data subjects.
         has_data: Whether the source has returned data, after which a failure needs a receipt.
-        must_finish: Whether `fetch` enforces its own timeouts, and is never abandoned once it has
-            started. `timeout_s` then limits only the wait for a thread.
         warnings: What the consumer should know about the content. They are released with it.
     """
 
-    def __init__(self, *, media_type: str, mode: ReceiptMode, timeout_s: float) -> None:
+    interrupted_by: ClassVar[tuple[Interruption, ...]] = ()
+
+    def __init__(
+        self, source: Source, *, media_type: str, mode: ReceiptMode, timeout_s: float
+    ) -> None:
+        self.source = source
         self.media_type = media_type
         self.mode: ReceiptMode = mode
         self.timeout_s = timeout_s
+        self.abandon_after_s: float | None = timeout_s + 1.0  # the source's own error is clearer
+        self.is_long = True
         self.named: frozenset[str] = frozenset()
         self.subjects: Mapping[str, frozenset[str]] = {}
         self.may_find_others = False
         self.has_data = False
-        self.must_finish = False
         self.warnings: tuple[str, ...] = ()
 
     @abstractmethod
@@ -44,3 +58,28 @@ class Adapter(ABC):
 
     def cancel(self) -> None:  # noqa: B027 - a short read simply runs to its end
         """Ask a running or future call of `fetch` to fail soon. Thread-safe."""
+
+    def describe_failure(self, error: SourceUnavailable) -> RpcError:
+        """Tell the consumer why the source failed. Its own message can name hosts and data."""
+        match error.cause:
+            case "timeout":
+                return RpcError("source-timeout", error.public_detail or self._describe_timeout())
+            case "interrupted":
+                detail = "the connection to the source closed without a complete response"
+                return RpcError("source-interrupted", detail)
+            case "unreachable":
+                detail = "the source refused the connection, or cannot be reached"
+            case _:
+                detail = error.public_detail or "the provider's node could not read from the source"
+        return RpcError("source-unavailable", detail)
+
+    def _describe_timeout(self) -> str:
+        return describe_node_timeout("source_timeout_ms", round(1000 * self.timeout_s))
+
+
+def describe_node_timeout(setting: str, timeout_ms: int) -> str:
+    """Explain that a source has exceeded a timeout in `[limits]`, which is not reloadable."""
+    return (
+        f"the source timed out after {timeout_ms} ms; the provider's operator can raise "
+        f"`limits.{setting}` in node.toml, then run `systemctl restart concordat`"
+    )

@@ -1,7 +1,10 @@
 """Authentication, replay protection and authorization of exchange requests at the provider."""
 
+from typing import NamedTuple
+
 from cachetools import FIFOCache
 
+from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import department_of_key, may_act_for
 from contracts.exchanges import (
     ExchangeRequest,
@@ -19,7 +22,6 @@ from ledger.statements import exchange_request_statement
 from ledger.timestamps import format_time
 from ledger.types import NodeId
 from node.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
-from node.exchange.provider.response_builder import Denied
 from node.exchange.vault import Vault
 from node.peers.rpc import RpcError
 from node.runtime.node import Node
@@ -39,6 +41,20 @@ POSSIBLY_STALE_CODES = ("unknown-grant", "grant-not-active", "version-mismatch")
 
 CATCH_UP_S = 1.0
 """Timeout of the read barrier with which the provider's node catches up."""
+
+
+class AuthorizedRequest(NamedTuple):
+    """A request with its grant and dataset, as they were when it was authorized."""
+
+    request: ExchangeRequest
+    grant: Grant
+    dataset: Dataset
+
+
+def check_refusal(refusal: Refusal | None) -> None:
+    """Raise a contract's refusal as `RpcError`. Do nothing if there is none."""
+    if refusal is not None:
+        raise RpcError(refusal.code, refusal.detail)
 
 
 class RequestAuthorizer:
@@ -109,22 +125,30 @@ class RequestAuthorizer:
         self._seen_ids[exchange_id] = None
         return True
 
+    def release_id(self, exchange_id: bytes) -> None:
+        """Let a request that was dropped before it started be sent again."""
+        self._seen_ids.pop(exchange_id, None)
+
     @tracing.traced("authorize")
-    async def authorize(self, request: ExchangeRequest) -> Grant:
-        """Return the grant that allows the request.
+    async def authorize(self, request: ExchangeRequest) -> AuthorizedRequest:
+        """Resolve the grant that allows the request, and its dataset, for all later steps.
 
         If a refusal may be due to replication lag, the node catches up and evaluates it again.
 
         Raises:
-            Denied: The grant does not allow the request.
+            RpcError: The grant does not allow the request.
         """
         decision = self._evaluate(request)
         if isinstance(decision, Refusal) and decision.code in POSSIBLY_STALE_CODES:
             await self._node.read_barrier(timeout_s=CATCH_UP_S)
             decision = self._evaluate(request)
         if isinstance(decision, Refusal):
-            raise Denied(decision.code, decision.detail)
-        return decision
+            raise RpcError(decision.code, decision.detail)
+        dataset = get_dataset(
+            self._node.executed_view(), self._department, decision.request.dataset
+        )
+        assert dataset is not None, "the dataset of an approved grant exists"
+        return AuthorizedRequest(request, decision, dataset)
 
     def find_grant_change_refusal(self, request: ExchangeRequest) -> Refusal | None:
         """Return a refusal if the grant of an authorized request has ended or was amended since."""

@@ -12,9 +12,9 @@ from contracts.services import CALL_MEDIA_TYPE
 from ledger.codec import encode
 from node.config import LimitsSection
 from node.exchange.messages import FILE_CHUNK_BYTES
-from node.exchange.provider.adapter import Adapter
-from node.exchange.provider.source_failures import describe_node_timeout
+from node.exchange.provider.adapter import Adapter, describe_node_timeout
 from node.exchange.spool import FileWriter, SpooledResult
+from node.peers.rpc import RpcError
 from node.protocols.headers import build_response_head
 from node.protocols.messages import InvalidResponse, ParsedRequest, ReleasedResponse
 from node.protocols.responses import find_subjects
@@ -50,7 +50,7 @@ class CallAdapter(Adapter):
     ) -> None:
         operation = parsed.operation
         super().__init__(
-            media_type=CALL_MEDIA_TYPE, mode=operation.effect, timeout_s=source.timeout_s
+            source, media_type=CALL_MEDIA_TYPE, mode=operation.effect, timeout_s=source.timeout_s
         )
         self.parsed = parsed
         self.status: int | None = None
@@ -72,7 +72,8 @@ class CallAdapter(Adapter):
         self.named = frozenset(parsed.call.subjects)
         self.subjects = dict.fromkeys(self.named, frozenset([operation.name]))
         self.may_find_others = bool(operation.response_subjects)
-        self.must_finish = True
+        self.is_long = False
+        self.abandon_after_s = None  # the source enforces timeouts that restart on progress
 
     @tracing.traced("call service")
     def fetch(self, result: SpooledResult) -> int:
@@ -84,6 +85,21 @@ class CallAdapter(Adapter):
             self.may_have_arrived = self.has_data or isinstance(error, SourceQueryFailed)
             raise
         return 1
+
+    def describe_failure(self, error: SourceUnavailable) -> RpcError:
+        """Use `source-unavailable` exactly if another node may send the call without harm."""
+        failure = super().describe_failure(error)
+        if not self.may_have_arrived:
+            return RpcError("source-unavailable", failure.detail)
+        if failure.code == "source-unavailable":
+            return RpcError("source-interrupted", failure.detail)
+        return failure
+
+    def _describe_timeout(self) -> str:
+        return (
+            f"the service timed out after {round(1000 * self.timeout_s)} ms; the provider's "
+            "operator can raise the source's `timeout_ms`, then run `systemctl reload concordat`"
+        )
 
     def _fetch(self, result: SpooledResult) -> None:
         call, body = self.parsed.call, self.parsed.body

@@ -13,14 +13,13 @@ from urllib.parse import unquote_plus
 
 from contracts.catalogue import Dataset, get_dataset
 from contracts.exchanges import ExchangeRequest
-from contracts.grants import Grant
 from contracts.services import Call, parse_call
 from contracts.state import consumer_grants_list
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
 from node.exchange.messages import BODY_METHOD, INLINE_BODY_BYTES_MAX, CallEnvelope, is_large
+from node.exchange.provider.authorizer import AuthorizedRequest
 from node.exchange.provider.call_adapter import CallAdapter
-from node.exchange.provider.response_builder import Denied
 from node.peers.rpc import (
     TRANSFER_BYTES_PER_S_MIN,
     PeerUnavailable,
@@ -40,7 +39,7 @@ from node.sources.service import ServiceSource
 from node.system.threads import in_thread
 
 BODIES_MAX = 16
-"""Quota for fetched bodies, in units of `limits.call_body_bytes_max`. A consumer gets half."""
+"""Quota for fetched bodies, in units of `limits.call_body_bytes_max`."""
 
 BODY_TIMEOUT_S = 60.0
 """Maximum time without progress while fetching a request body."""
@@ -52,7 +51,7 @@ class CallReceiver:
     def __init__(self, *, node: Node, sources: SourceRegistry) -> None:
         self._node = node
         self._sources = sources
-        self._body_quota: FairQuota[str] = FairQuota(0)
+        self._body_quota: FairQuota[tuple[str, str]] = FairQuota(0)
         self._stopping = threading.Event()
 
     def stop(self) -> None:
@@ -61,7 +60,7 @@ class CallReceiver:
 
     @asynccontextmanager
     async def receive(
-        self, sender: bytes, envelope: CallEnvelope, request: ExchangeRequest, grant: Grant
+        self, sender: bytes, envelope: CallEnvelope, authorized: AuthorizedRequest
     ) -> AsyncIterator[CallAdapter]:
         """Provide the adapter of a call. Its request body counts against the quota meanwhile.
 
@@ -69,21 +68,20 @@ class CallReceiver:
             sender: Id of the node that has the request body.
 
         Raises:
-            Denied: The call is malformed, ambiguous or not covered by the grant.
-            RpcError: There is no source, the node is busy, or the body did not arrive.
+            RpcError: The call is malformed, ambiguous or not covered by the grant; there is no
+                source; or the body exceeds the quota or did not arrive.
         """
-        terms = grant.request
-        limits = self._node.config.limits
-        dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
-        assert dataset is not None, "the dataset of an approved grant exists"
+        request, dataset = authorized.request, authorized.dataset
+        name, limits = dataset.offer.name, self._node.config.limits
         call = _check_call(request, dataset, body_bytes_max=limits.call_body_bytes_max)
-        source = self._sources.for_dataset(terms.dataset)
+        source = self._sources.for_dataset(name)
         if not isinstance(source, ServiceSource):
-            raise RpcError("no-source", f"{terms.dataset} has no service at this node")
+            raise RpcError("no-source", f"{name} has no service at this node")
         fetched_bytes = call.body_bytes if call.body_bytes > INLINE_BODY_BYTES_MAX else 0
         self._body_quota.total = BODIES_MAX * limits.call_body_bytes_max
-        if fetched_bytes and not self._body_quota.acquire(request.consumer, fetched_bytes):
-            raise RpcError("busy", "too many large request bodies are in progress")
+        owner = request.consumer, name  # a service that hangs leaves capacity for the others
+        if fetched_bytes and not self._body_quota.acquire(owner, fetched_bytes):
+            raise RpcError("source-overloaded", "too many large request bodies are in progress")
         try:
             with source.lease():
                 if fetched_bytes:
@@ -106,7 +104,7 @@ class CallReceiver:
                 )
         finally:
             if fetched_bytes:
-                self._body_quota.release(request.consumer, fetched_bytes)
+                self._body_quota.release(owner, fetched_bytes)
 
     def _build_rewriter(
         self, dataset: Dataset, source: ServiceSource, consumer: str, call: Call
@@ -150,17 +148,17 @@ class CallReceiver:
 
 
 def _check_call(request: ExchangeRequest, dataset: Dataset, *, body_bytes_max: int) -> Call:
-    """Return the call that a request claims to be, or raise `Denied` if that is not allowed."""
+    """Return the call that a request claims to be, or raise `RpcError` if that is not allowed."""
     if dataset.service is None:
-        raise Denied("invalid-call", f"{dataset.offer.name} is a table, not a service")
+        raise RpcError("invalid-call", f"{dataset.offer.name} is a table, not a service")
     try:
         call = parse_call(request.query)
     except Malformed:
-        raise Denied("invalid-call", "the query is not a service call") from None
+        raise RpcError("invalid-call", "the query is not a service call") from None
     if request.fields != (call.operation,):
-        raise Denied("invalid-call", "the requested field is not the call's operation")
+        raise RpcError("invalid-call", "the requested field is not the call's operation")
     if call.body_bytes > body_bytes_max:
-        raise Denied(
+        raise RpcError(
             "body-too-large",
             f"the provider accepts bodies of up to {body_bytes_max} bytes; its operator can raise "
             "limits.call_body_bytes_max",
@@ -172,7 +170,7 @@ def _check_xroad_client(parsed: ParsedRequest, source: ServiceSource, consumer: 
     """Prevent impersonation: services trust this header, because X-Road's servers verify it."""
     if parsed.xroad and parsed.xroad.client not in source.xroad_clients.get(consumer, ()):
         detail = f"the provider's xroad_clients does not list this X-Road client for {consumer}"
-        raise Denied("xroad-client-not-allowed", detail)
+        raise RpcError("xroad-client-not-allowed", detail)
 
 
 def _check_preconditions(parsed: ParsedRequest, source: ServiceSource) -> None:
@@ -181,7 +179,7 @@ def _check_preconditions(parsed: ParsedRequest, source: ServiceSource) -> None:
         return
     for name in filter(is_precondition, source.list_replaced_headers(parsed.call)):
         detail = f"the provider's source replaces the header {name}; its operator can change that"
-        raise Denied("invalid-call", detail)
+        raise RpcError("invalid-call", detail)
 
 
 def _check_fixed_parameters(parsed: ParsedRequest, source: ServiceSource) -> None:
@@ -191,16 +189,16 @@ def _check_fixed_parameters(parsed: ParsedRequest, source: ServiceSource) -> Non
         if fold_parameter(name) in fixed and source.fixed_parameters.get(name) != unquote_plus(
             value
         ):
-            raise Denied("invalid-call", f"the provider sets the parameter {name}; remove it")
+            raise RpcError("invalid-call", f"the provider sets the parameter {name}; remove it")
 
 
 def _parse_and_verify(dataset: Dataset, call: Call, body: bytes) -> ParsedRequest:
-    """Parse the request. Raises `Denied` unless the result is the call that the consumer signed."""
+    """Parse the request. Raises `RpcError` unless it is the call that the consumer signed."""
     request = HttpRequest(call.method, call.path, call.query, call.headers, body, call.base_url)
     try:
         parsed = parse_request(dataset, request)
     except CallRefused as error:
-        raise Denied(error.code, error.detail) from None
+        raise RpcError(error.code, error.detail) from None
     if parsed.call != call:
-        raise Denied("invalid-call", "the provider reads the request differently")
+        raise RpcError("invalid-call", "the provider reads the request differently")
     return parsed

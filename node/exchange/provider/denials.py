@@ -31,6 +31,30 @@ RETRY_S = 1.0
 PENDING_MAX = 1_000
 """Maximum number of distinct denials that wait for submission, shared fairly among consumers."""
 
+NODE_FAILURES = (
+    "busy",
+    "disk-unavailable",
+    "internal-error",
+    "not-certified",
+    "signing-unavailable",
+)
+"""Rejections of a receipt that are not the request's fault."""
+
+FAILURE_CODES = (
+    *NODE_FAILURES,
+    "cancelled",
+    "no-source",
+    "out-of-service",
+    "release-interrupted",
+    "source-interrupted",
+    "source-invalid-data",
+    "source-overloaded",
+    "source-timeout",
+    "source-unavailable",
+    "tag-key-unavailable",
+)
+"""The codes with which the node fails to serve a request, as opposed to refusing it."""
+
 _Key = tuple[bytes, str, str]
 """Grant id, consumer and error code. The id is empty for grants that do not exist."""
 
@@ -55,24 +79,22 @@ class DenialRecorder:
         self._quota: FairQuota[str] = FairQuota(PENDING_MAX)
         self.denied = 0
 
-    def record_denial(self, request: ExchangeRequest, code: str) -> None:
-        """Record that a request was refused."""
-        self.denied += 1
-        self._aggregate(request, code, DENIAL_DELAY_S)
-
-    def record_failure(self, request: ExchangeRequest, code: str) -> None:
-        """Record that this node was unable to serve a request."""
-        delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S
-        self._aggregate(request, code, delay_s)
+    def record(self, request: ExchangeRequest, code: str, *, has_receipt: bool = False) -> None:
+        """Record that a request was refused or failed, unless it is only left to another node."""
+        if code == "not-ready":
+            return
+        if has_receipt or code not in FAILURE_CODES:
+            self.denied += 1
+            delay_s = DENIAL_DELAY_S
+        else:
+            delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S
+        commitment = request_commitment(self._node.first_ledger_id, request)
+        denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
+        self._add(request.grant_id, denial, delay_s)
 
     async def stop(self) -> None:
         """Submit the queued denials and wait for the outcome."""
         await self._batcher.stop()
-
-    def _aggregate(self, request: ExchangeRequest, code: str, delay_s: float) -> None:
-        commitment = request_commitment(self._node.first_ledger_id, request)
-        denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
-        self._add(request.grant_id, denial, delay_s)
 
     def _add(self, grant_id: bytes, denial: Denial, delay_s: float) -> None:
         key = (b"" if denial.code == "unknown-grant" else grant_id, denial.consumer, denial.code)

@@ -7,7 +7,7 @@ from contextlib import closing
 
 from contracts.catalogue import Condition, FileFormat, Query, QueryRefused, SourceField
 from contracts.exchanges import FILE_MEDIA_TYPES
-from node.exchange.provider.adapter import Adapter
+from node.exchange.provider.adapter import Adapter, describe_node_timeout
 from node.exchange.spool import FileWriter, SpooledResult
 from node.sources.base import Source, SourceDataError, SourceUnavailable
 from node.sources.export import write_export
@@ -22,6 +22,8 @@ class ExportAdapter(Adapter):
         since: The condition on the change column, or None for a complete export.
     """
 
+    interrupted_by = ("close", "stop", "grant-change")
+
     def __init__(
         self,
         source: Source,
@@ -33,8 +35,7 @@ class ExportAdapter(Adapter):
         timeout_s: float,
     ) -> None:
         media_type = FILE_MEDIA_TYPES[file_format]
-        super().__init__(media_type=media_type, mode="export", timeout_s=timeout_s)
-        self._source = source
+        super().__init__(source, media_type=media_type, mode="export", timeout_s=timeout_s)
         self._fields = fields
         self._row_filter = row_filter
         self._since = since
@@ -53,7 +54,7 @@ class ExportAdapter(Adapter):
             writer.write(data)
 
         rows = write_export(
-            self._source,
+            self.source,
             fields=self._fields,
             conditions=self._row_filter if since is None else (*self._row_filter, since),
             file_format=self._file_format,
@@ -75,8 +76,8 @@ class ExportAdapter(Adapter):
         """
         query = Query((*self._row_filter, Condition(field, "=", None)), limit=1, select_all=True)
         try:
-            rows = self._source.stream_snapshot(fields=[field], query=query, timeout_s=timeout_s)
-            with self._source.cancel_on(self._cancelled), closing(rows):
+            rows = self.source.stream_snapshot(fields=[field], query=query, timeout_s=timeout_s)
+            with self.source.cancel_on(self._cancelled), closing(rows):
                 if next(rows, None) is None:
                     return ()
             finding = "are missing from this export"
@@ -90,3 +91,6 @@ class ExportAdapter(Adapter):
     def cancel(self) -> None:
         """Interrupt the read."""
         self._cancelled.set()
+
+    def _describe_timeout(self) -> str:
+        return describe_node_timeout("export_timeout_ms", round(1000 * self.timeout_s))

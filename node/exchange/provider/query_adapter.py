@@ -17,6 +17,9 @@ from node.exchange.spool import SpooledResult, encode_chunks
 from node.sources.base import RowLimiter, Source
 from node.system import tracing
 
+SHORT_QUERY_SUBJECTS_MAX = 16
+"""Maximum number of data subjects in a short query. A thousand occupy a thread for seconds."""
+
 ACCESS_LOG_TIMEOUT_S = 20.0
 """Time to prove one period of an access log, which takes about 1 ms of CPU time per grant."""
 
@@ -41,8 +44,7 @@ class QueryAdapter(Adapter):
     ) -> None:
         mode = classify_query(query)
         timeout_s = self._get_timeout_s(limits)
-        super().__init__(media_type=ROWS_MEDIA_TYPE, mode=mode, timeout_s=timeout_s)
-        self._source = source
+        super().__init__(source, media_type=ROWS_MEDIA_TYPE, mode=mode, timeout_s=timeout_s)
         self._field_names = tuple(field.name for field in fields)
         self._query = query
         self._row_filter = row_filter
@@ -52,6 +54,7 @@ class QueryAdapter(Adapter):
         self.named = self._collector.named
         self.subjects = self._collector.subjects
         self.may_find_others = self._collector.widened_query is not None
+        self.is_long = not 0 < len(self.named) <= SHORT_QUERY_SUBJECTS_MAX
 
     def _get_timeout_s(self, limits: LimitsSection) -> float:
         return limits.source_timeout_ms / 1000
@@ -81,7 +84,7 @@ class QueryAdapter(Adapter):
         self, query: Query, row_filter: tuple[Condition, ...]
     ) -> Generator[Row, None, None]:
         rows = stream_filtered(
-            self._source,
+            self.source,
             row_filter,
             fields=self._collector.columns,
             query=query,
@@ -107,10 +110,15 @@ class QueryAdapter(Adapter):
 class AccessLogAdapter(QueryAdapter):
     """Reads an access log from a single-use source, which stops working when it is closed."""
 
+    interrupted_by = ("disconnect", "close", "stop", "grant-change")
+
     def _get_timeout_s(self, limits: LimitsSection) -> float:
         del limits
         return ACCESS_LOG_TIMEOUT_S
 
     def cancel(self) -> None:
         """Stop computing proofs. Thread-safe."""
-        self._source.close()
+        self.source.close()
+
+    def _describe_timeout(self) -> str:
+        return f"reading the access log timed out after {round(1000 * self.timeout_s)} ms"

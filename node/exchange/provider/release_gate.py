@@ -21,9 +21,9 @@ A chunk passes only if all of these conditions hold:
 The caller must write each chunk in the same event loop iteration in which the gate lets it pass.
 
 A stopped gate never reopens, whatever happens to the grant. Only if the window has expired may the
-provider create a new gate for the same exchange: the consumer repeats its request or an export
-has more chunks, and a read barrier confirms that this node knows all committed records. The new
-window starts just before that barrier.
+provider create a new gate for the same exchange: a long transfer has more chunks, and a read
+barrier confirms that this node knows all committed records. The new window starts just before that
+barrier.
 """
 
 from dataclasses import dataclass, field
@@ -33,26 +33,12 @@ from contracts.consortium import get_setting
 from contracts.grants import find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.state import View
+from node.peers.rpc import RpcError
 
 REVOCATION_PENDING = Refusal("grant-revoked", "a revocation of the grant is being submitted")
 
-
-@dataclass(frozen=True, slots=True)
-class StopReason:
-    """Why a release was stopped.
-
-    Attributes:
-        code: An error code, such as `grant-revoked`, `release-window-expired` or `not-certified`.
-        detail: An explanation for the consumer.
-    """
-
-    code: str
-    detail: str
-
-    @property
-    def is_window_expiry(self) -> bool:
-        """True if only the release window expired, so that a new one may be opened."""
-        return self.code == "release-window-expired"
+WINDOW_EXPIRED = "release-window-expired"
+"""The only reason for a stop after which a new window may be opened."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,12 +99,12 @@ class ReleaseGate:
     submitted_ms: int
     height: int | None = None
     delivered_bytes: int = 0
-    stopped: StopReason | None = None
+    stopped: RpcError | None = None
     consents: ConsentSet = NO_CONSENTS
 
     def admit(
         self, size_bytes: int, context: GateContext, revocations: PendingRevocations
-    ) -> StopReason | None:
+    ) -> RpcError | None:
         """Decide whether a chunk may be sent now, and count it if so.
 
         Returns:
@@ -130,25 +116,23 @@ class ReleaseGate:
             self.delivered_bytes += size_bytes
         return self.stopped
 
-    def stop(self, reason: StopReason) -> None:
+    def stop(self, reason: RpcError) -> None:
         """Stop the release permanently. An earlier reason takes precedence."""
         self.stopped = self.stopped or reason
 
     def _find_stop_reason(
         self, context: GateContext, revocations: PendingRevocations
-    ) -> StopReason | None:
+    ) -> RpcError | None:
         if self.height is None or self.height > context.certified_height:
-            return StopReason("not-certified", "the receipt is not certified at this node")
+            return RpcError("not-certified", "the receipt is not certified at this node")
         window_ms = get_setting(context.view, "release-window-ms")
         if context.monotonic_ms - self.submitted_ms > window_ms:
-            return StopReason(
-                "release-window-expired", "the release took too long; send a new request"
-            )
+            return RpcError(WINDOW_EXPIRED, "the release took too long; send a new request")
         if revocations.is_pending(self.grant_id):
-            return StopReason(REVOCATION_PENDING.code, REVOCATION_PENDING.detail)
+            return RpcError(REVOCATION_PENDING.code, REVOCATION_PENDING.detail)
         current = get_grant(context.view, self.grant_id)
         assert current is not None, "the grant of a recorded receipt exists"
         refusal = find_grant_refusal(context.view, current, time_ms=context.now_ms)
         if refusal is None:
             refusal = find_consent_refusal(context.view, self.consents, time_ms=context.now_ms)
-        return None if refusal is None else StopReason(refusal.code, refusal.detail)
+        return None if refusal is None else RpcError(refusal.code, refusal.detail)

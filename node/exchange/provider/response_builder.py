@@ -10,7 +10,7 @@ exchange without data depends on the cause:
 | a named person has not consented      | the same, with tags that list no fields            |
 | any failure after the first data      | the same, because it reveals that data exists      |
 | an error response to this query       | the same, because a row may have caused it         |
-| source down or broken, or node busy   | no receipt; only an aggregated count of failures   |
+| source down, broken or overloaded     | no receipt; only an aggregated count of failures   |
 
 So every response that depends on the data has a receipt and counts against the grant's limits. A
 refusal's message states the limit, but never an amount that depends on the data.
@@ -20,9 +20,8 @@ import asyncio
 import secrets
 import sys
 import threading
-import time
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -30,7 +29,7 @@ from typing import Protocol
 import structlog
 
 from contracts.access_modes import accessed_fields, find_query_refusal, named_subjects
-from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, QueryRefused, ReceiptMode, get_dataset
+from contracts.catalogue import ACCESS_LOG_DATASET, QueryRefused, ReceiptMode
 from contracts.consents import NO_CONSENTS, ConsentSet
 from contracts.exchanges import (
     ROWS_MEDIA_TYPE,
@@ -46,19 +45,15 @@ from contracts.exchanges import (
 from contracts.grants import Grant, needs_consent
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
 from contracts.periods import period_of
-from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, to_query_conditions
-from contracts.services import CALL_MEDIA_TYPE
-from ledger.codec import encode
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.batcher import CertifiedItem, ReceiptTerms
+from node.exchange.batcher import ReceiptTerms
 from node.exchange.errors import SignInRefused
 from node.exchange.messages import NAMED_SUBJECTS_MAX, NamedLeaf, SubjectProofs
 from node.exchange.provider.adapter import Adapter
+from node.exchange.provider.authorizer import AuthorizedRequest, check_refusal
 from node.exchange.provider.export_adapter import ExportAdapter
 from node.exchange.provider.query_adapter import AccessLogAdapter, QueryAdapter
-from node.exchange.provider.source_failures import translate_source_failure
-from node.exchange.provider.source_pool import SourcePool
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
 from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
@@ -83,53 +78,19 @@ from node.sources.base import (
 )
 from node.system import tracing
 
-SHORT_QUERY_SUBJECTS_MAX = 16
-"""Maximum number of data subjects in a short query. A thousand occupy a thread for seconds."""
-
-EXPORT_THREADS_MAX = 4
-"""Maximum number of exports that are read at once. One consumer or source may have half."""
-
-CALL_THREADS_MAX = 32
-"""Maximum number of concurrent calls to services. One consumer or service may have half."""
-
-
 log = structlog.get_logger("concordat.exchange")
 
 
-class Denied(Exception):
-    """A refusal that must be recorded as a denial. `code` and `detail` go to the consumer."""
-
-    def __init__(self, code: str, detail: str) -> None:
-        super().__init__(code)
-        self.code = code
-        self.detail = detail
-
-
 _EXPECTED_ERRORS = (
-    Denied,
+    RpcError,
     QueryRefused,
     SpoolFull,
     SubjectLimitExceeded,
     SourceUnavailable,
     SourceDataError,
+    TimeoutError,
     Unavailable,
 )
-
-
-@dataclass(slots=True)
-class EarlyReceipt:
-    """The receipt of a write, which is certified before there is a response.
-
-    Attributes:
-        window_start_ms: The start of the release window, read before the outcome was submitted.
-        outcome_record: Id of the `write.outcome` record, which commits to the response.
-        second_record: Id of the record with a receipt for further persons in the response.
-    """
-
-    certified: CertifiedItem
-    window_start_ms: int = 0
-    outcome_record: bytes | None = None
-    second_record: bytes | None = None
 
 
 @dataclass(slots=True)
@@ -139,11 +100,10 @@ class PreparedResponse:
     Attributes:
         grant: The grant at the time the source was read.
         blinding: Opens the receipt's commitment to the content.
-        subjects: None if the dataset has no subject field, and once the receipt is certified.
+        subjects: None if the dataset has no subject field, and once the release is open.
         vault_entry: Persisted before the receipt is submitted. None once the receipt is queued.
         subject_proofs: Proofs of the tags of the data subjects that the query names, if any.
         denied: A refusal caused by the data. The result is then empty and is not released.
-        early: Set for a write whose receipt is already certified.
         consents: The consents that the release gate must check.
     """
 
@@ -156,10 +116,9 @@ class PreparedResponse:
     subjects: "_Subjects | None"
     vault_entry: PendingEntry | None
     subject_proofs: SubjectProofs | None = None
-    denied: Denied | None = None
+    denied: RpcError | None = None
     row_count: int = 0
     media_type: str = ROWS_MEDIA_TYPE
-    early: EarlyReceipt | None = None
     consents: ConsentSet = NO_CONSENTS
     warnings: tuple[str, ...] = ()
 
@@ -168,33 +127,29 @@ class PreparedResponse:
         """The rows and bytes to charge to the grant's limits. A refusal has none."""
         return Counts() if self.denied else Counts(0, self.row_count, self.result.size_bytes)
 
-    @property
-    def retained_bytes(self) -> int:
-        """The size of the response when retained. Even a tiny result can have long proofs."""
-        proofs = 0 if self.subject_proofs is None else len(encode(self.subject_proofs))
-        return self.result.size_bytes + len(self.request.query) + proofs
-
 
 @dataclass(slots=True)
-class _ReadJob:
+class ReadJob:
     """The read of one exchange, and its progress.
 
     Attributes:
+        key: The key of the subject tags, or None if the dataset needs none.
         named: The fields that the request alone shows to be about each person whom it names.
         subjects: The tagged subjects, or None until they are tagged.
         claim: A lock that is never released. The reading thread acquires it before it counts
-            subjects or starts a read that must finish, and the caller on timeout. So neither
-            happens for an exchange that has already timed out.
-        started_s: Monotonic time at which a thread started reading.
-        finished_s: Monotonic time at which the source had returned all data.
+            subjects, and the caller on timeout. So an abandoned read counts nobody.
     """
 
+    authorized: AuthorizedRequest
     adapter: Adapter
-    named: Mapping[str, frozenset[str]]
-    subjects: "_Subjects | None" = None
-    claim: "threading.RLock" = field(default_factory=threading.RLock)
-    started_s: float | None = None
-    finished_s: float | None = None
+    key: TagKey | None
+    consents: ConsentSet = NO_CONSENTS
+    named: Mapping[str, frozenset[str]] = field(init=False)
+    subjects: "_Subjects | None" = field(init=False, default=None)
+    claim: "threading.RLock" = field(init=False, default_factory=threading.RLock)
+
+    def __post_init__(self) -> None:
+        self.named = dict(self.adapter.subjects)
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,13 +202,19 @@ class _MissingConsent(Adapter):
     """
 
     def __init__(self, lookup: Adapter) -> None:
-        super().__init__(media_type=lookup.media_type, mode=lookup.mode, timeout_s=lookup.timeout_s)
+        super().__init__(
+            lookup.source,
+            media_type=lookup.media_type,
+            mode=lookup.mode,
+            timeout_s=lookup.timeout_s,
+        )
+        self.is_long = lookup.is_long
         self.named = lookup.named
         self.subjects = dict.fromkeys(lookup.named, frozenset())
 
     def fetch(self, result: SpooledResult) -> int:
         del result
-        raise Denied("consent-required", "a named person has no valid consent to this grant")
+        raise RpcError("consent-required", "a named person has no valid consent to this grant")
 
 
 class ResponseBuilder:
@@ -284,112 +245,141 @@ class ResponseBuilder:
         # bound the number of these refusals, and each is small enough to stay in memory.
         self._export_refusals = Spool(Path(), bytes_max=sys.maxsize)
         self._limits = node.config.limits
-        self._short_pool = SourcePool()
-        self._long_pool = SourcePool()
-        self._export_pool = SourcePool(EXPORT_THREADS_MAX)
-        self._call_pool = SourcePool(CALL_THREADS_MAX)
-        self._unresponsive: set[str] = set()  # datasets whose latest read failed or timed out
+
+    async def create_adapter(self, authorized: AuthorizedRequest) -> Adapter:
+        """Parse and check the query, and select the source and the adapter for it.
+
+        Raises:
+            RpcError: The query is refused, or this node has no source.
+        """
+        request, grant, dataset = authorized
+        name = dataset.offer.name
+        source = self._sources.for_dataset(name)
+        if source is None and name != ACCESS_LOG_DATASET:
+            raise RpcError("no-source", f"{name} has no source at this node")
+        try:
+            query = parse_request_query(request, grant, dataset)
+            row_filter = to_query_conditions(grant.request.row_filter, dataset)
+        except QueryRefused as error:
+            raise RpcError("query-refused", str(error)) from None
+        except InvalidRowFilter as error:
+            raise RpcError("invalid-row-filter", str(error)) from None
+        check_refusal(find_query_refusal(grant.request, query))
+        if name == ACCESS_LOG_DATASET:
+            try:
+                source = await self._access_log.source(request, named_subjects(query))
+            except SignInRefused as error:
+                raise RpcError(error.code, error.detail) from None
+        elif request.access_log_period is not None:  # or a consumer could cancel without a receipt
+            raise RpcError("query-refused", f"{name} is not an access log")
+        assert source is not None, "checked above"
+        published = {field.name: field for field in query.published}
+        fields = [published[field_name] for field_name in request.fields]
+        if query.file_format is not None:
+            return ExportAdapter(
+                source,
+                fields=fields,
+                row_filter=row_filter,
+                since=query.conditions[0] if query.conditions else None,
+                file_format=query.file_format,
+                timeout_s=self._limits.export_timeout_ms / 1000,
+            )
+        adapter_type = AccessLogAdapter if name == ACCESS_LOG_DATASET else QueryAdapter
+        return adapter_type(
+            source,
+            fields=fields,
+            query=query,
+            row_filter=row_filter,
+            accessed=accessed_fields(dataset, grant.request, request.fields, query),
+            limits=self._limits,
+        )
+
+    async def create_job(self, authorized: AuthorizedRequest, adapter: Adapter) -> ReadJob:
+        """Get the consents and the tag key, which may involve other nodes but not the source.
+
+        Raises:
+            RpcError: The request names too many persons, or the tag key is unavailable.
+            Unavailable: The consents cannot be read.
+        """
+        _, grant, dataset = authorized
+        if len(adapter.named) > NAMED_SUBJECTS_MAX:
+            detail = f"name at most {NAMED_SUBJECTS_MAX} persons in one request"
+            raise RpcError("query-refused", detail)
+        consents: ConsentSet | None = NO_CONSENTS
+        if needs_consent(self._node.executed_view(), grant.request, dataset):
+            consents = await self._consents.find_active(grant, adapter.named)
+        key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
+        if consents is None:
+            return ReadJob(authorized, _MissingConsent(adapter), key)
+        return ReadJob(authorized, adapter, key, consents)
 
     @tracing.traced("prepare response")
     async def prepare(
-        self, request: ExchangeRequest, grant: Grant, adapter: Adapter | None = None
+        self,
+        job: ReadJob,
+        run: Callable[[Callable[[], PreparedResponse]], Awaitable[PreparedResponse]],
     ) -> PreparedResponse:
-        """Read the data for an authorized request. Cancelling the call interrupts an export.
+        """Read the data, and return the response or a refusal that needs a receipt.
 
         Args:
-            adapter: The adapter of a service call. For a table, the query selects one.
+            run: Starts a function in a thread at once, like `Slot.run`.
 
         Raises:
-            Denied: The request is refused for a reason that does not depend on the data.
-            RpcError: The source, the spool or the tag key is unavailable, or the node is busy.
+            RpcError: The read was refused or failed for a reason that does not depend on the data.
         """
-        dataset = get_dataset(
-            self._node.executed_view(), grant.request.provider, grant.request.dataset
-        )
-        assert dataset is not None, "the dataset of an approved grant exists"
-        if adapter is None:
-            adapter = await self._create_adapter(request, grant, dataset)
-        if len(adapter.named) > NAMED_SUBJECTS_MAX:
-            detail = f"name at most {NAMED_SUBJECTS_MAX} persons in one request"
-            raise Denied("query-refused", detail)
-        if not needs_consent(self._node.executed_view(), grant.request, dataset):
-            return await self._read(request, grant, dataset, adapter)
+        adapter = job.adapter
+        # Files must not take the spool space of rows.
+        spool = self._spool if adapter.media_type == ROWS_MEDIA_TYPE else self._export_spool
+        result = spool.begin(owner=(job.authorized.request.consumer,))
+        future = asyncio.ensure_future(run(partial(self._run_job, job, result)))
         try:
-            consents = await self._consents.find_active(grant, adapter.named)
-        except Unavailable as error:
-            raise _translate_error(error, dataset.offer.name) from None
-        if consents is None:
-            return await self._read(request, grant, dataset, _MissingConsent(adapter))
-        prepared = await self._read(request, grant, dataset, adapter)
-        return replace(prepared, consents=consents)
-
-    async def _read(
-        self, request: ExchangeRequest, grant: Grant, dataset: Dataset, adapter: Adapter
-    ) -> PreparedResponse:
-        job = _ReadJob(adapter, named=dict(adapter.subjects))
-        key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
-        pool, spool = self._select_resources(adapter)
-        result = spool.begin(owner=(request.consumer,))
-        timeout_s = adapter.timeout_s + 1.0
-        metrics = self._node.metrics
-        name = dataset.offer.name
-        started_s = time.monotonic()
-        future = pool.read(
-            partial(self._run_job, request, grant, job, key, result),
-            consumer=request.consumer,
-            source=name,
-            timeout_s=timeout_s,
-        )
-        prepared = None
-        try:
-            await asyncio.wait([future], timeout=timeout_s)
-            if not future.done() and not job.claim.acquire(blocking=False):
-                await asyncio.wait([future])  # too late to cancel: the thread has the claim
-            if not future.done():
+            await asyncio.wait([future], timeout=adapter.abandon_after_s)
+            if not future.done() and job.claim.acquire(blocking=False):
                 raise TimeoutError
-            prepared = future.result()
-            return prepared
-        except (*_EXPECTED_ERRORS, TimeoutError) as error:
-            timed_out = isinstance(error, TimeoutError)
-            if isinstance(error, SourceUnavailable) or (timed_out and _has_source_timed_out(job)):
-                self._unresponsive.add(name)
-            elif timed_out and name not in self._unresponsive:
-                raise RpcError("busy", "too many queries are in progress") from None
-            if isinstance(error, SourceUnavailable | SourceDataError | TimeoutError):
-                metrics.source_errors.labels(name).inc()
-            failure: Exception
-            if isinstance(error, SourceUnavailable | TimeoutError):
-                failure = translate_source_failure(error, adapter, name)
-            else:
-                failure = _translate_error(error, name)
-            reveals_data = (adapter.has_data and not timed_out) or _may_depend_on_data(error)
-            if reveals_data and isinstance(failure, RpcError):
-                failure = Denied(failure.code, failure.detail)
-            if not isinstance(failure, Denied) or (adapter.named and job.subjects is None):
-                raise failure from None
-            result.discard()  # makes room for the refusal
-            no_subjects = None if key is None else _Subjects(key)
-            subjects = job.subjects or no_subjects
-            mode = adapter.mode
-            media_type = adapter.media_type
-            return self._prepare_refusal(request, grant, mode, media_type, failure, subjects)
-        finally:
-            finished_s = job.finished_s or time.monotonic()
-            metrics.source_read.labels(name).observe(finished_s - started_s)
-            if prepared is None:
-                adapter.cancel()
-                future.add_done_callback(lambda done: _discard_abandoned(done, result))
+            return await future
+        except BaseException as error:
+            adapter.cancel()
+            future.cancel()  # the thread runs on, and keeps its slot
+            result.discard()
+            if not isinstance(error, _EXPECTED_ERRORS):
+                raise
+            return self._handle_failure(job, error)
 
-    def _select_resources(self, adapter: Adapter) -> tuple[SourcePool, Spool]:
-        """Keep long reads from delaying short ones, and files from taking their spool space."""
-        if isinstance(adapter, ExportAdapter):
-            return self._export_pool, self._export_spool
-        if adapter.media_type == CALL_MEDIA_TYPE:
-            return self._call_pool, self._export_spool
-        if isinstance(adapter, AccessLogAdapter):
-            return self._long_pool, self._spool
-        is_short = 0 < len(adapter.named) <= SHORT_QUERY_SUBJECTS_MAX
-        return self._short_pool if is_short else self._long_pool, self._spool
+    def replace_with_refusal(
+        self, prepared: PreparedResponse, refusal: RpcError
+    ) -> PreparedResponse:
+        """Discard a response that exceeds its grant's limits, and prepare a refusal that counts.
+
+        Raises:
+            RpcError: The spool is full or its disk is unavailable.
+        """
+        prepared.result.discard()
+        request, grant, mode = prepared.request, prepared.grant, prepared.terms.mode
+        return self._prepare_refusal(
+            request, grant, mode, prepared.media_type, refusal, prepared.subjects
+        )
+
+    def _handle_failure(self, job: ReadJob, error: Exception) -> PreparedResponse:
+        """Return a refusal if a failed read needs a receipt. Otherwise raise `RpcError`."""
+        (request, grant, dataset), adapter = job.authorized, job.adapter
+        name = dataset.offer.name
+        needs_receipt = _needs_receipt(error, adapter)
+        if isinstance(error, TimeoutError):
+            error = SourceUnavailable("the read did not finish", cause="timeout")
+        if isinstance(error, SourceUnavailable | SourceDataError):
+            self._node.metrics.source_errors.labels(name).inc()
+        if isinstance(error, SourceUnavailable):
+            event = "source timed out" if error.cause == "timeout" else "source unavailable"
+            log.warning(event, dataset=name, error=str(error))
+            failure = adapter.describe_failure(error)
+        else:
+            failure = _translate_error(error, name)
+        if not needs_receipt or (adapter.named and job.subjects is None):
+            raise failure from None
+        subjects = job.subjects or (None if job.key is None else _Subjects(job.key))
+        return self._prepare_refusal(
+            request, grant, adapter.mode, adapter.media_type, failure, subjects
+        )
 
     def _prepare_refusal(
         self,
@@ -397,7 +387,7 @@ class ResponseBuilder:
         grant: Grant,
         mode: ReceiptMode,
         refused_media_type: str,
-        denied: Denied,
+        denied: RpcError,
         subjects: "_Subjects | None",
     ) -> PreparedResponse:
         """Prepare an empty response for a refusal that the data caused.
@@ -425,80 +415,7 @@ class ResponseBuilder:
         prepared.denied = denied
         return prepared
 
-    def replace_with_refusal(
-        self, prepared: PreparedResponse, refusal: Refusal
-    ) -> PreparedResponse:
-        """Discard a response that exceeds its grant's limits, and prepare a refusal that counts.
-
-        Raises:
-            RpcError: The spool is full or its disk is unavailable.
-        """
-        prepared.result.discard()
-        denied = Denied(refusal.code, refusal.detail)
-        if prepared.early is not None:
-            return replace(prepared, denied=denied)
-        request = prepared.request
-        grant = prepared.grant
-        mode = prepared.terms.mode
-        return self._prepare_refusal(
-            request, grant, mode, prepared.media_type, denied, prepared.subjects
-        )
-
-    async def _create_adapter(
-        self, request: ExchangeRequest, grant: Grant, dataset: Dataset
-    ) -> Adapter:
-        """Parse and check the query, and select the source and the adapter for it."""
-        name = dataset.offer.name
-        source = self._sources.for_dataset(name)
-        if source is None and name != ACCESS_LOG_DATASET:
-            raise RpcError("no-source", f"{name} has no source at this node")
-        try:
-            query = parse_request_query(request, grant, dataset)
-            row_filter = to_query_conditions(grant.request.row_filter, dataset)
-        except QueryRefused as error:
-            raise Denied("query-refused", str(error)) from None
-        except InvalidRowFilter as error:
-            raise Denied("invalid-row-filter", str(error)) from None
-        refusal = find_query_refusal(grant.request, query)
-        if refusal is not None:
-            raise Denied(refusal.code, refusal.detail)
-        if name == ACCESS_LOG_DATASET:
-            try:
-                source = await self._access_log.source(request, named_subjects(query))
-            except SignInRefused as error:
-                raise Denied(error.code, error.detail) from None
-        elif request.access_log_period is not None:  # or a consumer could cancel without a receipt
-            raise Denied("query-refused", f"{name} is not an access log")
-        assert source is not None, "checked above"
-        published = {field.name: field for field in query.published}
-        fields = [published[field_name] for field_name in request.fields]
-        if query.file_format is not None:
-            return ExportAdapter(
-                source,
-                fields=fields,
-                row_filter=row_filter,
-                since=query.conditions[0] if query.conditions else None,
-                file_format=query.file_format,
-                timeout_s=self._limits.export_timeout_ms / 1000,
-            )
-        adapter_type = AccessLogAdapter if name == ACCESS_LOG_DATASET else QueryAdapter
-        return adapter_type(
-            source,
-            fields=fields,
-            query=query,
-            row_filter=row_filter,
-            accessed=accessed_fields(dataset, grant.request, request.fields, query),
-            limits=self._limits,
-        )
-
-    def _run_job(
-        self,
-        request: ExchangeRequest,
-        grant: Grant,
-        job: _ReadJob,
-        key: TagKey | None,
-        result: SpooledResult,
-    ) -> PreparedResponse:
+    def _run_job(self, job: ReadJob, result: SpooledResult) -> PreparedResponse:
         """Read the data, tag its subjects and prepare the receipt. Blocking.
 
         The caller checks all limits except the one on subjects. A query that names too many
@@ -508,36 +425,27 @@ class ResponseBuilder:
         Raises:
             SubjectLimitExceeded: The response has more data subjects than the grant allows.
         """
-        job.started_s = time.monotonic()
-        adapter = job.adapter
-        named = job.adapter.named
-        if key is not None and named:
-            self._vault.check_subject_limit(key, named, grant.request.limits.subjects_max)
-        if adapter.must_finish and not job.claim.acquire(blocking=False):
-            raise TimeoutError
+        (request, grant, dataset), adapter, key = job.authorized, job.adapter, job.key
+        if key is not None and adapter.named:
+            self._vault.check_subject_limit(key, adapter.named, grant.request.limits.subjects_max)
         try:
-            row_count = adapter.fetch(result)
-        except Denied:
-            self._tag_subjects(grant, key, job)
-            raise
-        except (QueryRefused, SourceDataError, SourceUnavailable, SpoolFull, Unavailable) as error:
-            if not isinstance(error, SourceUnavailable):
-                self._unresponsive.discard(grant.request.dataset)
-            if named and (adapter.has_data or _may_depend_on_data(error)):
+            with self._node.metrics.source_read.labels(dataset.offer.name).time():
+                row_count = adapter.fetch(result)
+        except _EXPECTED_ERRORS as error:
+            if adapter.named and _needs_receipt(error, adapter):
                 self._tag_subjects(grant, key, job)
             raise
-        job.finished_s = time.monotonic()
-        self._unresponsive.discard(grant.request.dataset)
         self._tag_subjects(grant, key, job)
         amount = Counts(1, round_up_count(row_count), round_up_bytes(result.size_bytes))
         prepared = self._build_response(
             request, grant, adapter.mode, result, adapter.media_type, amount, job.subjects
         )
         prepared.row_count = row_count
+        prepared.consents = job.consents
         prepared.warnings = adapter.warnings
         return prepared
 
-    def _tag_subjects(self, grant: Grant, key: TagKey | None, job: _ReadJob) -> None:
+    def _tag_subjects(self, grant: Grant, key: TagKey | None, job: ReadJob) -> None:
         """Tag the exchange's data subjects and count them against the grant. Blocking.
 
         Raises:
@@ -657,40 +565,33 @@ class ResponseBuilder:
         )
 
 
-def _has_source_timed_out(job: _ReadJob) -> bool:
-    """Return True if the source had its full timeout, not counting time in the queue."""
-    return job.started_s is not None and time.monotonic() >= job.started_s + job.adapter.timeout_s
+def _needs_receipt(error: Exception, adapter: Adapter) -> bool:
+    """Return True if a failure reveals that data exists, or if a row may have caused it."""
+    if isinstance(error, TimeoutError):
+        return False
+    refusals = RpcError | SubjectLimitExceeded | QueryRefused | SourceDataError | SourceQueryFailed
+    return adapter.has_data or (
+        isinstance(error, refusals) and not isinstance(error, SourceConfigError)
+    )
 
 
-def _may_depend_on_data(error: Exception) -> bool:
-    """Return True if a row may have caused an error, even though none was returned."""
-    is_refusal = isinstance(error, QueryRefused | SourceDataError | SourceQueryFailed)
-    return is_refusal and not isinstance(error, SourceConfigError)
-
-
-def _translate_error(error: Exception, dataset_name: str) -> Exception:
+def _translate_error(error: Exception, dataset_name: str) -> RpcError:
     """Convert an error to the one that the consumer receives. Details are only logged."""
     match error:
         case QueryRefused():
-            return Denied("query-refused", str(error))
+            return RpcError("query-refused", str(error))
         case SpoolFull():
             return RpcError("busy", f"at the provider, {error}")
         case Unavailable():
             log.error("cannot spool response", error=str(error), remedy=error.remedy)
             return RpcError(*describe_unavailable(error))
         case SubjectLimitExceeded():
-            return Denied("subjects-exhausted", str(error))
+            return RpcError("subjects-exhausted", str(error))
         case SourceConfigError():
             log.error("source broken", dataset=dataset_name, error=str(error))
             return RpcError("source-invalid-data", error.public_detail)
         case SourceDataError():
             log.error("source returned invalid data", dataset=dataset_name, error=str(error))
-            return Denied("source-invalid-data", error.public_detail)
+            return RpcError("source-invalid-data", error.public_detail)
+    assert isinstance(error, RpcError), "no other error is expected"
     return error
-
-
-def _discard_abandoned(done: "asyncio.Future[PreparedResponse]", result: SpooledResult) -> None:
-    """Discard the result of a read that nobody is waiting for."""
-    if not done.cancelled():
-        done.exception()  # mark it as retrieved, or asyncio would log it
-    result.discard()

@@ -1,51 +1,47 @@
 """The provider's side of an exchange: the `exchange`, `call`, `resume` and `close` RPCs.
 
-`Provider` leads each request through the pipeline:
-
-    authorize                  `RequestAuthorizer`, `Reservations`; for a call, `CallReceiver`
-    fetch                      an `Adapter`, in a thread of a `SourcePool`
-    identify data subjects     the same `Adapter`; `ResponseBuilder` tags them
-    spool                      `Spool`
-    certify receipt            `ReceiptCertifier`
-    release                    chunk by chunk through the `ReleaseGate`
-
-Any step can end the exchange. A refusal is recorded as a denial (`DenialRecorder`). If the data
-caused it, the refusal needs a receipt as data does. If the release does not complete, the
-`ExchangeTable` has the receipt voided (`VoidRecorder`).
+`Provider._prepare` is the pipeline, which is the same for queries, exports, access logs and calls.
+An `Adapter` supplies what differs between them. Any step can end the exchange with an `RpcError`,
+which is recorded as a denial. If the data caused it, it needs a receipt as data does. If the
+release does not complete, the `ExchangeTable` has the receipt voided.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine, Sequence
-from contextlib import nullcontext
-from dataclasses import dataclass, field, replace
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from typing import Any
 
 import structlog
 
-from contracts.catalogue import is_export_query
 from contracts.exchanges import ExchangeRequest
-from contracts.grants import Grant, get_grant
-from ledger.codec import encode
+from contracts.grants import get_grant
 from ledger.errors import Malformed
-from ledger.quotas import FairQuota
 from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.messages import CALL_ENVELOPE, RESUME, CallEnvelope, ReleaseHeader, is_large
-from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer
+from node.exchange.messages import CALL_ENVELOPE, RESUME, CallEnvelope, is_large
+from node.exchange.provider.adapter import Adapter
+from node.exchange.provider.authorizer import (
+    CATCH_UP_S,
+    AuthorizedRequest,
+    RequestAuthorizer,
+    check_refusal,
+)
+from node.exchange.provider.bulkhead import Bulkheads, Slot, SourceOverloaded
 from node.exchange.provider.call_receiver import CallReceiver
 from node.exchange.provider.denials import DenialRecorder
 from node.exchange.provider.exchange_table import ExchangeState, ExchangeTable, ProviderExchange
-from node.exchange.provider.receipt_certifier import ReceiptCertifier, wait_for_receipt
+from node.exchange.provider.preparation import Preparation
+from node.exchange.provider.readiness import POLL_S, Readiness
+from node.exchange.provider.receipt_certifier import TIMED_OUT, ReceiptCertifier
 from node.exchange.provider.release_clock import ReleaseClock
-from node.exchange.provider.release_gate import StopReason
+from node.exchange.provider.release_gate import WINDOW_EXPIRED
 from node.exchange.provider.report_checker import ReportChecker
 from node.exchange.provider.reservations import Reservations
 from node.exchange.provider.response_builder import (
     AccessLogSource,
     ConsentSource,
-    Denied,
-    PreparedResponse,
+    ReadJob,
     ResponseBuilder,
 )
 from node.exchange.provider.revocations import RevocationSubmitter
@@ -63,46 +59,13 @@ from node.sources.base import SourceRegistry
 from node.system import tracing
 from node.system.threads import in_thread
 
-EXPORT_POLL_S = 0.1
-"""Interval at which the read of an export is checked for a reason to cancel it."""
-
 RENEWAL_RETRY_S = 0.1
 """Delay after a read barrier that failed to renew the window of a long transfer."""
 
-STOPPING = StopReason("out-of-service", "the provider's node is stopping")
-CLOSED = StopReason("cancelled", "the consumer gave up the transfer")
+STOPPING = "the provider's node is stopping"
+CLOSED = "the consumer gave up the transfer"
 
 log = structlog.get_logger("concordat.exchange")
-
-
-@dataclass(slots=True)
-class _Preparation:
-    """An exchange whose receipt has not been submitted yet.
-
-    Attributes:
-        sender: Id of the consumer's node.
-        call: The rest of the request, if it is a service call.
-        slots: The quota in which the exchange has its concurrency slot.
-        is_closed: Whether the consumer has given up its export or access log.
-    """
-
-    request: ExchangeRequest
-    sender: bytes
-    call: CallEnvelope | None
-    is_export: bool
-    slots: FairQuota[str]
-    is_closed: bool = False
-    task: asyncio.Task[ProviderExchange] = field(init=False)
-
-    @property
-    def is_access_log(self) -> bool:
-        """True if a portal requests a person's access log."""
-        return self.call is None and self.request.access_log_period is not None
-
-    @property
-    def is_cancellable(self) -> bool:
-        """True for long reads, which stop when their consumer gives up."""
-        return self.is_export or self.is_access_log
 
 
 @dataclass(slots=True)
@@ -148,7 +111,9 @@ class Provider:
         self._clock = ReleaseClock(node)
         self._tasks = TaskSet()
         self._reservations = Reservations(vault)
-        self._starting: dict[bytes, _Preparation] = {}
+        self._preparations: dict[bytes, Preparation] = {}
+        self._readiness = Readiness(node, author.department)
+        self._bulkheads = Bulkheads(node.metrics)
         self.tag_keys = tag_keys
         self.revocations = RevocationSubmitter(
             node=node, author=author, vault=vault, tasks=self._tasks
@@ -179,10 +144,9 @@ class Provider:
             node=node,
             author=author,
             vault=vault,
-            table=self._table,
             builder=self._builder,
             reservations=self._reservations,
-            denials=self._denials,
+            readiness=self._readiness,
             clock=self._clock,
         )
         self._writes = WriteExecutor(
@@ -193,6 +157,7 @@ class Provider:
             builder=self._builder,
             certifier=self._certifier,
             reservations=self._reservations,
+            readiness=self._readiness,
             tasks=self._tasks,
         )
 
@@ -228,7 +193,7 @@ class Provider:
     @property
     def in_flight(self) -> int:
         """The number of exchanges in progress, for all consumers."""
-        return self._table.slots.used + self._table.export_slots.used
+        return self._table.slots.used
 
     @property
     def served(self) -> int:
@@ -249,14 +214,18 @@ class Provider:
     async def stop(self) -> None:
         """Void the releases in progress, and wait until all records are submitted.
 
-        Running queries and calls finish first: their data subjects are already counted, so they
-        need receipts. Running exports are cancelled.
+        Running queries and calls finish first, because they need receipts. Running exports, and
+        exchanges that have not started, are cancelled.
         """
         self._calls.stop()
         self._tasks.request_stop()
-        starting = [preparation.task for preparation in self._starting.values()]
-        await asyncio.gather(*starting, return_exceptions=True)
-        self._table.stop_all(STOPPING)
+        running = list(self._preparations.values())
+        for each in running:
+            each.interrupt("stop", "out-of-service" if each.has_started else "not-ready", STOPPING)
+        # Waiting in line behind the consumers lets them have their small results first.
+        waits = [*(each.wait() for each in running), *(each.task for each in running)]
+        await asyncio.gather(*waits, return_exceptions=True)
+        self._table.stop_all(RpcError("out-of-service", STOPPING))
         await self._certifier.stop()
         await self.report_checker.stop()
         await self._tasks.join()
@@ -278,6 +247,8 @@ class Provider:
     ) -> AsyncIterator[ResponsePart]:
         """Handle the `exchange` RPC: yield the release for a signed request.
 
+        Of a large result (`is_large`), only the header is sent.
+
         Args:
             sender: Id of the calling node.
             body: An encoded `SignedRequest`.
@@ -285,40 +256,19 @@ class Provider:
         Raises:
             RpcError: The request was refused or failed, or the release was stopped.
         """
-        if self._tasks.is_stopping:
-            raise RpcError("not-ready", STOPPING.detail)
-        signed, request = self._authorizer.parse(sender, body)
-        consumer = request.consumer
-        is_export = call is None and is_export_query(request.query)
-        slots = self._table.export_slots if is_export else self._table.slots
-        if not slots.acquire(consumer):
-            raise RpcError("busy", f"too many exchanges for {consumer} are in progress")
-        is_new = False
-        try:
-            await self._author.identity.wait_for_record_key()  # or there could be no receipt
-            await self._vault.ready()
-            self._authorizer.authenticate(signed, request)
-            is_new = self._authorizer.claim_id(request.exchange_id)
-        except Unavailable as error:  # the node's alarm has the details
-            raise RpcError(*describe_unavailable(error)) from None
-        finally:
-            if not is_new:
-                slots.release(consumer)
-        if not is_new:
-            raise RpcError("repeated-exchange", "this exchange id was already used")
-        preparation = _Preparation(request, sender, call, is_export, slots)
-        self._start(preparation)
-        try:
-            exchange = await asyncio.shield(preparation.task)
-        finally:
-            if preparation.is_access_log and not preparation.task.done():
-                preparation.is_closed = True
-        is_header_only = is_large(exchange.prepared.result.size_bytes)
-        async for part in self._release(exchange, start=0, is_header_only=is_header_only):
+        preparation = Preparation(await self._admit(sender, body), sender, call)
+        self._preparations[preparation.request.exchange_id] = preparation
+        preparation.task = asyncio.create_task(self._prepare(preparation))
+        preparation.task.add_done_callback(lambda _: self._finish(preparation))
+        exchange = await preparation.wait()
+        start = None if is_large(exchange.prepared.result.size_bytes) else 0
+        async for part in self._release(exchange, start=start):
+            if (reason := self._node.out_of_service) is not None:
+                raise RpcError("out-of-service", reason)
             yield part
 
     async def resume(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
-        """Handle the `resume` RPC: continue an interrupted release under the same receipt.
+        """Handle the `resume` RPC: release the chunks from a given one on.
 
         If the data is still being read, the response waits for it.
 
@@ -334,9 +284,9 @@ class Provider:
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
         speaks_for_consumer = partial(self._authorizer.speaks_for, sender)
-        preparation = self._starting.get(resume.exchange_id)
+        preparation = self._preparations.get(resume.exchange_id)
         if preparation is not None and speaks_for_consumer(preparation.request.consumer):
-            await asyncio.shield(preparation.task)
+            await preparation.wait()
         exchange = self._table.get(resume.exchange_id)
         if exchange is None or not speaks_for_consumer(exchange.prepared.request.consumer):
             raise RpcError(
@@ -348,124 +298,125 @@ class Provider:
     async def close(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `close` RPC: discard a transfer that its consumer will not resume.
 
-        The read of an export is cancelled, and an incomplete long transfer is voided. Other ids are
-        ignored.
+        The read of an export is cancelled, and an incomplete release is voided.
 
         Args:
             sender: Id of the calling node.
             body: The exchange id.
         """
         speaks_for_consumer = partial(self._authorizer.speaks_for, sender)
-        preparation = self._starting.get(body)
+        preparation = self._preparations.get(body)
         exchange = self._table.get(body)
         if preparation is not None and speaks_for_consumer(preparation.request.consumer):
-            preparation.is_closed = preparation.is_export
-        if (
-            exchange is not None
-            and exchange.is_long
-            and speaks_for_consumer(exchange.prepared.request.consumer)
-        ):
-            self._table.stop(exchange, CLOSED)
+            preparation.is_closed = True
+            preparation.interrupt("close", "cancelled", CLOSED)
+        if exchange is not None and speaks_for_consumer(exchange.prepared.request.consumer):
+            self._table.stop(exchange, RpcError("cancelled", CLOSED))
         yield b""
 
-    def _start(self, preparation: _Preparation) -> None:
-        """Prepare a new exchange in a task that outlives a cancelled or disconnected call.
-
-        Otherwise a consumer could infer from the grant's limits what was read for it, without a
-        trace on the ledger.
-        """
-        exchange_id = preparation.request.exchange_id
-        self._starting[exchange_id] = preparation
-        preparation.task = asyncio.create_task(self._prepare(preparation))
-        preparation.task.add_done_callback(lambda _: self._starting.pop(exchange_id))
-
-    async def _prepare(self, preparation: _Preparation) -> ProviderExchange:
-        """Run the pipeline up to the submission of the receipt. On failure, free the slot."""
-        request = preparation.request
-        prepared = None
+    async def _admit(self, sender: bytes, body: bytes) -> ExchangeRequest:
+        """Authenticate a new request, and take a concurrency slot for it. Nothing is recorded."""
+        signed, request = self._authorizer.parse(sender, body)
+        self._check_ready()
+        if not self._table.slots.acquire(request.consumer):
+            detail = f"too many exchanges for {request.consumer} are in progress"
+            raise RpcError("source-overloaded", detail)
         try:
-            # Batches of receipts do not wait for a long read.
-            with nullcontext() if preparation.is_cancellable else self._certifier.expect_receipt():
-                authorized = await self._authorizer.authorize(request)
-                tracing.set_attributes(describe_grant(authorized))
-                prepared = await self._fetch_within_limits(preparation, authorized)
-        except Denied as denied:
-            self._denials.record_denial(request, denied.code)
-            raise RpcError(denied.code, denied.detail) from None
-        except RpcError as failure:
-            self._denials.record_failure(request, failure.code)
-            raise
-        finally:
-            if prepared is None:
-                preparation.slots.release(request.consumer)
-        exchange = self._table.add(prepared, preparation.slots)
-        self._certifier.submit(exchange)
-        if preparation.is_closed:
-            self._table.stop(exchange, CLOSED)
-        return exchange
-
-    async def _fetch_within_limits(
-        self, preparation: _Preparation, authorized: Grant
-    ) -> PreparedResponse:
-        """Read the data and charge its amounts. Excess data becomes a refusal with a receipt."""
-        request = preparation.request
-        clock = self._node.ledger_clock
-        try:
-            refusal = self._reservations.begin(
-                self._reload_grant(authorized), time_ms=clock.now_ms()
-            )
-        except Unavailable as error:
-            raise RpcError(*describe_unavailable(error)) from None
-        if refusal is not None:
-            raise Denied(refusal.code, refusal.detail)
-        try:
-            if preparation.call is not None:
-                prepared = await self._call(preparation, preparation.call, authorized)
-            elif preparation.is_cancellable:
-                read = self._builder.prepare(request, authorized)
-                prepared = await self._supervise(read, preparation)
-            else:
-                prepared = await self._builder.prepare(request, authorized)
-            refusal = self._reservations.charge(prepared.grant, prepared.exact_amount)
-            if refusal is not None:
-                prepared = self._builder.replace_with_refusal(prepared, refusal)
+            with _not_ready_if_unavailable():
+                await self._author.identity.wait_for_record_key()  # or there could be no receipt
+                await self._vault.ready()
+                self._check_ready()  # `stop` must see every exchange that starts
+                self._authorizer.authenticate(signed, request)
+                if not self._authorizer.claim_id(request.exchange_id):
+                    raise RpcError("repeated-exchange", "this exchange id was already used")
         except BaseException:
-            self._reservations.end(request.grant_id, has_receipt=False)
+            self._table.slots.release(request.consumer)
             raise
-        return prepared
+        return request
 
-    async def _call(
-        self, preparation: _Preparation, call: CallEnvelope, grant: Grant
-    ) -> PreparedResponse:
-        """Check a service call, and then call the service."""
-        request = preparation.request
-        async with self._calls.receive(preparation.sender, call, request, grant) as adapter:
-            if adapter.parsed.operation.effect == "write":
-                return await self._writes.execute(request, grant, adapter)
-            return await self._builder.prepare(request, grant, adapter)
+    def _check_ready(self) -> None:
+        obstacle = STOPPING if self._tasks.is_stopping else self._readiness.find_obstacle()
+        if obstacle is not None:
+            raise RpcError("not-ready", obstacle)
 
-    async def _supervise(
-        self, read: Coroutine[Any, Any, PreparedResponse], preparation: _Preparation
-    ) -> PreparedResponse:
-        """Run a long read, and cancel it once its result could not be released.
-
-        None of the reasons depends on the data, so a cancelled read needs no receipt.
-        """
-        task = asyncio.create_task(read)
+    async def _prepare(self, preparation: Preparation) -> ProviderExchange:
+        """Authorize a request, read its data, and get its receipt certified."""
+        authorized = await self._authorizer.authorize(preparation.request)
+        grant, exchange = authorized.grant, None
+        tracing.set_attributes(describe_grant(grant))
+        with _not_ready_if_unavailable():
+            check_refusal(self._reservations.begin(grant, time_ms=self._node.ledger_clock.now_ms()))
         try:
-            while not await _wait(task, EXPORT_POLL_S):
-                if self._tasks.is_stopping or preparation.is_closed:
-                    reason = CLOSED if preparation.is_closed else STOPPING
-                    raise RpcError(reason.code, reason.detail)
-                refusal = self._authorizer.find_grant_change_refusal(preparation.request)
-                if refusal is not None:
-                    raise Denied(refusal.code, refusal.detail)
-            return task.result()
+            async with AsyncExitStack() as held:
+                with _not_ready_if_unavailable():
+                    adapter = await self._open_adapter(preparation, authorized, held)
+                    job = await self._builder.create_job(authorized, adapter)
+                slot = await self._acquire_slot(preparation, job, held)
+                if adapter.mode == "write":  # its receipt comes before the call
+                    exchange = await self._writes.execute(preparation, job, slot)
+                    return exchange
+                prepared = await self._builder.prepare(job, slot.run)
+                preparation.interrupted_by = ()
+            on_stall = partial(preparation.dismiss, TIMED_OUT.code, TIMED_OUT.detail)
+            exchange = await self._certifier.certify(prepared, on_stall)
+            return exchange
         finally:
-            task.cancel()
+            self._reservations.end(grant.grant_id, has_receipt=exchange is not None)
 
-    def _reload_grant(self, stale: Grant) -> Grant:
-        return get_grant(self._node.executed_view(), stale.grant_id) or stale
+    async def _open_adapter(
+        self, preparation: Preparation, authorized: AuthorizedRequest, held: AsyncExitStack
+    ) -> Adapter:
+        if preparation.call is None:
+            return await self._builder.create_adapter(authorized)
+        call = self._calls.receive(preparation.sender, preparation.call, authorized)
+        return await held.enter_async_context(call)
+
+    async def _acquire_slot(
+        self, preparation: Preparation, job: ReadJob, held: AsyncExitStack
+    ) -> Slot:
+        """Wait for the source's bulkhead. This is the last step that the caller's deadline ends."""
+        adapter = job.adapter
+        if "grant-change" in adapter.interrupted_by:
+            held.callback(asyncio.create_task(self._watch_grant(preparation)).cancel)
+        waiting = self._bulkheads.slot(
+            job.authorized.dataset.offer.name,
+            concurrency_max=adapter.source.concurrency_max,
+            consumer=preparation.request.consumer,
+            is_long=adapter.is_long,
+            timeout_s=adapter.timeout_s,
+            deadline_s=preparation.remaining_s,
+        )
+        try:
+            slot = await held.enter_async_context(waiting)
+        except SourceOverloaded as error:
+            raise RpcError("source-overloaded", str(error)) from None
+        preparation.has_started, preparation.interrupted_by = True, adapter.interrupted_by
+        return slot
+
+    async def _watch_grant(self, preparation: Preparation) -> None:
+        """Stop a read that can take an hour once its result could not be released."""
+        while (refusal := self._authorizer.find_grant_change_refusal(preparation.request)) is None:
+            await asyncio.sleep(POLL_S)
+        preparation.interrupt("grant-change", refusal.code, refusal.detail)
+
+    def _finish(self, preparation: Preparation) -> None:
+        """Open the release of a certified exchange, or free its slot. Record any refusal."""
+        request, task = preparation.request, preparation.task
+        del self._preparations[request.exchange_id]
+        error = preparation.error if task.cancelled() else task.exception()
+        if task.cancelled() and not preparation.has_started:
+            self._authorizer.release_id(request.exchange_id)
+        if task.cancelled() or error is not None:
+            self._table.slots.release(request.consumer)
+            if isinstance(error, RpcError):
+                self._denials.record(request, error.code)
+            return
+        exchange = task.result()
+        if exchange.gate.stopped is not None:
+            self._denials.record(request, exchange.gate.stopped.code, has_receipt=True)
+        if preparation.is_closed:
+            exchange.gate.stop(RpcError("cancelled", CLOSED))
+        self._table.add(exchange)
 
     async def _renew_window(self, exchange: ProviderExchange) -> bool:
         """Give an exchange a new gate, unless it has ended or was stopped permanently.
@@ -481,50 +432,34 @@ class Provider:
             return False
         previous = exchange.gate
         request = exchange.prepared.request
-        is_final = previous.stopped is not None and not previous.stopped.is_window_expiry
+        is_final = previous.stopped is not None and previous.stopped.code != WINDOW_EXPIRED
         if is_final or exchange.state is ExchangeState.ENDED:
             return True
         exchange.gate = replace(previous, submitted_ms=start_ms, stopped=None)
         current = get_grant(self._node.executed_view(), request.grant_id)
         if current is None or current.version != request.grant_version:
-            exchange.gate.stop(StopReason("version-mismatch", "the grant has a newer version"))
+            exchange.gate.stop(RpcError("version-mismatch", "the grant has a newer version"))
         return True
 
     async def _release(
-        self, exchange: ProviderExchange, *, start: int, is_header_only: bool = False
+        self, exchange: ProviderExchange, *, start: int | None
     ) -> AsyncIterator[ResponsePart]:
         """Yield the chunks from number `start` on. The header passes the gate with the first.
 
         Each part is a function that the RPC server calls in the loop iteration in which it writes
         the chunk. So the gate's decision is current, and a slow consumer of rows uses no memory.
         The larger chunks of a long transfer are read ahead in a thread, one at a time.
+
+        Args:
+            start: None to send only the header.
         """
-        receipt = await wait_for_receipt(exchange)
-        prepared = exchange.prepared
         result = exchange.prepared.result
-        header = encode(
-            ReleaseHeader(
-                receipt_record=receipt.record.record_id,
-                item=exchange.item,
-                response_blinding=prepared.blinding,
-                media_type=prepared.media_type,
-                size_bytes=result.size_bytes,
-                hashes=tuple(result.hashes),
-                subjects=prepared.subject_proofs,
-                rows=prepared.row_count,
-                outcome_record=None if prepared.early is None else prepared.early.outcome_record,
-                second_record=None if prepared.early is None else prepared.early.second_record,
-                consents=exchange.gate.consents,
-                warnings=prepared.warnings,
-            )
-        )
         step = result.count if result.is_small else 1
-        stop = 0 if is_header_only else result.count
-        for number in range(start, max(start + 1, stop), step):
+        first, stop = (0, 0) if start is None else (start, result.count)
+        for number in range(first, max(first + 1, stop), step):
             numbers = range(number, min(number + step, stop))
-            prefix = (header,) if number == start else ()
-            part = _Part(numbers, prefix)
-            if exchange.is_long and numbers:
+            part = _Part(numbers, (exchange.encode_header(),) if number == first else ())
+            if exchange.is_long_transfer and numbers:
                 part.chunk = await self._read_ahead(exchange, number)
             yield partial(self._pass_gate, exchange, part)
             while part.needs_window:
@@ -542,7 +477,7 @@ class Provider:
             return None
         except Unavailable as error:
             log.error("cannot read spooled result", error=str(error), remedy=error.remedy)
-            self._table.stop(exchange, StopReason(*describe_unavailable(error)))
+            self._table.stop(exchange, RpcError(*describe_unavailable(error)))
             return None
 
     def _pass_gate(self, exchange: ProviderExchange, part: _Part) -> Sequence[bytes]:
@@ -554,7 +489,8 @@ class Provider:
         result = exchange.prepared.result
         gate = exchange.gate
         chunks = part.prefix
-        size_bytes = 0
+        # A header alone says something about the content, so a void must not claim zero bytes.
+        size_bytes = 0 if part.numbers or gate.delivered_bytes else 1
         if gate.stopped is None:
             for number in part.numbers:
                 chunk = part.chunk
@@ -564,8 +500,8 @@ class Provider:
                 if number >= exchange.sent:  # each chunk counts once
                     size_bytes += len(chunk)
         reason = gate.admit(size_bytes, self._clock.context(), self.revocations.pending)
-        may_renew = exchange.is_long and exchange.state is ExchangeState.OPEN
-        part.needs_window = may_renew and reason is not None and reason.is_window_expiry
+        may_renew = exchange.is_long_transfer and exchange.state is ExchangeState.OPEN
+        part.needs_window = may_renew and reason is not None and reason.code == WINDOW_EXPIRED
         if part.needs_window:
             return ()
         if reason is not None:
@@ -575,7 +511,10 @@ class Provider:
         return chunks
 
 
-async def _wait(task: asyncio.Task[Any], timeout_s: float) -> bool:
-    """Wait for a task without ever cancelling it. Return True if it is done."""
-    await asyncio.wait([task], timeout=timeout_s)
-    return task.done()
+@contextmanager
+def _not_ready_if_unavailable() -> Iterator[None]:
+    """Leave a request to another node if the vault or the key fails before anything is read."""
+    try:
+        yield
+    except Unavailable as error:  # the node's alarm has the details
+        raise RpcError("not-ready", describe_unavailable(error)[1]) from None

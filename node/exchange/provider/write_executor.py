@@ -10,10 +10,15 @@
 Each marker is on disk before its step begins. A node never continues a write after a restart: it
 only certifies the marker. The response then takes the ordinary release path, under the receipt and
 the outcome's commitment. If it is or may be about further persons, it gets a second receipt first.
+
+Another node can execute the write at once only if this one has not submitted `write.request`, or
+has certified that it never sent it. Only then may the error be `not-ready` or `source-unavailable`.
 """
 
+import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 
@@ -35,17 +40,17 @@ from node.credentials.record_signer import VALID_MS, RecordSigner, UnsignedRecor
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.exchange.batcher import ACTOR, TIMEOUT_S
 from node.exchange.provider.adapter import Adapter
-from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer
+from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer, check_refusal
+from node.exchange.provider.bulkhead import Slot
 from node.exchange.provider.call_adapter import CallAdapter
+from node.exchange.provider.denials import NODE_FAILURES
+from node.exchange.provider.exchange_table import ProviderExchange
+from node.exchange.provider.preparation import Preparation
+from node.exchange.provider.readiness import Readiness
 from node.exchange.provider.receipt_certifier import ReceiptCertifier
 from node.exchange.provider.release_clock import ReleaseClock
 from node.exchange.provider.reservations import Reservations
-from node.exchange.provider.response_builder import (
-    Denied,
-    EarlyReceipt,
-    PreparedResponse,
-    ResponseBuilder,
-)
+from node.exchange.provider.response_builder import PreparedResponse, ReadJob, ResponseBuilder
 from node.exchange.spool import SpooledResult
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
@@ -53,18 +58,22 @@ from node.peers.rpc import RpcError
 from node.replica import ports
 from node.runtime.node import Node
 from node.system import tracing
+from node.system.threads import in_thread
 
 RETRY_S = 1.0
 """Delay before an outcome is submitted again, or its request is looked up again."""
 
-ONE_ROW = Counts(rows=1)
+STALLED = "the write was not sent, because the ledger did not certify it in time"
 
 
 class _NamedSubjects(Adapter):
     """Has no content. Its receipt tags the persons whom a call names, without making the call."""
 
     def __init__(self, call: CallAdapter) -> None:
-        super().__init__(media_type=call.media_type, mode=call.mode, timeout_s=call.timeout_s)
+        super().__init__(
+            call.source, media_type=call.media_type, mode=call.mode, timeout_s=call.timeout_s
+        )
+        self.abandon_after_s = None
         self.named = call.named
         self.subjects = dict(call.subjects)
 
@@ -87,6 +96,7 @@ class WriteExecutor:
         builder: ResponseBuilder,
         certifier: ReceiptCertifier,
         reservations: Reservations,
+        readiness: Readiness,
         tasks: TaskSet,
     ) -> None:
         self._node = node
@@ -96,6 +106,7 @@ class WriteExecutor:
         self._builder = builder
         self._certifier = certifier
         self._reservations = reservations
+        self._readiness = readiness
         self._clock = ReleaseClock(node)
         self._tasks = tasks
         self._interrupted = vault.write_markers()
@@ -105,41 +116,46 @@ class WriteExecutor:
         while self._interrupted:
             self._tasks.spawn(self._retry_outcome(self._interrupted.pop()))
 
-    async def execute(
-        self, request: ExchangeRequest, grant: Grant, adapter: CallAdapter
-    ) -> PreparedResponse:
-        """Execute an authorized write whose exchange is reserved.
+    async def execute(self, preparation: Preparation, job: ReadJob, slot: Slot) -> ProviderExchange:
+        """Execute an authorized write that is reserved and has a slot of its service.
 
         Returns:
-            The response, or a refusal if anything failed after the receipt was certified.
+            The exchange. Its gate is stopped if anything failed after the receipt was certified.
 
         Raises:
-            Denied: The write was refused before it got a receipt.
-            RpcError: The node failed before that.
+            RpcError: The write was refused, or the node failed, before it got a receipt.
         """
-        deadline_ms = self._clock.monotonic_ms() + int(1_000 * TIMEOUT_S)
+        (request, grant, _), adapter = job.authorized, job.adapter
+        assert isinstance(adapter, CallAdapter), "only a call can be a write"
+        expiry_ms = self._clock.monotonic_ms() + int(1_000 * TIMEOUT_S)
         write = self._build_request(request, grant, adapter)
         if self._is_duplicate(write):
             await self._node.read_barrier(timeout_s=CATCH_UP_S)  # this node may lag
             if self._is_duplicate(write):
-                raise Denied("write-exists", "this idempotency key was already used")
+                raise RpcError("write-exists", "this idempotency key was already used")
         named = _NamedSubjects(adapter)
-        prepared = await self._builder.prepare(request, grant, named)
-        if prepared.denied is not None:
-            return prepared
-        prepared.result.discard()
-        prepared.early = early = await self._certify_receipt(prepared)
+        exchange = await self._certify_receipt(preparation, replace(job, adapter=named))
+        if exchange.gate.stopped is not None:
+            return exchange
         try:
-            await self._certify_request(write)
-            response = await self._send(write, prepared, adapter, deadline_ms)
-            prepared.blinding = response.blinding
-            prepared.denied = response.denied
+            if preparation.error is not None:
+                raise preparation.error
+            await self._certify_request(preparation, write)
+            may_send = preparation.error is None and self._clock.monotonic_ms() <= expiry_ms
+            response = await self._send(write, exchange, job, slot if may_send else None)
+            if response.denied is not None:
+                exchange.gate.stop(response.denied)
             if adapter.subjects != named.subjects:
-                early.second_record = await self._certify_second_receipt(response)
-            self._check_still_granted(request)
-        except (Denied, RpcError) as error:
-            prepared.denied = Denied(error.code, error.detail)
-        return prepared
+                exchange.second_record = await self._certify_second_receipt(response)
+            # The gate does not know the grant's version, and the window has restarted.
+            check_refusal(self._authorizer.find_grant_change_refusal(request))
+            if exchange.gate.stopped is None:  # its row was charged with the receipt
+                amount = Counts(size_bytes=response.result.size_bytes)
+                check_refusal(self._reservations.charge(grant, amount))
+                self._reservations.settle(grant, amount, refund=False)
+        except RpcError as error:
+            exchange.gate.stopped = error  # a missing outcome matters more than a refused response
+        return exchange
 
     def _build_request(
         self, request: ExchangeRequest, grant: Grant, adapter: CallAdapter
@@ -163,18 +179,16 @@ class WriteExecutor:
         previous = get_write(self._node.executed_view(), write.consumer, write.write_id)
         return previous is not None and not previous.may_repeat
 
-    async def _certify_receipt(self, prepared: PreparedResponse) -> EarlyReceipt:
-        """Charge the write's row and certify its receipt. Only its bytes are charged later."""
-        refusal = self._reservations.charge(prepared.grant, ONE_ROW)
-        if refusal is not None:
-            raise Denied(refusal.code, refusal.detail)
-        prepared.row_count = 0
-        receipt = None
+    async def _certify_receipt(self, preparation: Preparation, job: ReadJob) -> ProviderExchange:
+        """Certify the receipt for the named persons. If this node cannot, another one may."""
         try:
-            receipt = await self._certifier.certify(prepared)
-        finally:
-            self._reservations.settle(prepared.grant, ONE_ROW, refund=receipt is None)
-        return EarlyReceipt(receipt)
+            prepared = await self._builder.prepare(job, in_thread)
+            on_stall = partial(preparation.dismiss, "not-ready", STALLED)
+            return await self._certifier.certify(prepared, on_stall)
+        except RpcError as error:
+            if error.code in NODE_FAILURES:
+                raise RpcError("not-ready", error.detail) from None
+            raise
 
     async def _certify_second_receipt(self, response: PreparedResponse) -> bytes:
         """Certify the response's own receipt under another exchange id. Return its record id."""
@@ -186,36 +200,43 @@ class WriteExecutor:
             vault_entry=replace(response.vault_entry, exchange_id=exchange_id),
         )
         if not self._authorizer.claim_id(exchange_id):
-            raise Denied("repeated-exchange", "the id of the second receipt was already used")
-        return (await self._certifier.certify(second)).record.record_id
+            raise RpcError("repeated-exchange", "the id of the second receipt was already used")
+        outcome = await self._certifier.submit(second, on_stall=lambda: None)
+        return self._certifier.require_certified(second, outcome).record.record_id
 
-    async def _certify_request(self, write: WriteRequest) -> None:
+    async def _certify_request(self, preparation: Preparation, write: WriteRequest) -> None:
         never_sent = WriteOutcome(write, "rejected")
         await self._write_marker(never_sent)
+        certified = asyncio.create_task(self._certify("write.request", write))
+        if not await self._readiness.wait_for_ledger(certified):
+            preparation.dismiss("not-certified", STALLED)
         try:
-            await self._certify("write.request", write)
-        except Denied:
+            await certified
+        except RpcError:
             # The record may still be in flight, or be submitted again until it expires.
             self._tasks.spawn(self._retry_outcome(never_sent))
             raise
 
     async def _send(
-        self,
-        write: WriteRequest,
-        prepared: PreparedResponse,
-        adapter: CallAdapter,
-        deadline_ms: int,
+        self, write: WriteRequest, exchange: ProviderExchange, job: ReadJob, slot: Slot | None
     ) -> PreparedResponse:
-        """Call the service for a certified request, and certify the outcome in any case."""
-        assert prepared.early is not None, "the receipt is certified"
-        response = None
+        """Call the service for a certified request, and certify the outcome in any case.
+
+        Args:
+            slot: None if the request was certified too late to be sent.
+        """
+        adapter, prepared, response = job.adapter, exchange.prepared, None
+        assert isinstance(adapter, CallAdapter), "only a call can be a write"
         try:
-            self._check_still_granted(prepared.request)
-            if self._clock.monotonic_ms() > deadline_ms:
-                raise Denied("not-certified", "the write's request was not certified in time")
+            # Promise P2: no write is sent after a revocation, and no gate stands before the call.
+            check_refusal(self._authorizer.find_grant_change_refusal(prepared.request))
+            if slot is None:
+                raise RpcError("not-certified", STALLED)
             await self._write_marker(WriteOutcome(write, "unknown"))
-            response = await self._builder.prepare(prepared.request, prepared.grant, adapter)
-            prepared.result = response.result
+            response = await self._builder.prepare(job, slot.run)
+            prepared.result.discard()
+            prepared.result, prepared.blinding = response.result, response.blinding
+            prepared.row_count = 0
             return response
         finally:
             outcome = WriteOutcome(write, "rejected")
@@ -223,15 +244,15 @@ class WriteExecutor:
                 digest = None if response is None or response.denied else response.receipt.response
                 status = adapter.status
                 outcome = WriteOutcome(write, classify_status(status), status, digest)
-            with suppress(Denied):  # the previous marker remains true, if less precise
+            with suppress(RpcError):  # the previous marker remains true, if less precise
                 await self._write_marker(outcome)
-            prepared.early.window_start_ms = self._clock.monotonic_ms()
-            prepared.early.outcome_record = await self._certify_outcome(outcome)
+            exchange.gate.submitted_ms = self._clock.monotonic_ms()
+            exchange.outcome_record = await self._certify_outcome(outcome)
 
     async def _certify_outcome(self, outcome: WriteOutcome) -> bytes:
         try:
             record_id = await self._certify("write.outcome", outcome)
-        except Denied:
+        except RpcError:
             self._tasks.spawn(self._retry_outcome(outcome))
             raise
         self._vault.delete_write_marker(outcome.request.exchange_id)
@@ -248,35 +269,30 @@ class WriteExecutor:
                     is_done = self._clock.monotonic_ms() > expiry_ms
                 else:
                     is_done = write.result is not None
-                    with suppress(Denied):
+                    with suppress(RpcError):
                         is_done = is_done or bool(await self._certify("write.outcome", outcome))
                 if is_done:
                     self._vault.delete_write_marker(request.exchange_id)
                     return
             await self._tasks.sleep(RETRY_S)
 
-    def _check_still_granted(self, request: ExchangeRequest) -> None:
-        refusal = self._authorizer.find_grant_change_refusal(request)
-        if refusal is not None:
-            raise Denied(refusal.code, refusal.detail)
-
     async def _write_marker(self, outcome: WriteOutcome) -> None:
         try:
             await self._vault.put_write_marker(outcome)
         except Unavailable as error:
-            raise Denied(*describe_unavailable(error)) from None
+            raise RpcError(*describe_unavailable(error)) from None
 
     @tracing.traced("wait for certification")
     async def _certify(self, kind: str, body: Format) -> bytes:
-        """Submit a record and return its id once it is certified. Raises `Denied` otherwise."""
+        """Submit a record and return its id once it is certified. Raises `RpcError` otherwise."""
         try:
             await self._author.identity.wait_for_record_key()
             record = self._author.build(UnsignedRecord(kind=kind, body=body, actor=ACTOR))
         except SigningUnavailable as error:
-            raise Denied(*describe_unavailable(error)) from None
+            raise RpcError(*describe_unavailable(error)) from None
         result = await self._node.submit(record.to_bytes(), wait="certified", timeout_s=None)
         if isinstance(result, ports.Accepted):
             return record.record_id
         if isinstance(result, ports.Rejected):
-            raise Denied(result.code, result.detail)
-        raise Denied("out-of-service", "the provider's node is stopping")
+            raise RpcError(result.code, result.detail)
+        raise RpcError("out-of-service", "the provider's node is stopping")

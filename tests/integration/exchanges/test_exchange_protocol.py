@@ -3,7 +3,6 @@
 import asyncio
 import sqlite3
 import threading
-import time
 from collections.abc import AsyncIterator
 from contextlib import aclosing, closing
 from pathlib import Path
@@ -12,6 +11,8 @@ from typing import Any
 import msgspec
 import pytest
 from support.node_pair import PURPOSE, Pair, run
+from support.provider_pipeline import prepare
+from support.transfers import wait_until_reading
 
 from contracts.emergencies import EmergencyReview
 from contracts.exchanges import Receipt, SignedRequest
@@ -77,7 +78,7 @@ def test_vault_is_reopened_without_blocking_event_loop(
         store._failed = True
         store._db.close()
         store._db = None
-        assert await pair.refused({"id_number": "SYN-0001"}) == "disk-unavailable"
+        assert await pair.refused({"id_number": "SYN-0001"}, timeout_s=1) == "not-ready"
         has_space.set()
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         assert len(opened_in) >= 2 and threading.current_thread() not in opened_in
@@ -125,9 +126,7 @@ def test_content_without_certified_receipt_is_rejected(
 
         async def serve(sender: bytes, body: bytes) -> AsyncIterator[bytes]:
             _, asked = provider._authorizer.parse(sender, body)
-            grant = get_grant(pair.provider.node.view(), asked.grant_id)
-            assert grant is not None
-            prepared = await provider._builder.prepare(asked, grant)
+            prepared = await prepare(provider._builder, await provider._authorizer.authorize(asked))
             hashes, content = tuple(prepared.result.hashes), prepared.result.chunk(0)
             prepared.result.discard()
             opening = (prepared.blinding, prepared.media_type, len(content), hashes)
@@ -339,7 +338,7 @@ def test_exchange_survives_disconnect_during_source_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(pair: Pair) -> None:
-        provider, network = pair.provider.provider, pair.consumer.node.network
+        network = pair.consumer.node.network
         assert network is not None
         begin = RpcServer._start_request
         source = pair.provider.node.config.base / "residents.db"
@@ -353,8 +352,7 @@ def test_exchange_survives_disconnect_during_source_read(
 
             monkeypatch.setattr(RpcServer, "_start_request", beginning)
             task = asyncio.ensure_future(pair.exchange({"id_number": "SYN-0001"}))
-            while not provider._certifier.preparing:
-                await asyncio.sleep(0)
+            await wait_until_reading(pair)
             connection = await network.get_rpc_client(
                 pair.provider.node.identity.node_id, timeout_s=10
             )
@@ -380,8 +378,7 @@ def test_exchange_cancelled_during_source_read_gets_receipt_and_void(
                 pair.consumer.node.identity.node_id, consumer._fetcher.sign(asked)
             )
             task = asyncio.ensure_future(anext(answer))
-            while not provider._certifier.preparing:
-                await asyncio.sleep(0)
+            await wait_until_reading(pair)
             task.cancel()
             await asyncio.wait([task])
             assert task.cancelled() and provider.in_flight == 1
@@ -428,8 +425,7 @@ def test_consumer_can_open_receipt_after_timeout_or_cancellation(
             task = asyncio.ensure_future(
                 pair.exchange(where, timeout_s=10.0 if is_cancelled else 0.5)
             )
-            while not pair.provider.provider._certifier.preparing:
-                await asyncio.sleep(0)
+            await wait_until_reading(pair)
             if is_cancelled:
                 task.cancel()
             await asyncio.wait([task])
@@ -443,7 +439,7 @@ def test_consumer_can_open_receipt_after_timeout_or_cancellation(
     run(tmp_path, scenario, window_ms=1_000)
 
 
-def test_stopping_provider_records_running_reads_and_refuses_new_ones(
+def test_stopping_provider_finishes_running_reads_and_refuses_new_ones(
     tmp_path: Path,
 ) -> None:
     async def scenario(pair: Pair) -> None:
@@ -451,15 +447,14 @@ def test_stopping_provider_records_running_reads_and_refuses_new_ones(
         source = pair.provider.node.config.base / "residents.db"
         with closing(sqlite3.connect(source, isolation_level=None)) as database:
             database.execute("BEGIN EXCLUSIVE")  # blocks the source read
-            task = asyncio.ensure_future(pair.refused({"id_number": "SYN-0001"}))
-            while not provider._certifier.preparing:
-                await asyncio.sleep(0)
+            task = asyncio.ensure_future(pair.exchange({"id_number": "SYN-0001"}))
+            await wait_until_reading(pair)
             stopping = asyncio.ensure_future(provider.stop())
-            assert await pair.refused({"id_number": "SYN-0002"}) == "out-of-service"
+            assert await pair.refused({"id_number": "SYN-0002"}, timeout_s=1) == "not-ready"
             assert not stopping.done()
         await stopping
-        assert await task == "out-of-service"
-        assert [each.exchange_id for each in pair.receipts()] == [pair.voids()[0].exchange_id]
+        (await task).close()
+        assert len(pair.receipts()) == 1 and not pair.voids()
 
     run(tmp_path, scenario)
 
@@ -496,12 +491,12 @@ def test_outage_fills_only_affected_consumers_slots(
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         while provider.in_flight:
             await asyncio.sleep(0)
-        monkeypatch.setattr("node.exchange.provider.receipt_certifier.TIMEOUT_S", 0.05)
+        monkeypatch.setattr("node.exchange.provider.readiness.TIMEOUT_S", 0.05)
         monkeypatch.setattr(provider._clock, "monotonic_s", lambda: now_s)
         monkeypatch.setattr(node, "submit", after_the_outage)
         provider._table.slots.total = 4  # one consumer may use half
         refused = [await pair.refused({"id_number": "SYN-0001"}) for _ in range(3)]
-        assert refused == ["not-certified", "not-certified", "busy"]
+        assert refused == ["not-certified", "not-certified", "source-overloaded"]
         now_s = 3_600.0
         is_over.set()
         void = await pair.wait_for_void()
@@ -518,7 +513,6 @@ def test_timed_out_read_counts_no_subject(tmp_path: Path, monkeypatch: pytest.Mo
         pack = provider._builder._run_job
 
         def late(*given: Any) -> Any:
-            given[2].started_s = time.monotonic()
             proceed.wait()
             try:
                 return pack(*given)
@@ -595,11 +589,9 @@ def test_revocation_stops_release_between_chunks(
         honest = provider._release
 
         async def interrupted(opened: Any, *, start: int) -> AsyncIterator[ResponsePart]:
-            sent = 0
             async for part in honest(opened, start=start):
                 yield part
-                sent += 1
-                if sent == 2:
+                if opened.sent == 2:
                     provider.revocations.pending.begin(pair.grant_id)
 
         monkeypatch.setattr(provider, "_release", interrupted)

@@ -8,7 +8,7 @@ import shutil
 import sqlite3
 import tempfile
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -28,7 +28,7 @@ from ledger.tree import leaf_hashes
 from node.admin.dev import _submit
 from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import FILE_CHUNK_BYTES, KEEP_ALIVE, RESUME
+from node.exchange.messages import FILE_CHUNK_BYTES, RESUME
 from node.sources.base import SourceDataError, SourceUnavailable
 
 pytestmark = pytest.mark.slow
@@ -189,23 +189,10 @@ def test_revocation_stops_export_between_chunks(
 def test_long_read_blocks_no_lookup_and_is_cancelled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: str
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.server.KEEP_ALIVE_S", 0.05)
-
     async def scenario(pair: Pair) -> None:
-        network = pair.consumer.node.network
-        assert network is not None
-        call, messages = network.call, asyncio.Queue[bytes]()
-
-        async def recording(*given: Any, **how: Any) -> AsyncIterator[bytes]:
-            async for chunk in call(*given, **how):
-                messages.put_nowait(chunk)
-                yield chunk
-
-        monkeypatch.setattr(network, "call", recording)
         monkeypatch.setattr(WRITE_EXPORT, abandoned := EndlessSource())
         given_up = asyncio.create_task(export(pair))
         assert await asyncio.to_thread(abandoned.started.wait, 50)
-        assert [await messages.get(), await messages.get()] == [KEEP_ALIVE] * 2
         given_up.cancel()
         assert await asyncio.to_thread(abandoned.stopped.wait, 50)
 

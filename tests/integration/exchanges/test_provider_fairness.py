@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
@@ -13,6 +12,7 @@ from support import event_loop
 from support.node_pair import PURPOSE, Pair, run
 from support.ports import free_ports
 from support.residents import insert_residents
+from support.transfers import wait_until_reading
 
 from contracts.access_modes import TABLE_MODES
 from contracts.grants import GrantApprove, get_grant
@@ -22,11 +22,10 @@ from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
 from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.query_adapter import QueryAdapter
-from node.exchange.provider.response_builder import SHORT_QUERY_SUBJECTS_MAX
-from node.exchange.provider.source_pool import THREADS_MAX
+from node.exchange.provider.query_adapter import SHORT_QUERY_SUBJECTS_MAX, QueryAdapter
 from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
+from node.sources.base import Source
 
 pytestmark = pytest.mark.slow
 
@@ -74,7 +73,7 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
             if isinstance(found, DataResponse):
                 found.close()
             else:
-                assert isinstance(found, ExchangeRefused) and found.code == "busy"
+                assert isinstance(found, ExchangeRefused) and found.code == "source-overloaded"
 
     async def play() -> None:
         async with asyncio.timeout(120), AsyncExitStack() as stack:
@@ -96,30 +95,35 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
 
 
 @contextmanager
-def stall_long_queries(provider: DepartmentContext) -> Iterator[None]:
-    """Stall queries with long lists of subjects before they start at the provider."""
-    preparer, go_on = provider.provider._builder, threading.Event()
-    pack = preparer._run_job
+def stall_reads(*, named_min: int = 0) -> Iterator[None]:
+    """Stall the reads of queries that name at least this many persons."""
+    fetch, go_on = QueryAdapter.fetch, threading.Event()
 
-    def late(*given: Any) -> Any:
-        if len(given[2].adapter.named) > SHORT_QUERY_SUBJECTS_MAX:
+    def stalled(adapter: QueryAdapter, result: Any) -> int:
+        if len(adapter.named) >= named_min:
             go_on.wait()
-        return pack(*given)
+        return fetch(adapter, result)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(preparer, "_run_job", late)
+        patch.setattr(QueryAdapter, "fetch", stalled)
         try:
             yield
         finally:
             go_on.set()
 
 
+def get_source(pair: Pair) -> Source:
+    source = pair.provider.sources.for_dataset("residents")
+    assert source is not None
+    return source
+
+
 def test_data_subject_lookup_is_not_blocked_by_long_application_queries(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
-        with stall_long_queries(pair.provider):
-            lists = [asyncio.ensure_future(pair.exchange(LONG_LIST)) for _ in range(THREADS_MAX)]
-            while pair.provider.provider._builder._long_pool._consumers.used < THREADS_MAX // 2:
-                await asyncio.sleep(0.01)
+        get_source(pair).concurrency_max = SLOTS
+        with stall_reads(named_min=SHORT_QUERY_SUBJECTS_MAX + 1):
+            lists = [asyncio.ensure_future(pair.exchange(LONG_LIST)) for _ in range(2 * SLOTS)]
+            await wait_until_reading(pair, SLOTS - 1)
             with closing(await pair.exchange(ONE)) as received:
                 assert received.read_chunk().rows
         for received in await asyncio.gather(*lists):
@@ -128,45 +132,39 @@ def test_data_subject_lookup_is_not_blocked_by_long_application_queries(tmp_path
     run(tmp_path, scenario)
 
 
-def test_queries_queued_behind_hanging_source_report_source_failure(tmp_path: Path) -> None:
+def test_abandoned_read_keeps_its_slot_until_its_thread_ends(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
-        read, go_on = QueryAdapter.fetch, threading.Event()
-        errors = pair.provider.node.metrics.source_errors.labels("residents")
-
-        def hanging(*given: Any) -> Any:
-            go_on.wait()
-            return read(*given)
-
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(QueryAdapter, "fetch", hanging)
-            try:
-                codes = await asyncio.gather(*(pair.refused(ONE) for _ in range(THREADS_MAX)))
-            finally:
-                go_on.set()
-        assert codes == ["source-timeout"] * THREADS_MAX
-        assert errors._value.get() == THREADS_MAX
+        get_source(pair).concurrency_max = 1
+        with stall_reads():
+            assert await pair.refused(ONE) == "source-timeout"
+            assert await pair.refused(ONE, timeout_s=2) == "source-overloaded"
+        assert pair.provider.node.metrics.source_errors.labels("residents")._value.get() == 1
         (await pair.exchange(ONE)).close()
-        with stall_long_queries(pair.provider):
-            assert await pair.refused(LONG_LIST) == "busy", "the source has answered since"
+        assert len(pair.receipts()) == 1
 
     run(tmp_path, scenario, prepare=lambda folder: set_limits(folder, source_timeout_ms=500))
 
 
-def test_query_that_starts_late_is_not_reported_as_source_failure(tmp_path: Path) -> None:
+def test_queued_request_is_dropped_when_its_caller_leaves_and_may_be_sent_again(
+    tmp_path: Path,
+) -> None:
     async def scenario(pair: Pair) -> None:
-        preparer, go_on = pair.provider.provider._builder, threading.Event()
-        read = preparer._run_job
+        provider, sender = pair.provider.provider, pair.consumer.node.identity.node_id
+        signed = pair.consumer.consumer._fetcher.sign(pair.build_request())
+        queued = pair.provider.node.metrics.source_queue_length.labels("residents")
+        get_source(pair).concurrency_max = 1
+        with stall_reads():
+            first = asyncio.ensure_future(pair.exchange(ONE))
+            await wait_until_reading(pair)
+            second = asyncio.ensure_future(anext(provider.serve(sender, signed)))
+            while not queued.collect()[0].samples[0].value:
+                await asyncio.sleep(0)
+            second.cancel()
+            while provider.in_flight > 1:
+                await asyncio.sleep(0)
+        (await first).close()
+        assert len(pair.receipts()) == 1
+        await anext(provider.serve(sender, signed))
+        assert len(pair.receipts()) == 2
 
-        def begun_late(*given: Any) -> Any:
-            given[2].started_s = time.monotonic() + 60
-            go_on.wait()
-            return read(*given)
-
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(preparer, "_run_job", begun_late)
-            try:
-                assert await pair.refused(ONE) == "busy"
-            finally:
-                go_on.set()
-
-    run(tmp_path, scenario, prepare=lambda folder: set_limits(folder, source_timeout_ms=100))
+    run(tmp_path, scenario)

@@ -265,25 +265,21 @@ def test_document_passes_in_constant_memory(tmp_path: Path, chunks: int) -> None
 def test_only_large_bodies_need_further_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.server.KEEP_ALIVE_S", 0.01)
 
     async def transfers(harness: ServicePair) -> None:
-        pair, methods, keep_alive = harness.pair, [], threading.Event()
+        pair, methods = harness.pair, []
         for network in (pair.consumer.node.network, pair.provider.node.network):
             assert network is not None
 
             async def recording(*given: Any, call: Any = network.call, **how: Any) -> Any:
                 methods.append(given[1])
                 async for chunk in call(*given, **how):
-                    if not chunk:
-                        keep_alive.set()
                     yield chunk
 
             monkeypatch.setattr(network, "call", recording)
         (await harness.call(CERTIFICATE)).close()  # creates the tag key
-        keep_alive.clear()
         methods.clear()
-        harness.service.respond = lambda _: Reply(PDF) if keep_alive.wait(50) else None
+        harness.service.respond = lambda _: Reply(PDF)
         assert read_body(await harness.call(CERTIFICATE)) == PDF and methods == ["call"]
 
         upload = harness.build(
@@ -294,7 +290,7 @@ def test_only_large_bodies_need_further_requests(
         assert methods[1:] == ["call", "call-body"]
         with monkeypatch.context() as patch:
             patch.setattr("node.exchange.provider.call_receiver.BODIES_MAX", 0)
-            assert (await harness.refusal_of(upload)).code == "busy"
+            assert (await harness.refusal_of(upload)).code == "source-overloaded"
         assert not pair.provider.provider._calls._body_quota.used
 
         async def steal(_: Any = None) -> None:
