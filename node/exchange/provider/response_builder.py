@@ -339,7 +339,8 @@ class ResponseBuilder:
             return await future
         except BaseException as error:
             adapter.cancel()
-            future.cancel()  # the thread runs on, and keeps its slot
+            # The thread may run on, and keeps its slot. Nobody needs its error.
+            future.add_done_callback(lambda done: done.cancelled() or done.exception())
             result.discard()
             if not isinstance(error, _EXPECTED_ERRORS):
                 raise

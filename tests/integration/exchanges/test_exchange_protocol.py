@@ -433,7 +433,7 @@ def test_consumer_can_open_receipt_after_timeout_or_cancellation(
         void = await pair.wait_for_void()
         [(exchange_id, kept)] = pair.consumer.vault.find_requests("case", "case")
         assert exchange_id == void.exchange_id
-        code = "cancelled" if is_cancelled else "provider-unavailable"
+        code = "cancelled" if is_cancelled else "deadline-exceeded"
         assert kept.failed is not None and kept.failed.code == code
 
     run(tmp_path, scenario, window_ms=1_000)

@@ -73,7 +73,7 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
             if isinstance(found, DataResponse):
                 found.close()
             else:
-                assert isinstance(found, ExchangeRefused) and found.code == "source-overloaded"
+                assert isinstance(found, ExchangeRefused) and found.code == "busy"
 
     async def play() -> None:
         async with asyncio.timeout(120), AsyncExitStack() as stack:
