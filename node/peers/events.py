@@ -27,6 +27,8 @@ class PeerEvents:
             `PeerLimits.unreachable_after_s`.
         on_time: Called with the peer's node id, the local time at which a ping was sent and the
             peer's time in the reply, both in Unix milliseconds.
+        on_bulk_data: Called with the sender's node id and a number of bytes, whenever a part of a
+            large message arrives.
     """
 
     on_message: Callable[[bytes, bytes], None]
@@ -34,3 +36,4 @@ class PeerEvents:
     on_problem: Callable[[str, str, bytes], None]
     on_unreachable: Callable[[Peer, DialFailure], None]
     on_time: Callable[[bytes, int, int], None]
+    on_bulk_data: Callable[[bytes, int], None]

@@ -295,6 +295,7 @@ class InboundServer:
             on_message=self._deliver,
             now_ms=self._local.now_ms,
             paused_until_s=self._paused_until_s,
+            on_data=self._events.on_bulk_data if idle_timeout_s is None else None,
         )
         reader.set_receiver(receiver)
         try:

@@ -58,6 +58,7 @@ class PeerNetwork:
         on_problem: Callable[[str, str, bytes], None],
         on_unreachable: Callable[[Peer, DialFailure], None] = lambda _, __: None,
         on_time: Callable[[bytes, int, int], None] = lambda _, __, ___: None,
+        on_bulk_data: Callable[[bytes, int], None] = lambda _, __: None,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         handlers: Mapping[str, RpcHandler],
         limits: PeerLimits | None = None,
@@ -90,7 +91,9 @@ class PeerNetwork:
         self._handlers = handlers
         self._connections = {peer.node_id: PeerConnection(peer, self._limits) for peer in peers}
         self._resolver = Resolver()
-        events = PeerEvents(on_message, on_connected, on_problem, on_unreachable, on_time)
+        events = PeerEvents(
+            on_message, on_connected, on_problem, on_unreachable, on_time, on_bulk_data
+        )
         read_scheduler = ReadScheduler()
         self._inbound = InboundServer(
             self._local,
@@ -212,20 +215,34 @@ class PeerNetwork:
             asyncio.get_running_loop().call_soon(self.flush)
         return self.queue(peer, payload, kind)
 
-    def queue(self, peer: bytes, payload: bytes, kind: str = "", *, deferred: bool = False) -> bool:
+    def is_bulk(self, payload: bytes) -> bool:
+        """Return True if a message is so large that it uses the bulk connection."""
+        return len(payload) >= self._limits.bulk_bytes_min
+
+    def queue(
+        self,
+        peer: bytes,
+        payload: bytes,
+        kind: str = "",
+        *,
+        deferred: bool = False,
+        bulk: bool = False,
+    ) -> bool:
         """Queue a message like `send`, but leave it to the caller to call `flush`.
 
         Args:
             deferred: Write it with the next message to this peer, or after DEFER_S at the latest.
+            bulk: Send it behind the large messages, even if it is small.
         """
         connection = self._connections.get(peer)
         if connection is None or len(payload) >= FRAME_BYTES_MAX:
             return False
         data = encode_frame(FrameType.MESSAGE, payload)
-        if not connection.put(data, kind):
+        bulk = bulk or self.is_bulk(payload)
+        if not connection.put(data, kind, bulk=bulk):
             dropped = connection.drop(kind) if kind else 0
             self.superseded += dropped
-            if not dropped or not connection.put(data, kind):
+            if not dropped or not connection.put(data, kind, bulk=bulk):
                 return False
         if not deferred:
             self._unflushed[peer] = connection
@@ -325,6 +342,7 @@ class PeerNetwork:
             limits=self._limits,
             resolver=self._resolver,
             timeout_s=timeout_s,
+            bytes_per_s_min=self._limits.frame_bytes_per_s_min,
         )
 
     async def get_rpc_client(

@@ -114,6 +114,7 @@ class FrameReceiver:
         on_message: Callable[[bytes, bytes], None],
         now_ms: Callable[[], int],
         paused_until_s: dict[bytes, float],
+        on_data: Callable[[bytes, int], None] | None = None,
     ) -> None:
         """Start the idle timer.
 
@@ -123,7 +124,9 @@ class FrameReceiver:
             now_ms: Returns the Unix time for ping replies.
             paused_until_s: The time until which each peer is paused, by `clock`. Shared by all
                 connections.
+            on_data: Called with the sender and the size of all data, before it is parsed.
         """
+        self._on_data = on_data
         self._paused_until_s = paused_until_s
         self._now_ms = now_ms
         self._sender = sender
@@ -141,6 +144,8 @@ class FrameReceiver:
     def receive(self, data: bytes) -> None:
         """Buffer data for `process`."""
         self._backlog.append(data)
+        if self._on_data is not None:
+            self._on_data(self._sender, len(data))
 
     @property
     def paused_until_s(self) -> float:

@@ -81,7 +81,8 @@ class PeerConnection:
 
     Attributes:
         small: Messages below `PeerLimits.bulk_bytes_min`.
-        bulk: Larger messages. Their connection lasts no longer than that of the small ones.
+        bulk: Larger messages, and those that must follow them. Their connection lasts no longer
+            than that of the small ones.
         writer: The connection for small messages, or None while disconnected.
         is_silent: True from a silent dial or transfer until the peer's next hello or ping reply.
         dialer: Resolves and dials the peer's address.
@@ -119,19 +120,20 @@ class PeerConnection:
         """Total size of the messages queued for this peer."""
         return self.small.bytes_total + self.bulk.bytes_total
 
-    def put(self, data: bytes, kind: str) -> bool:
+    def put(self, data: bytes, kind: str, *, bulk: bool = False) -> bool:
         """Queue a frame. Return False if the peer is disconnected or the queue is full.
 
         Args:
             kind: Groups frames in which newer ones supersede older ones; "" if none do.
+            bulk: Use the bulk connection.
         """
         if self.writer is None or not self._has_capacity(data):
             return False
-        if len(data) < self._limits.bulk_bytes_min:
-            self.small.put(data, kind)
-        else:
+        if bulk:
             self.bulk.put(data, kind)
             self.bulk.wake.set()
+        else:
+            self.small.put(data, kind)
         return True
 
     def flush(self) -> None:

@@ -6,7 +6,10 @@ response.
 """
 
 import asyncio
+import math
 import ssl
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
 
 from ledger.errors import Malformed
 from node.errors import ConfigInvalid
@@ -27,6 +30,15 @@ from node.peers.rpc import PeerUnavailable, RpcClient, read_response
 from node.peers.streams import start_tls
 from node.peers.tls import create_tls_context
 
+PROGRESS_CHUNK_BYTES = 64 * 1024
+"""Size of the chunks of a large response. One takes half a second at 1 Mbit/s."""
+
+
+def split_response(response: bytes) -> Iterator[bytes]:
+    """Split a response into chunks, so that a caller on a slow link sees it make progress."""
+    for start in range(0, len(response), PROGRESS_CHUNK_BYTES):
+        yield response[start : start + PROGRESS_CHUNK_BYTES]
+
 
 async def call_address(
     address: str,
@@ -38,12 +50,15 @@ async def call_address(
     limits: PeerLimits,
     resolver: Resolver,
     timeout_s: float,
+    bytes_per_s_min: float = math.inf,
     tls_key: bytes | None = None,
 ) -> bytes:
     """Call a method at an address and return the whole response, at most FRAME_BYTES_MAX bytes.
 
     Args:
-        timeout_s: Covers the whole call.
+        timeout_s: Covers the whole call, unless it is extended.
+        bytes_per_s_min: Each chunk extends the deadline by the time that it takes at this rate, to
+            at most `timeout_s` from now. So only a server that is slower, or stalls, times out.
         tls_key: The only server key to accept, or None to accept any.
 
     Raises:
@@ -55,7 +70,7 @@ async def call_address(
     if tls_key is None:
         context.verify_mode = ssl.CERT_NONE
     try:
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(timeout_s) as deadline:
             _, sock = await Dialer(address).connect(resolver, timeout_s=timeout_s)
             reader, writer = await start_tls(sock, context, ReadScheduler(), limits)
             try:
@@ -67,7 +82,12 @@ async def call_address(
                 ):
                     raise PeerUnavailable(f"{address} rejected the handshake")
                 client = RpcClient(reader, writer, address=address, limits=limits)
-                return await _call_and_close(client, method, body, timeout_s)
+                try:
+                    chunks = client.call(method, body, timeout_s=timeout_s)
+                    chunks = _extend_on_progress(chunks, deadline, timeout_s, bytes_per_s_min)
+                    return await read_response(chunks, FRAME_BYTES_MAX)
+                finally:
+                    await client.close()
             finally:
                 abort(writer)
     except ssl.SSLCertVerificationError:
@@ -76,8 +96,16 @@ async def call_address(
         raise PeerUnavailable(f"{address}: {error}") from None
 
 
-async def _call_and_close(client: RpcClient, method: str, body: bytes, timeout_s: float) -> bytes:
-    try:
-        return await read_response(client.call(method, body, timeout_s=timeout_s), FRAME_BYTES_MAX)
-    finally:
-        await client.close()
+async def _extend_on_progress(
+    chunks: AsyncGenerator[bytes, None],
+    deadline: asyncio.Timeout,
+    timeout_s: float,
+    bytes_per_s_min: float,
+) -> AsyncGenerator[bytes, None]:
+    clock = asyncio.get_running_loop().time
+    async with aclosing(chunks):
+        async for chunk in chunks:
+            due_s = deadline.when()
+            assert due_s is not None, "the call has a timeout"
+            deadline.reschedule(min(due_s + len(chunk) / bytes_per_s_min, clock() + timeout_s))
+            yield chunk

@@ -137,6 +137,11 @@ class Backfill:
         """Return the next member to query and the request, or None if no request is due."""
         return None if self._chain is None else self._block_sync.next_request(members, None)
 
+    def on_bulk_data(self, sender: NodeId, size_bytes: int) -> None:
+        """Note the progress of a response, like `BlockSync.on_bulk_data`."""
+        if self._chain is not None:
+            self._block_sync.on_bulk_data(sender, size_bytes)
+
     def receive(
         self, sender: NodeId, message: CertifiedBlocks
     ) -> tuple[VerifiedBlock, ...] | CertificateConflict:

@@ -10,9 +10,12 @@
 3. Every block is executed normally, including signature verification of its records, and must
    reproduce the received header. The same batch installs it in Raft, so ledger and log are
    consistent after any crash.
+4. A request times out when its response stops arriving, however long it has taken so far. A late
+   response is still used.
+5. No peer is trusted, so any peer may be queried: the one that has cost the least time, at first
+   the leader. A slow or hostile peer thus gets no more than its share of the time.
 
-No peer is trusted, so any peer may be queried: the leader first, then the others round-robin. See
-also R40 and R41 in docs/internals/pitfalls.md.
+See also R40 and R41 in docs/internals/pitfalls.md.
 """
 
 from collections import deque
@@ -47,7 +50,7 @@ from ledger.tree import (
 from ledger.types import Height, LeafIndex, NodeId, TreeSize
 from node.replica.chain import Chain
 from node.replica.effect_queue import DurableProgress
-from node.replica.messages import BlocksRequest, CertifiedBlocks, ServedBlock
+from node.replica.messages import MESSAGE_BYTES_MAX, BlocksRequest, CertifiedBlocks, ServedBlock
 from node.replica.ports import SignatureChecker, StoreReader
 
 # Server side: serves certified blocks to peers that are behind the start of the Raft log.
@@ -209,13 +212,21 @@ LEADERLESS_TICKS = 50
 """Ticks without a leader after which this node requests blocks that it may be missing."""
 
 REQUEST_TIMEOUT_TICKS = 20
-"""Ticks without a response after which this node queries another member."""
+"""Ticks without any part of a response after which this node queries another member."""
+
+BYTES_PER_TICK_MIN = 800
+"""Bytes of a response that extend its timeout by one tick: 128 kbit/s at 50 ms per tick."""
+
+STALL_TICKS_MAX = 100
+"""The longest pause of a response that was arriving. TCP pauses after losses on a full link."""
+
+FAILURE_COST_TICKS = 200
+"""What a request that times out costs its member, in addition to the time that it took."""
 
 FAST_RESPONSE_TICKS = 2
-"""Ticks within which a response counts as fast.
+"""Ticks within which a response with several blocks costs its member nothing.
 
-After a slower response, or one with a single block, the next request goes to another member.
-Otherwise one member could keep this node behind indefinitely.
+Any other response has a cost, or one member could keep this node behind indefinitely.
 """
 
 PENDING_BYTES_MAX = 2 * 1024 * 1024
@@ -258,6 +269,22 @@ class _VerifiedTip:
     voters: VoterSets
 
 
+@dataclass(slots=True)
+class _Query:
+    """The outstanding request.
+
+    Attributes:
+        ticks: Its age.
+        timeout_ticks: The age at which it times out.
+        bytes_left: How much more data may extend the timeout.
+    """
+
+    peer: NodeId
+    ticks: int = 0
+    timeout_ticks: float = REQUEST_TIMEOUT_TICKS
+    bytes_left: int = MESSAGE_BYTES_MAX
+
+
 class BlockSync:
     """Fetches certified blocks while Raft reports that this node is behind the leader's log.
 
@@ -271,15 +298,16 @@ class BlockSync:
     """
 
     __slots__ = (
+        "_awaited_peers",
         "_chain",
+        "_cost_ticks",
+        "_last_source",
         "_last_verified_certificate",
         "_leaderless_ticks",
         "_ledger_id",
         "_node_id",
-        "_peer_index",
         "_pending_bytes",
-        "_queried_peer",
-        "_ticks_since_request",
+        "_query",
         "_verified_tip",
         "_verify_signature",
         "last_error",
@@ -303,10 +331,11 @@ class BlockSync:
         self.last_error = ""
         self.pending: deque[VerifiedBlock] = deque()
         self._pending_bytes = 0
-        self._queried_peer: NodeId | None = None
-        self._ticks_since_request = 0
+        self._query: _Query | None = None
+        self._awaited_peers: set[NodeId] = set()  # queried for the next blocks, with no response
+        self._cost_ticks: dict[NodeId, int] = {}
         self._leaderless_ticks = 0
-        self._peer_index = 0
+        self._last_source: NodeId | None = None
         self._verified_tip: _VerifiedTip | None = None
 
     @property
@@ -348,7 +377,8 @@ class BlockSync:
         """Drop all pending blocks, because they do not follow the chain's tip."""
         self.pending.clear()
         self._pending_bytes = 0
-        self._queried_peer = None
+        self._query = None
+        self._awaited_peers.clear()
         self._verified_tip = None
 
     def validate_attachments(self, candidates: Sequence[Candidate]) -> bool:
@@ -360,7 +390,8 @@ class BlockSync:
         if all(candidate.attachment_valid is not False for candidate in candidates):
             return True
         self.reset()
-        self._peer_index += 1
+        if self._last_source is not None:
+            self._charge(self._last_source, FAILURE_COST_TICKS)
         return False
 
     def tick(self, *, leaderless: bool) -> None:
@@ -372,10 +403,25 @@ class BlockSync:
         self._leaderless_ticks = self._leaderless_ticks + 1 if leaderless else 0
         if leaderless and self._leaderless_ticks % LEADERLESS_TICKS == 0:
             self.sync_to(self._chain.tip.height + 1)
-        self._ticks_since_request += 1
-        if self._queried_peer is not None and self._ticks_since_request >= REQUEST_TIMEOUT_TICKS:
-            self._queried_peer = None
-            self._peer_index += 1
+        if (query := self._query) is not None:
+            query.ticks += 1
+            if query.ticks >= query.timeout_ticks:
+                self._charge(query.peer, query.ticks + FAILURE_COST_TICKS)
+                self._query = None
+
+    def on_bulk_data(self, sender: NodeId, size_bytes: int) -> None:
+        """Extend the timeout, if this data may be a part of the queried member's response."""
+        query = self._query
+        if query is None or query.peer != sender or sender not in self._awaited_peers:
+            return
+        size_bytes = min(size_bytes, query.bytes_left)
+        query.bytes_left -= size_bytes
+        query.timeout_ticks = min(
+            query.timeout_ticks + size_bytes / BYTES_PER_TICK_MIN, query.ticks + STALL_TICKS_MAX
+        )
+
+    def _charge(self, peer: NodeId, ticks: int) -> None:
+        self._cost_ticks[peer] = self._cost_ticks.get(peer, 0) + ticks
 
     def next_request(
         self, members: Sequence[NodeId], leader: NodeId | None
@@ -383,7 +429,7 @@ class BlockSync:
         """Return the next member to query and the request, or None if no request is due."""
         if (
             not self.target_height
-            or self._queried_peer is not None
+            or self._query is not None
             or self._pending_bytes >= PENDING_BYTES_MAX
         ):
             return None
@@ -391,14 +437,15 @@ class BlockSync:
         if self.target_height <= end.height:
             return None
         others = [node for node in members if node != self._node_id]
-        if leader in others:
-            others.remove(leader)
-            others.insert(0, leader)
         if not others:
             return None
-        self._queried_peer = others[self._peer_index % len(others)]
-        self._ticks_since_request = 0
-        return self._queried_peer, BlocksRequest(end.height, end.tree.size)
+        peer = min(others, key=lambda node: (self._cost_ticks.get(node, 0), node != leader))
+        # Costs are relative to the lowest, so that a new member starts level with the best.
+        lowest = self._cost_ticks.get(peer, 0)
+        self._cost_ticks = {node: self._cost_ticks.get(node, 0) - lowest for node in others}
+        self._query = _Query(peer)
+        self._awaited_peers.add(peer)
+        return peer, BlocksRequest(end.height, end.tree.size)
 
     def receive(
         self, sender: NodeId, message: CertifiedBlocks
@@ -406,15 +453,17 @@ class BlockSync:
         """Handle a member's response, and return the newly pending blocks or a conflict.
 
         Returns no blocks if the response is unsolicited or proves nothing. The next member is then
-        queried after REQUEST_TIMEOUT_TICKS.
+        queried when the request times out.
         """
-        if sender != self._queried_peer or message.height != self._get_verified_tip().height:
+        if sender not in self._awaited_peers or message.height != self._get_verified_tip().height:
             return ()
+        self._awaited_peers.remove(sender)
         result = self.add_blocks(message)
         if result and not isinstance(result, CertificateConflict):
-            self._queried_peer = None
-            if len(result) == 1 or self._ticks_since_request > FAST_RESPONSE_TICKS:
-                self._peer_index += 1
+            query, self._query, self._last_source = self._query, None, sender
+            self._awaited_peers.clear()
+            if query is not None and (len(result) == 1 or query.ticks > FAST_RESPONSE_TICKS):
+                self._charge(query.peer, query.ticks + 1)
         return result
 
     def add_blocks(

@@ -7,6 +7,7 @@ by calling its methods, then collects its effects with `effects()` and carries t
 |-----------------------------------|-----------------------------------------------------|
 | `tick()`                          | every `tick_ms`                                     |
 | `receive(sender, message)`        | a message arrived from an authenticated peer        |
+| `on_bulk_data(sender, size)`      | a part of a large message arrived                   |
 | `on_connected(peer)`              | a connection to a peer was established              |
 | `submit(record)`                  | a local client submits a record to the ledger       |
 | `certify_eagerly()`               | a client is waiting for a certificate               |

@@ -326,6 +326,11 @@ class Replica:
                 self._handle_synced_blocks(self._backfill.receive(sender, message))
         self._iterate()
 
+    def on_bulk_data(self, sender: NodeId, size_bytes: int) -> None:
+        """Note that a part of a large message has arrived. This has no effects."""
+        self._block_sync.on_bulk_data(sender, size_bytes)
+        self._backfill.on_bulk_data(sender, size_bytes)
+
     def on_connected(self, peer: NodeId, version: int = messages.PROTOCOL_VERSION) -> None:
         """Send a newly connected peer what it may have missed.
 

@@ -7,6 +7,7 @@ Start with `node`, whose class `Node` is the facade for the rest of the server. 
 - `effects`: executes the effects that a step produces.
 - `store_writer`: writes the replica's batches durably.
 - `transport`: carries the replica's messages to and from peers.
+- `append_order`: keeps Raft's appends in order on a slow link.
 - `key_guard`: disables the signing keys after a rollback or retirement.
 - `clock_guard`: saves the trusted time, and reports a hold after a large clock jump.
 - `notifier`: lets coroutines wait for record outcomes, block heights and read barriers.

@@ -223,6 +223,7 @@ class Node:
             listen=self.config.rpc.listen,
             peers=self._list_peers(),
             on_message=self._transport.on_message,
+            on_bulk_data=self.replica.on_bulk_data,
             on_connected=self._transport.on_connected,
             on_problem=self._transport.on_problem,
             on_unreachable=self.peer_monitor.on_unreachable,

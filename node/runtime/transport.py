@@ -6,12 +6,14 @@ from functools import partial
 
 import structlog
 
+from consensus.messages import Append, AppendRefused, AppendReply
 from ledger.codec import encode
 from ledger.errors import Malformed
 from node.peers import Peer, PeerNetwork
 from node.replica.messages import PEER_MESSAGE, coalescing_key
 from node.replica.ports import Send
 from node.replica.replica import Replica
+from node.runtime.append_order import AppendOrder
 from node.runtime.driver import ReplicaDriver
 from node.runtime.peer_monitor import PeerMonitor
 from node.system.logs import LogRateLimiter
@@ -47,6 +49,7 @@ class ReplicaTransport:
         self._log_limiter = LogRateLimiter()
         self._last_encoded: tuple[object, bytes] = (None, b"")
         self._messages_unsent = 0
+        self._appends = AppendOrder()
 
     @property
     def messages_dropped(self) -> int:
@@ -70,12 +73,18 @@ class ReplicaTransport:
     def send(self, effect: Send) -> None:
         """Queue a message until `flush`. A broadcast is encoded only once."""
         assert self.network is not None, "the transport has been started"
-        message = effect.message
+        peer, message, bulk = effect.peer, effect.message, False
+        if isinstance(message, Append):
+            bulk = self._appends.is_in_transit(peer, term=message.term)
+            message = self._appends.deduplicate(peer, message)
         if self._last_encoded[0] is not message:
             self._last_encoded = (message, encode(message))
         kind, can_wait = coalescing_key(message), self._replica.can_delay(effect)
-        if not self.network.queue(effect.peer, self._last_encoded[1], kind, deferred=can_wait):
+        payload = self._last_encoded[1]
+        if not self.network.queue(peer, payload, kind, deferred=can_wait, bulk=bulk):
             self._messages_unsent += 1
+        elif isinstance(message, Append) and (bulk or self.network.is_bulk(payload)):
+            self._appends.on_sent_in_bulk(peer, message)
 
     def flush(self) -> None:
         """Write the queued messages to their connections."""
@@ -99,6 +108,8 @@ class ReplicaTransport:
         except Malformed as error:
             self.on_problem("malformed", str(error), sender)
             return
+        if isinstance(message, AppendReply | AppendRefused):
+            self._appends.on_response(sender, message)
         self._driver.feed(partial(self._replica.receive, sender, message))
 
     def on_connected(self, peer: bytes, version: int) -> None:
@@ -106,6 +117,7 @@ class ReplicaTransport:
         self.peers_on_successor.discard(peer)  # the handshake shows that it runs this ledger
         self._log(peer, log.info, "peer connected", version=version)
         self._monitor.on_connected(peer)
+        self._appends.on_connected(peer)
         self._driver.feed(partial(self._replica.on_connected, peer, version))
 
     def on_problem(self, code: str, detail: str, peer: bytes) -> None:

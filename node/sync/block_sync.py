@@ -22,6 +22,7 @@ from ledger.errors import Malformed
 from node.config import Config
 from node.errors import Unavailable
 from node.peers import PeerUnavailable, RpcError
+from node.peers.single_request import split_response
 from node.replica.messages import PEER_MESSAGE, BlocksRequest, CertifiedBlocks
 from node.runtime.node import Node
 from node.sync.trust_anchor import AnchorUpdater
@@ -36,7 +37,7 @@ POLL_INTERVAL_S = 5.0
 """Seconds between two polls of all addresses, and before the first."""
 
 REQUEST_TIMEOUT_S = 30.0
-"""Timeout of one request, in seconds."""
+"""Seconds without progress after which a request fails."""
 
 EXECUTION_POLL_INTERVAL_S = 0.05
 """Seconds between two checks whether the fetched blocks have been executed."""
@@ -82,7 +83,8 @@ class BlockFetcher:
         response = self._node.replica.blocks_for(sender, request)
         if response is None:
             raise RpcError("busy", "no blocks are available yet, or the rate limit was exceeded")
-        yield encode(response)
+        for chunk in split_response(encode(response)):
+            yield chunk
 
     @property
     def fallback_addresses(self) -> list[str]:

@@ -36,7 +36,7 @@ from node.peers.dialer import Resolver
 from node.peers.frames import Hello
 from node.peers.handshake import SOFTWARE
 from node.peers.rpc import RpcHandler, SingleRequestGuard
-from node.peers.single_request import call_address
+from node.peers.single_request import call_address, split_response
 from node.replica.state_sync import (
     OFFER,
     ROWS,
@@ -92,7 +92,7 @@ CERTIFICATION_TIMEOUT_S = 10.0
 """How long to wait for the newest block's certificate, in seconds."""
 
 REQUEST_TIMEOUT_S = 30.0
-"""Timeout of one request, in seconds."""
+"""Seconds without progress after which a request fails."""
 
 WRITE_BATCH_BYTES = 8 * 1024 * 1024
 """Approximate size of the rows in one write to the store."""
@@ -176,7 +176,8 @@ class SnapshotServer:
             self._leases[sender] = _Lease(served, time.monotonic())
             if replaced is not None:
                 self._close_if_unused(replaced.served)
-        yield served.offer
+        for chunk in split_response(served.offer):
+            yield chunk
 
     async def _serve_rows(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
         try:
@@ -198,7 +199,8 @@ class SnapshotServer:
             if rows and request.after == lease.last_key:
                 lease.last_key, _ = rows[-1]
                 lease.renewed_s = time.monotonic()
-        yield response
+        for chunk in split_response(response):
+            yield chunk
 
     async def _open_snapshot(self) -> _ServedSnapshot:
         """Take a snapshot, and wait until its last block is certified. Raises `RpcError`."""
@@ -447,15 +449,17 @@ class _SnapshotClient:
     async def _request(self, address: str, method: str, body: bytes) -> bytes:
         ledger_id = self._genesis.ledger_id
         node_id = self._identity.node_id
+        limits = PeerLimits()
         return await call_address(
             address,
             method,
             body,
             tls_seed=self._identity.tls_seed,
             hello=Hello(PROTOCOL_VERSION, ledger_id, node_id, "rpc", SOFTWARE),
-            limits=PeerLimits(),
+            limits=limits,
             resolver=self._resolver,
             timeout_s=REQUEST_TIMEOUT_S,
+            bytes_per_s_min=limits.frame_bytes_per_s_min,
         )
 
 

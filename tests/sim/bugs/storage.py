@@ -123,7 +123,7 @@ STORAGE = (
         "R37",
         (
             "node.replica.block_sync:BlockSync.tick",
-            "self._ticks_since_request >= REQUEST_TIMEOUT_TICKS:",
+            "query.ticks >= query.timeout_ticks:",
             "False:",
         ),
         profile="lagging nodes",

@@ -35,10 +35,11 @@ async def stalled_connection() -> AsyncIterator[PeerConnection]:
 
 def enqueue(to: PeerConnection, data: bytes, kind: str) -> tuple[int, bool]:
     """Enqueue like `PeerNetwork.send`. Return the number dropped and whether `data` was queued."""
-    if to.put(data, kind):
+    bulk = len(data) >= LIMITS.bulk_bytes_min
+    if to.put(data, kind, bulk=bulk):
         return 0, True
     freed = to.drop(kind) if kind else 0
-    return freed, freed > 0 and to.put(data, kind)
+    return freed, freed > 0 and to.put(data, kind, bulk=bulk)
 
 
 async def _replace_stale_messages() -> None:

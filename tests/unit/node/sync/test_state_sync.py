@@ -56,7 +56,7 @@ class Member(state_sync.SnapshotServer):
 
         self.snapshots.append(Mock())
         source = Mock(tip=Mock(height=7), rows=rows)
-        return state_sync._ServedSnapshot(self.snapshots[-1], source, b"", self.now_s)
+        return state_sync._ServedSnapshot(self.snapshots[-1], source, b"offer", self.now_s)
 
     async def offer(self, sender: bytes) -> None:
         await anext(self.handlers[state_sync.OFFER_METHOD](sender, b""))
