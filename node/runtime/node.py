@@ -396,7 +396,8 @@ class Node:
             if network.connected and not network.inbound_peers:
                 return LocalizedText("this node reaches other nodes, but none reaches it")
             voters = set().union(*self.replica.chain.tip.voters.sets())
-            names = {self.get_department(voter) for voter in voters if not self._reaches(voter)}
+            silent = (voter for voter in voters if not network.is_responsive(voter))
+            names = {self.get_department(voter) for voter in silent}
             if names:
                 return LocalizedText(
                     "this node has no contact with a leader; unreachable voters: %(names)s",
@@ -404,16 +405,12 @@ class Node:
                 )
         return LocalizedText("this node has not heard from the ledger's leader recently")
 
-    def _reaches(self, node_id: NodeId) -> bool:
-        network = self.network
-        return node_id == self.identity.node_id or (
-            network is not None and node_id in network.connected
-        )
-
     def _observe_lag(self) -> None:
         # Hearing the leader is not enough: records travel on this node's own connection to it.
-        leader = self.replica.raft.leader
-        has_contact = leader is not None and self._reaches(leader)
+        network, leader = self.network, self.replica.raft.leader
+        has_contact = self.replica.is_leader or (
+            network is not None and leader in network.connected
+        )
         self._lag.observe(
             height=self.replica.durable_height,
             leader_height=self.replica.leader_height if has_contact else None,
