@@ -88,9 +88,8 @@ def check_ejections(
     for node_id, provider, dataset, code in ejections:
         name: str = LocalizedText("%(who)s (%(code)s)", who=describe_node(node_id), code=code)
         if dataset is not None:
-            name = LocalizedText(
-                "%(node)s for %(dataset)s", node=name, dataset=f"{provider}/{dataset}"
-            )
+            qualified_name = f"{provider}/{dataset}"
+            name = LocalizedText("%(node)s for %(dataset)s", node=name, dataset=qualified_name)
         names.append(name)
     if not names:
         return []
