@@ -1,8 +1,9 @@
 """Maintenance mode: drains a node before it is stopped.
 
 In maintenance mode the node gives up leadership, and `GET /readyz` returns 503 so that a load
-balancer stops routing to it. Responses close their connections. Everything else keeps working. As
-with `doctor`, the operator authenticates with the node's own TLS key.
+balancer stops routing to it. Responses close their connections. As a provider, it refuses new
+exchanges while a sibling responds (`node.exchange.provider.readiness`). As with `doctor`, the
+operator authenticates with the node's own TLS key.
 """
 
 import asyncio

@@ -69,8 +69,9 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
     """Drain this node before a stop, or return it to service.
 
     With `on`, the node transfers leadership, and GET /readyz returns 503 so that a load balancer
-    stops routing to it. The command returns once no exchange is in progress; then stop the node. It
-    exits with 1 if the timeout expires first. A restart ends maintenance mode.
+    stops routing to it. Other departments' requests move to the department's other nodes, if any
+    respond. The command returns once no exchange is in progress; then stop the node. It exits with
+    1 if the timeout expires first. A restart ends maintenance mode.
 
     \b
     concordat-node maintenance on
