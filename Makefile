@@ -21,7 +21,7 @@ unexport PYTHONHOME PYTHONPATH
 # A test run starts many processes, and each would recompile every module without cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo city test test-slow test-sim interop-tools test-interop test-all faults fuzz mutants style check bench leader-loss docs screenshots messages fmt clean lock release advisories
+.PHONY: help setup demo city test test-slow test-sim interop-tools test-interop test-all faults soak fuzz mutants style check bench leader-loss docs screenshots messages fmt clean lock release advisories
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -65,6 +65,9 @@ test-sim: $(STAMP) ## Run the deterministic simulation and seeded-bug tests (SEE
 # These tests mostly wait for timeouts, so two files run side by side.
 faults: $(STAMP) ## Run the fault injection tests: crashes, power loss, partitions (needs root)
 	$(PYTEST) -n 2 --dist loadfile -m "faults and not (extended or interop)" tests/faults
+
+soak: $(STAMP) ## Inject random faults under load, and report the failed lookups (MINUTES=30; SEED=… repeats a run; needs root)
+	PYTHONPATH=tests:examples $(BIN)/python -m faults.availability.soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 $(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/generated/,requirements.txt package.json npm-shrinkwrap.json)
 	$(BIN)/python -m venv $(API_TOOLS)
@@ -112,11 +115,11 @@ $(BENCH_STAMP): $(STAMP) tests/bench/requirements.txt
 	@if $(BIN)/python -m pip install -qq --no-deps --require-hashes -r tests/bench/requirements.txt; \
 	then touch $(BENCH_STAMP); else echo "Some optional benchmark dependencies could not be installed; continuing without them."; fi
 
-bench: $(BENCH_STAMP) ## Benchmark a local cluster (AGAINST=commit, QUICK=1, WORKLOAD=ageing, ROW=expiry, JSON=file, PROFILE=directory, FLAMES=directory)
+bench: $(BENCH_STAMP) ## Benchmark a local cluster (AGAINST=commit, QUICK=1, WORKLOAD=ageing, ROW=expiry, SCENARIO=frozen-node, JSON=file, PROFILE=directory, FLAMES=directory)
 ifdef AGAINST
 	PYTHONPATH=tests:examples $(BIN)/python -m bench.compare '$(AGAINST)' $(addprefix --workload=,$(WORKLOAD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(JSON),--json $(JSON))
 else
-	PYTHONPATH=tests:examples $(BIN)/python -m bench $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(addprefix --ageing-row=,$(ROW)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
+	PYTHONPATH=tests:examples $(BIN)/python -m bench $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(addprefix --ageing-row=,$(ROW)) $(addprefix --scenario=,$(SCENARIO)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
 endif
 
 leader-loss: $(STAMP) ## Measure failover time after kill -9 of the leader, and that of etcd if installed (KILLS=50)

@@ -37,6 +37,7 @@ need systemd-analyze systemd
 need strace strace
 need softhsm2-util softhsm2
 need ip iproute2
+need nft nftables
 need_file '/usr/lib/*/faketime/libfaketime.so.1' libfaketime
 need_file '/usr/lib/postgresql/*/bin/initdb' postgresql
 need mariadbd mariadb-server

@@ -15,9 +15,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import click
+from faults.availability.scenarios import SCENARIOS
 
 from bench import (
     audit_mirror,
+    availability,
     baselines,
     bulk,
     exchanges,
@@ -33,10 +35,10 @@ from bench import (
 )
 from bench.ageing.workload import ROWS, ageing
 from bench.machine import Primitives, measure_primitives
-from bench.report import Comparison, Report, Result
+from bench.report import Comparison, Report, Result, Situation
 from bench.settings import QUICK, Settings
 
-Workload = Callable[[Path, Settings, Primitives], Iterable[Result | Comparison]]
+Workload = Callable[[Path, Settings, Primitives], Iterable[Result | Comparison | Situation]]
 
 WORKLOADS: dict[str, Workload] = {
     "latency": records.latency,
@@ -59,7 +61,11 @@ WORKLOADS: dict[str, Workload] = {
     "exports": exports.exports,
     "lookups": lookups.lookups,
     "ageing": ageing,
+    "availability": availability.availability,
 }
+
+ONLY_BY_NAME = ("availability",)
+"""Workloads that need root, and so are not part of a full run."""
 
 
 @click.command()
@@ -73,6 +79,13 @@ WORKLOADS: dict[str, Workload] = {
     multiple=True,
     help="Measure only this row of the ageing workload. Repeatable.",
 )
+@click.option(
+    "--scenario",
+    "scenarios",
+    type=click.Choice(list(SCENARIOS)),
+    multiple=True,
+    help="Play only this scenario of the availability workload. Repeatable.",
+)
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
 @click.option("--profile", type=click.Path(path_type=Path), help="Directory for node profiles.")
 @click.option("--flames", type=click.Path(path_type=Path), help="Directory for flame graphs.")
@@ -81,15 +94,18 @@ def main(
     workload: str | None,
     rows: int | None,
     ageing_rows: tuple[str, ...],
+    scenarios: tuple[str, ...],
     json_path: Path | None,
     profile: Path | None,
     flames: Path | None,
 ) -> None:
     """Run the workloads, print a table and optionally write JSON."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
-    settings = replace(QUICK if quick else Settings(), profile=profile, flames=flames)
+    settings = replace(
+        QUICK if quick else Settings(), profile=profile, flames=flames, scenarios=scenarios
+    )
     settings = replace(settings, export_rows=rows or settings.export_rows, ageing_rows=ageing_rows)
-    names = list(WORKLOADS) if workload is None else [workload]
+    names = [workload] if workload else [name for name in WORKLOADS if name not in ONLY_BY_NAME]
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
         base = Path(directory)
         report = Report(measure_primitives(base / "primitives"))

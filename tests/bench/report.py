@@ -68,6 +68,28 @@ class Comparison:
         return self.old / self.young if self.young else None
 
 
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """One scenario of workload `availability`.
+
+    Attributes:
+        requests: The requests of all kinds that a healthy node and source could have served.
+        p50_ms, max_ms: Latencies of the lookups among them, or of the calls if there are none.
+        baseline: What `baseline_p50_ms` was measured on, such as the direct query.
+        recovery_s: Time from the fault until lookups had their normal latency.
+    """
+
+    name: str
+    requests: int
+    failed: int
+    p50_ms: float | None
+    max_ms: float | None
+    baseline: str
+    baseline_p50_ms: float | None
+    recovery_s: float | None
+    notes: str
+
+
 @dataclass(slots=True)
 class Report:
     """All results of one benchmark invocation, and the measured primitives.
@@ -79,12 +101,15 @@ class Report:
     primitives: Primitives
     results: list[Result] = field(default_factory=list)
     comparisons: list[Comparison] = field(default_factory=list)
+    situations: list[Situation] = field(default_factory=list)
     failures: dict[str, str] = field(default_factory=dict)
 
-    def add(self, result: Result | Comparison) -> None:
+    def add(self, result: Result | Comparison | Situation) -> None:
         """Add a row to the table that it belongs to."""
         if isinstance(result, Comparison):
             self.comparisons.append(result)
+        elif isinstance(result, Situation):
+            self.situations.append(result)
         else:
             self.results.append(result)
 
@@ -127,6 +152,8 @@ class Report:
             console.print(table)
         if self.comparisons:
             console.print(_tabulate_comparisons(self.comparisons))
+        if self.situations:
+            console.print(_tabulate_situations(self.situations))
         for result in self.results:
             if result.notes:
                 console.print(f"{result.workload}, {result.setting}: {result.notes}")
@@ -147,6 +174,7 @@ class Report:
             "primitives": asdict(self.primitives),
             "results": [asdict(result) for result in self.results],
             "comparisons": [asdict(each) | {"ratio": each.ratio} for each in self.comparisons],
+            "situations": [asdict(each) for each in self.situations],
             "failures": self.failures,
         }
         path.write_text(json.dumps(content, indent=2) + "\n", encoding="utf-8")
@@ -191,6 +219,25 @@ def _tabulate_comparisons(comparisons: Sequence[Comparison]) -> Table:
         spec = ",.0f" if each.young >= 100 else ",.3f"
         values = (format(each.young, spec), format(each.old, spec))
         table.add_row(each.row, each.figure, ages, *values, _format_cell(each.ratio, ".2f"))
+    return table
+
+
+def _tabulate_situations(situations: Sequence[Situation]) -> Table:
+    table = Table("situation", title="availability")
+    for name in ("failed", "p50 ms", "max ms", "baseline", "its p50 ms", "normal after s"):
+        table.add_column(name, justify="right")
+    table.add_column("notes")
+    for each in situations:
+        table.add_row(
+            each.name,
+            f"{each.failed} of {each.requests}",
+            _format_cell(each.p50_ms, ",.0f"),
+            _format_cell(each.max_ms, ",.0f"),
+            each.baseline,
+            _format_cell(each.baseline_p50_ms, ",.0f"),
+            _format_cell(each.recovery_s, ".1f"),
+            each.notes,
+        )
     return table
 
 

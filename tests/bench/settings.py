@@ -44,6 +44,7 @@ class Settings:
         export_rows: Rows of the table in workload `exports`.
         audited_exchanges: Ledger sizes in workload `audit`, in exchanges.
         ageing_rows: The rows that workload `ageing` measures. Empty means all.
+        scenarios: The scenarios that workload `availability` plays. Empty means its usual ones.
         profile: Directory for node profiles. Profiling makes nodes several times slower.
         flames: Directory for flame graphs, with a subdirectory per workload (`bench.flames`).
     """
@@ -61,6 +62,7 @@ class Settings:
     audited_exchanges: tuple[int, ...] = (10_000, 1_000_000)
     ageing: AgeingSizes = field(default_factory=AgeingSizes)
     ageing_rows: tuple[str, ...] = ()
+    scenarios: tuple[str, ...] = ()
     profile: Path | None = None
     flames: Path | None = None
 

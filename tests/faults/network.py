@@ -33,7 +33,7 @@ class Network:
         self.namespaces = {name: f"concordat-{pid}-{name}" for name in names}
         self.addresses = {name: f"{network}.{port + 1}" for port, name in enumerate(names)}
         self._ports = {name: f"cc{pid % 1_000_000}p{port}" for port, name in enumerate(names)}
-        self._test_port, self._test_address = f"cc{pid % 1_000_000}t", f"{network}.254"
+        self._test_port, self.test_address = f"cc{pid % 1_000_000}t", f"{network}.254"
         self._switch: subprocess.Popen[str] | None = None
 
     def create(self) -> None:
@@ -53,7 +53,7 @@ class Network:
             _ip("link", "set", self._ports[name], "netns", namespace)
             self._bring_up(port, self._ports[name], self.addresses[name], namespace)
             _ip("-n", namespace, "link", "set", "lo", "up")
-        self._bring_up(len(self.names), self._test_port, self._test_address, None)
+        self._bring_up(len(self.names), self._test_port, self.test_address, None)
 
     def remove(self) -> None:
         """Remove the switch and the namespaces."""
@@ -67,7 +67,7 @@ class Network:
 
     def silent_address(self) -> str:
         """Return an unused address whose packets are silently dropped."""
-        address = f"{self._test_address.rpartition('.')[0]}.253"
+        address = f"{self.test_address.rpartition('.')[0]}.253"
         for name, namespace in self.namespaces.items():
             mac = mac_address(len(self.names) + 1).hex(":")
             device = self._ports[name]
@@ -87,6 +87,16 @@ class Network:
     def on(self, links: Iterable[tuple[str, str]], **fault: Any) -> None:
         """Apply a fault to the given one-way links."""
         self._set_faults([(source, target, fault) for source, target in links])
+
+    def limit_bandwidth(self, name: str, *, bytes_per_s: float, delay_ms: float) -> None:
+        """Delay all links, and put a host behind one slow link that all its peers share."""
+        links = []
+        for source, target in permutations(self.names, 2):
+            fault: Fault = {"delay_ms": delay_ms}
+            if name in (source, target):
+                fault |= {"bytes_per_s": bytes_per_s, "queue": "up" if source == name else "down"}
+            links.append((source, target, fault))
+        self._set_faults(links)
 
     def isolate(self, name: str) -> None:
         """Drop all traffic between this host and the others."""
@@ -135,7 +145,7 @@ class Network:
         mac = mac_address(port).hex(":")
         _ip(*netns_option, "link", "set", device, "address", mac, "up")
         _ip(*netns_option, "addr", "add", f"{address}/24", "dev", device)
-        all_addresses = [*self.addresses.values(), self._test_address]
+        all_addresses = [*self.addresses.values(), self.test_address]
         for other, peer_address in enumerate(all_addresses):
             if peer_address != address:
                 mac = mac_address(other).hex(":")

@@ -11,6 +11,7 @@ Links are one-way. A fault is an object with these keys:
     delay_ms     delay each frame
     jitter_ms    add a random delay of up to this much, which reorders frames
     bytes_per_s  limit the bandwidth; frames that would queue longer than QUEUE_S are dropped
+    queue        a name; the links with the same name share one fault, and so one bandwidth limit
 """
 
 import fcntl
@@ -25,6 +26,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import count
+from typing import Any
 
 TUNSETIFF = 0x400454CA
 TAP_WITHOUT_HEADER = 0x1002
@@ -82,15 +84,20 @@ class Switch:
                 line = sys.stdin.readline()
                 if not line:
                     return
-                self._links = {
-                    (self._names[source], self._names[target]): Link(**fault)
-                    for source, target, fault in json.loads(line)
-                }
+                self._configure(json.loads(line))
                 print("ok", flush=True)
             now_s = time.monotonic()
             while self._delayed and self._delayed[0][0] <= now_s:
                 _, _, port, frame = heapq.heappop(self._delayed)
                 self._deliver(port, frame)
+
+    def _configure(self, faults: list[tuple[str, str, dict[str, Any]]]) -> None:
+        shared: dict[str, Link] = {}
+        self._links = {}
+        for source, target, fault in faults:
+            queue = fault.pop("queue", f"{source} {target}")
+            link = shared.setdefault(queue, Link(**fault))
+            self._links[self._names[source], self._names[target]] = link
 
     def _receive(self, source: int) -> None:
         for _ in range(FRAMES_PER_WAKEUP_MAX):

@@ -48,8 +48,10 @@ def hanging_postgres() -> Iterator[str]:
 
 
 @contextmanager
-def postgres(*, encoding: str = "UTF8", locale: str = "C") -> Iterator[str]:
-    """Run a PostgreSQL server with trust authentication, and yield its URL."""
+def postgres(
+    *, encoding: str = "UTF8", locale: str = "C", address: str = "127.0.0.1"
+) -> Iterator[str]:
+    """Run a PostgreSQL server that trusts the subnet of `address`, and yield its URL."""
     initdb_paths = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
     if not initdb_paths:
         skip_or_fail("not installed: postgresql")
@@ -64,11 +66,14 @@ def postgres(*, encoding: str = "UTF8", locale: str = "C") -> Iterator[str]:
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd=directory)
 
         call("initdb", "-D", str(data), "-A", "trust", "-E", encoding, "--locale", locale, "-N")
+        with (data / "pg_hba.conf").open("a") as rules:
+            rules.write(f"host all all {address}/24 trust\n")
         [port] = free_ports(1)
-        options = f"-p {port} -k {directory} -c listen_addresses=127.0.0.1 -c fsync=off"
+        options = f"-p {port} -k {directory} -c listen_addresses={address} -c fsync=off"
+        options += " -c max_connections=200"
         call("pg_ctl", "-D", str(data), "-w", "-l", str(directory / "log"), "-o", options, "start")
         try:
-            yield f"postgresql://postgres@127.0.0.1:{port}/postgres"
+            yield f"postgresql://postgres@{address}:{port}/postgres"
         finally:
             call("pg_ctl", "-D", str(data), "-m", "immediate", "stop")
 

@@ -38,9 +38,11 @@ class Reply(NamedTuple):
 class JsonApi(ThreadingHTTPServer):
     """Records each request, and sends what `respond` returns: a `Reply`, or only its content."""
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+    request_queue_size = 128
+
+    def __init__(self, address: str = "127.0.0.1") -> None:
+        super().__init__((address, 0), _Handler)
+        self.url = f"http://{address}:{self.server_port}"
         self.calls: list[Call] = []
         self.respond: Callable[[Call], Any] = lambda _: []
         self.sources: list[Source] = []
@@ -85,9 +87,11 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def json_api(context: ssl.SSLContext | None = None) -> Iterator[JsonApi]:
+def json_api(
+    context: ssl.SSLContext | None = None, *, address: str = "127.0.0.1"
+) -> Iterator[JsonApi]:
     """Run an API, over TLS if a context is given."""
-    with JsonApi() as server:
+    with JsonApi(address) as server:
         if context is not None:
             server.socket = context.wrap_socket(server.socket, server_side=True)
             server.url = server.url.replace("http:", "https:")

@@ -1,4 +1,4 @@
-"""A private certificate authority, and a certificate for 127.0.0.1 that it has issued."""
+"""A private certificate authority, and a server certificate that it has issued."""
 
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -10,11 +10,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 
-def issue_certificates(folder: Path, days: tuple[int, int] = (-1, 30)) -> None:
+def issue_certificates(
+    folder: Path, days: tuple[int, int] = (-1, 30), *, address: str = "127.0.0.1"
+) -> None:
     """Write a CA certificate (city.pem) and a server certificate and key (apps.pem, apps.key).
 
     Args:
         days: Start and end of the server certificate's validity, in days from now.
+        address: The IP address that it names.
     """
     ca_key, server_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
     city = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "City")])
@@ -46,7 +49,7 @@ def issue_certificates(folder: Path, days: tuple[int, int] = (-1, 30)) -> None:
         .add_extension(x509.KeyUsage(key_cert_sign=True, **usage), True)
     )
     leaf = certificate(node, server_key, days).add_extension(
-        x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), False
+        x509.SubjectAlternativeName([x509.IPAddress(ip_address(address))]), False
     )
     for name, builder in (("city.pem", root), ("apps.pem", leaf)):
         signed = builder.sign(ca_key, hashes.SHA256())

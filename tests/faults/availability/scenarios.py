@@ -1,0 +1,499 @@
+"""The situations of a bad day. Each injects one fault under load, and repairs it.
+
+A scenario reports what happened in an `Outcome`, and asserts no speed. Its duration is the time for
+which it keeps the fault, unless the situation dictates another.
+"""
+
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from secrets import token_hex
+from urllib.request import ProxyHandler, build_opener
+
+from support.cluster import DemoFailed, Department
+
+from cli.output import CommandError
+from faults.availability.deployment import (
+    ARCHIVE,
+    ARCHIVE_BYTES,
+    BYSTANDERS,
+    CONSUMER,
+    FIRST_NODE,
+    PEOPLE,
+    PROVIDER_NODES,
+    PURPOSE,
+    SECOND_NODE,
+    SPARE_HOST,
+    VEHICLES,
+    VOTERS,
+    Deployment,
+)
+from faults.availability.invariants import find_violations
+from faults.availability.traffic import (
+    Applications,
+    OpenLoop,
+    Sample,
+    count_errors,
+    get_median_s,
+    run_load,
+    select,
+)
+from faults.load import offer, wait_for
+
+CONTROL_S = 2.0
+"""Duration of the load before a fault, which gives the normal latency."""
+
+SYNC_TIMEOUT_S = 240.0
+FIREWALL_IDLE_S = 60
+
+DETECTION_S = 5.0
+"""Time within which the consumer must notice that a node has fallen silent."""
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What happened in a scenario.
+
+    Attributes:
+        required: The requests that a healthy node and source could have served.
+        excused: The other requests under the fault, such as those for a register that hangs.
+        baseline: Requests to compare the latency with, which `baseline_name` describes.
+        recovery_s: Time from the fault until lookups had their normal latency for good.
+        violations: The broken invariants and requirements, other than failed requests.
+        note: Further measurements.
+        all_samples: Every request that was sent to the consumer's node.
+    """
+
+    required: list[Sample]
+    excused: list[Sample] = field(default_factory=list)
+    baseline: list[Sample] = field(default_factory=list)
+    baseline_name: str = "before"
+    recovery_s: float | None = None
+    violations: list[str] = field(default_factory=list)
+    note: str = ""
+    all_samples: list[Sample] = field(default_factory=list)
+
+    @property
+    def failures(self) -> list[Sample]:
+        return [sample for sample in self.required if sample.error]
+
+
+Scenario = Callable[[Applications, float], Outcome]
+
+
+def play(deployment: Deployment, scenario: Scenario, duration_s: float) -> Outcome:
+    """Play a scenario, wait until the deployment is healthy again, and check the invariants."""
+    applications = Applications(deployment)
+    outcome = scenario(applications, duration_s)
+    outcome.violations += find_violations(applications)
+    outcome.all_samples = applications.samples
+    return outcome
+
+
+def warm_up(deployment: Deployment) -> None:
+    """Wait until every kind of request is served. My data needs its grant and a usage index."""
+    applications = Applications(deployment)
+    for request in (applications.look_up, applications.call, applications.write):
+        assert not (sample := request()).error, sample
+    assert not (sample := applications.look_up(VEHICLES)).error, sample
+
+    def has_index() -> bool:
+        time.sleep(0.5)
+        log = applications.fetch_access_log(applications.new_person()).body
+        return any(provider["index"] for provider in log.get("providers", ()))
+
+    wait_for(has_index, "the first usage index")
+
+
+def _mix(
+    applications: Applications, lookups_per_s: float = 8
+) -> Mapping[Callable[[], Sample], float]:
+    """Return the rates of a portal's ordinary traffic."""
+    return {
+        applications.look_up: lookups_per_s,
+        applications.call: 2,
+        applications.write: 2,
+        applications.visit_my_data: 0.5,
+    }
+
+
+# Sources.
+
+
+def slow_register(applications: Applications, duration_s: float) -> Outcome:
+    """A register needs 0.3 s; 25 lookups/s."""
+    deployment = applications.deployment
+
+    def query_directly() -> Sample:
+        deployment.execute(f"SELECT * FROM {PEOPLE} WHERE id = 'P1'")
+        return Sample("direct")
+
+    with deployment.delayed_register(PEOPLE, 0.3):
+        direct = run_load({query_directly: 5}, 1)
+        samples = run_load({applications.look_up: 25}, duration_s)
+    return Outcome(samples, baseline=direct, baseline_name="direct query")
+
+
+def slow_service(applications: Applications, duration_s: float) -> Outcome:
+    """A service needs 2 s; 20 calls/s."""
+    deployment = applications.deployment
+
+    def call_directly() -> Sample:
+        build_opener(ProxyHandler({})).open(f"{deployment.service.url}/persons/P1").close()
+        return Sample("direct")
+
+    with deployment.delayed_service(2):
+        direct = run_load({call_directly: 5}, 1)
+        samples = run_load({applications.call: 20}, duration_s)
+    return Outcome(samples, baseline=direct, baseline_name="direct call")
+
+
+def hung_register(applications: Applications, duration_s: float) -> Outcome:
+    """One register hangs; requests to the healthy sources."""
+    before = run_load({applications.look_up: 5}, CONTROL_S)
+    with (
+        applications.deployment.delayed_register(VEHICLES, 60),
+        OpenLoop({partial(applications.look_up, VEHICLES): 10}) as hung,
+        OpenLoop(_mix(applications, 5)) as healthy,
+    ):
+        time.sleep(duration_s)
+        hung.stop_sending()
+    return Outcome(healthy.samples, hung.samples, before)
+
+
+def overloaded_register(applications: Applications, duration_s: float) -> Outcome:
+    """Twice the load that a register can serve, with deadlines of 2 s."""
+    capacity_per_s = 5
+    look_up = partial(applications.look_up, VEHICLES, timeout_ms=2_000)
+    with applications.deployment.delayed_register(VEHICLES, 1 / capacity_per_s, is_serial=True):
+        samples = run_load({look_up: 2 * capacity_per_s}, duration_s)
+    served = [sample for sample in samples if not sample.error]
+    shed = [sample for sample in samples if sample.error.startswith("503")]
+    utilization = len(served) / (capacity_per_s * duration_s)
+    outcome = Outcome(served, [sample for sample in samples if sample.error])
+    outcome.note = f"served {utilization:.0%} of its capacity"
+    if shed:
+        outcome.note += f"; 503 after a median of {get_median_s(shed):.2f} s"
+    if utilization < 0.7:
+        outcome.violations.append("the register served less than 70 % of its capacity")
+    # Until a node has measured the register's latency, it admits some requests that end too late.
+    if len(shed) < 0.8 * len(outcome.excused):
+        outcome.violations.append(f"the excess was not shed: {count_errors(samples)}")
+    return outcome
+
+
+def idle_connections_dropped(applications: Applications, duration_s: float) -> Outcome:
+    """A firewall drops database connections that are idle for a minute."""
+    deployment = applications.deployment
+    with deployment.forgetful_firewall(FIREWALL_IDLE_S):
+        with deployment.delayed_register(PEOPLE, 0.3):  # opens several connections at each node
+            run_load({applications.look_up: 20}, 1)
+        before = run_load({applications.look_up: 5}, CONTROL_S)
+        time.sleep(FIREWALL_IDLE_S + 5)
+        samples = run_load({applications.look_up: 10}, min(duration_s, 5))
+    return Outcome(samples, baseline=before)
+
+
+# Nodes.
+
+
+def _run_fault(
+    applications: Applications,
+    duration_s: float,
+    fault: AbstractContextManager[None],
+    *,
+    loses_writes_s: float | None = None,
+) -> Outcome:
+    """Send the ordinary traffic before, during and after a fault.
+
+    Args:
+        loses_writes_s: Writes that are sent up to this long after the fault may fail, because the
+            faulty node may have run them. Later ones must go to the healthy node.
+    """
+    with OpenLoop(_mix(applications)) as load:
+        time.sleep(CONTROL_S)
+        started_s = time.monotonic()
+        with fault:
+            time.sleep(duration_s)
+            ended_s = time.monotonic()
+        time.sleep(CONTROL_S)
+    lookups = select(load.samples, "lookup")
+    before = [sample for sample in lookups if sample.sent_s + sample.latency_s < started_s]
+    outcome = Outcome([], baseline=before)
+    for sample in load.samples:
+        is_lost_write = (
+            loses_writes_s is not None
+            and sample.kind == "write"
+            and sample.sent_s < started_s + loses_writes_s
+        )
+        (outcome.excused if sample.error and is_lost_write else outcome.required).append(sample)
+    if before:
+        normal_s = 2 * get_median_s(before) + 0.2
+        slow = [x for x in lookups if x.sent_s < ended_s and (x.error or x.latency_s > normal_s)]
+        outcome.recovery_s = max([0.0, *(sample.sent_s - started_s for sample in slow)])
+    return outcome
+
+
+def frozen_node(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
+    """A provider's node freezes."""
+    fault = applications.deployment.frozen(node)
+    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+
+
+def power_loss(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
+    """A provider's node loses power."""
+    fault = applications.deployment.powered_off(node)
+    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+
+
+def killed_node(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
+    """A provider's node is killed while it serves lookups."""
+    deployment = applications.deployment
+    with deployment.delayed_register(PEOPLE, 0.3):  # so that some are in progress
+        return _run_fault(applications, duration_s, deployment.killed(node), loses_writes_s=1)
+
+
+def database_reset(
+    applications: Applications, duration_s: float, node: str = FIRST_NODE
+) -> Outcome:
+    """A provider's node loses its database: connections are reset."""
+    fault = applications.deployment.without_database(node, is_silent=False)
+    return _run_fault(applications, duration_s, fault)
+
+
+def database_silent(
+    applications: Applications, duration_s: float, node: str = FIRST_NODE
+) -> Outcome:
+    """A provider's node loses its database: packets are dropped."""
+    fault = applications.deployment.without_database(node, is_silent=True)
+    return _run_fault(applications, duration_s, fault)
+
+
+def lost_quorum(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
+    """A provider's node loses the quorum, but still reaches the consumer."""
+    fault = applications.deployment.cut_off(node, tuple(x for x in VOTERS if x != node))
+    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+
+
+def lost_leader(applications: Applications, duration_s: float) -> Outcome:
+    """The leader loses power."""
+    leader = applications.deployment.cluster.leader().name
+    fault = applications.deployment.powered_off(leader)
+    loses_writes_s = DETECTION_S if leader in PROVIDER_NODES else None
+    return _run_fault(applications, duration_s, fault, loses_writes_s=loses_writes_s)
+
+
+def rolling_restart(applications: Applications, _duration_s: float) -> Outcome:
+    """Each node but the consumer's is drained and restarted; 30 ms round trips."""
+    deployment, violations = applications.deployment, []
+    with deployment.wide_area(30):
+        before = run_load({applications.look_up: 5}, CONTROL_S)
+        with OpenLoop(_mix(applications)) as load:
+            for name in (*BYSTANDERS, SECOND_NODE, FIRST_NODE):
+                try:
+                    deployment.drain(name)
+                except DemoFailed as error:
+                    violations.append(f"{name} did not drain: {error}")
+                deployment[name].stop()
+                deployment.start_node(name)
+            time.sleep(CONTROL_S)
+    return Outcome(load.samples, baseline=before, violations=violations)
+
+
+def consumer_cut_off(applications: Applications, duration_s: float) -> Outcome:
+    """The consumer's node can only dial out, so it cannot follow the ledger."""
+    deployment = applications.deployment
+
+    def count_releases() -> float:
+        operators = [deployment[name].client("operator") for name in PROVIDER_NODES]
+        metrics = "".join(each.request("GET", "/v1/metrics").text for each in operators)
+        lines = [
+            x for x in metrics.splitlines() if x.startswith("concordat_exchanges_served_total")
+        ]
+        return sum(float(line.split()[-1]) for line in lines)
+
+    with deployment.closed_peer_port(CONSUMER):
+        time.sleep(duration_s)
+        released_before = count_releases()
+        samples = run_load({applications.look_up: 5}, CONTROL_S)
+        released = count_releases() - released_before
+    delivered = [sample for sample in samples if not sample.error]
+    outcome = Outcome(delivered, [sample for sample in samples if sample.error])
+    outcome.note = f"{released:.0f} releases for {len(delivered)} delivered lookups"
+    if released > len(delivered):
+        outcome.violations.append(outcome.note)
+    return outcome
+
+
+# Links.
+
+_RECEIVE_DOWNLOAD = """
+import socket
+with socket.create_server(("", 9000)) as server:
+    print(flush=True)
+    connection, _ = server.accept()
+    while connection.recv(65536):
+        pass
+"""
+_SEND_DOWNLOAD = """
+import socket, sys
+socket.create_connection((sys.argv[1], 9000)).sendall(bytes(int(sys.argv[2])))
+"""
+
+
+def _download(deployment: Deployment, size_bytes: int) -> None:
+    """Copy bytes from the provider's host to the consumer's over plain TCP."""
+    command = deployment.build_host_command(CONSUMER, sys.executable, "-c", _RECEIVE_DOWNLOAD)
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as receiver:
+        try:
+            assert receiver.stdout is not None
+            receiver.stdout.readline()
+            arguments = (deployment[CONSUMER].host, str(size_bytes))
+            deployment.run_on(FIRST_NODE, sys.executable, "-c", _SEND_DOWNLOAD, *arguments)
+            receiver.wait(SYNC_TIMEOUT_S)
+        finally:
+            receiver.kill()
+
+
+def export_on_slow_link(applications: Applications, _duration_s: float) -> Outcome:
+    """An export of 10 MB crosses the consumer's 5 Mbit/s link."""
+    deployment = applications.deployment
+    client = deployment[CONSUMER].client("app")
+    request = {"grant_id": deployment.grants[ARCHIVE], "purpose": PURPOSE, "case": "nightly"}
+
+    def has_left(*states: str) -> bool:
+        time.sleep(0.2)
+        return client.get(path)["state"] not in states
+
+    with deployment.slow_link(CONSUMER, 5):
+        with OpenLoop({applications.look_up: 5}) as beside_download:
+            _download(deployment, ARCHIVE_BYTES // 2)
+        path = "/v1/exports/" + client.post("/v1/exports", request | {"format": "csv"})["export_id"]
+        wait_for(partial(has_left, "preparing"), "the transfer to start")
+        started_s = time.monotonic()
+        with OpenLoop({applications.look_up: 5}) as load:
+            wait_for(partial(has_left, "transferring"), "the export", timeout_s=SYNC_TIMEOUT_S)
+            note = f"the transfer took {time.monotonic() - started_s:.0f} s"
+    outcome = Outcome(load.samples, [], beside_download.samples, "plain download", note=note)
+    if (export := client.get(path))["state"] != "ready":
+        outcome.violations.append(f"the export failed: {export}")
+    return outcome
+
+
+def _grow_ledger(deployment: Deployment) -> None:
+    """Add 1.3 MB to the ledger, in 80 blocks."""
+    steward = deployment[BYSTANDERS[0]].client("steward")
+    for _ in range(80):
+        fields = [
+            {"name": f"field_{number}", "type": "text", "meaning": token_hex(100)}
+            for number in range(80)
+        ]
+        steward.post("/v1/datasets", offer(f"table-{token_hex(6)}") | {"fields": fields})
+
+
+def _sync_on_slow_link(
+    applications: Applications, node: Department, host: str, mbit_per_s: float
+) -> Outcome:
+    """Start a node behind a slow link, and send lookups until it has the whole ledger."""
+    deployment = applications.deployment
+    height = deployment.get_status(FIRST_NODE)["height"]
+
+    def has_ledger() -> bool:
+        time.sleep(0.5)
+        with suppress(CommandError):  # it is still starting
+            status = deployment.get_status(node.name)
+            return status["height"] >= height and not status["blocks_missing"]
+        return False
+
+    def count_received_bytes() -> int:
+        devices = deployment.run_on(host, "cat", "/proc/net/dev").splitlines()[2:]
+        return sum(int(line.partition(":")[2].split()[0]) for line in devices)
+
+    violations = []
+    received_before, started_s = count_received_bytes(), time.monotonic()
+    with deployment.slow_link(host, mbit_per_s), OpenLoop({applications.look_up: 2}) as load:
+        node.start()
+        try:
+            wait_for(has_ledger, f"{node.name} to get {height} blocks", timeout_s=SYNC_TIMEOUT_S)
+        except AssertionError as error:
+            violations.append(str(error))
+        took_s = time.monotonic() - started_s
+    received_mb = (count_received_bytes() - received_before) / 1e6
+    note = (
+        f"{'gave up' if violations else 'finished'} after {took_s:.0f} s and {received_mb:.1f} MB"
+    )
+    return Outcome(load.samples, violations=violations, note=note)
+
+
+def join(applications: Applications, _duration_s: float, mbit_per_s: int) -> Outcome:
+    """A new department's node joins over a slow link."""
+    deployment = applications.deployment
+    if len(list(deployment[FIRST_NODE].client("steward").pages("/v1/datasets"))) < 80:
+        _grow_ledger(deployment)
+    with deployment.new_department(f"branch-{mbit_per_s}") as node:
+        return _sync_on_slow_link(applications, node, SPARE_HOST, mbit_per_s)
+
+
+def returning_voter(applications: Applications, _duration_s: float) -> Outcome:
+    """A voter that missed 1.3 MB of blocks returns over a 5 Mbit/s link."""
+    deployment = applications.deployment
+    voter = deployment[BYSTANDERS[1]]
+    with deployment.short_raft_logs():
+        voter.stop()
+        _grow_ledger(deployment)
+        return _sync_on_slow_link(applications, voter, voter.name, 5)
+
+
+def lossy_network(applications: Applications, duration_s: float) -> Outcome:
+    """30 ms round trips, and 1 % of the packets are lost."""
+    with applications.deployment.wide_area(30, loss_percent=1):
+        return Outcome(run_load(_mix(applications), duration_s))
+
+
+def lookup_cost(applications: Applications, duration_s: float) -> Outcome:
+    """The cost of a lookup: 30 ms round trips and 8 ms syncs."""
+    deployment = applications.deployment
+
+    def measure(round_trip_ms: int, rate: float) -> list[Sample]:
+        with deployment.wide_area(round_trip_ms):
+            return run_load({applications.look_up: rate}, duration_s / 3)
+
+    with deployment.slow_disks(8):
+        run_load({applications.look_up: 5}, 1)  # opens the connections
+        near, samples, far = measure(0, 2), measure(30, 2), measure(100, 1.5)
+    # The fastest lookups did not wait for the CPU or for another lookup's block.
+    added_s = min(x.latency_s for x in far) - min(x.latency_s for x in near)
+    note = f"{added_s / 0.1:.1f} round trips in a row at best"
+    return Outcome(samples, baseline=near, baseline_name="no network delay", note=note)
+
+
+SCENARIOS: dict[str, Scenario] = {
+    "join-5-mbit": partial(join, mbit_per_s=5),
+    "join-1-mbit": partial(join, mbit_per_s=1),
+    "slow-register": slow_register,
+    "slow-service": slow_service,
+    "hung-register": hung_register,
+    "overloaded-register": overloaded_register,
+    "frozen-node": frozen_node,
+    "power-loss": power_loss,
+    "database-reset": database_reset,
+    "database-silent": database_silent,
+    "lost-quorum": lost_quorum,
+    "killed-node": killed_node,
+    "rolling-restart": rolling_restart,
+    "lost-leader": lost_leader,
+    "export-on-slow-link": export_on_slow_link,
+    "idle-connections-dropped": idle_connections_dropped,
+    "lossy-network": lossy_network,
+    "consumer-cut-off": consumer_cut_off,
+    "returning-voter": returning_voter,
+    "lookup-cost": lookup_cost,
+}
+"""The joins come first, so that the size of their ledger does not depend on the others."""
+
+NODE_FAULTS = (frozen_node, power_loss, killed_node, database_reset, database_silent, lost_quorum)
+"""The scenarios whose `node` can be either of the provider's nodes."""
