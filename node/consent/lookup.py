@@ -34,7 +34,7 @@ class ConsentLookup:
             has_all = await self._sync.sync_now() and not self._lacks_consent_to(grant)
             active = await self._read_active(grant, values)
             if len(active) < len(values) and not has_all:
-                raise RpcError("busy", "the provider's node is still recovering consents")
+                raise RpcError("not-ready", "the provider's node is still recovering consents")
         if not active or len(active) < len(values):
             return None
         # The consumer gets this time, so it must not give away a child's date of birth.

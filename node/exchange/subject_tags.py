@@ -207,7 +207,7 @@ class TagKeys:
                     self._cache[grant_id] = key
                     return key
             await self._start_epoch(grant_id, epoch + 1, period)
-        raise RpcError("busy", "other nodes of the provider are recording keys for this grant")
+        raise RpcError("not-ready", "other nodes of the provider are recording keys for this grant")
 
     async def _load_current_seed(self, grant: Grant, public_key: bytes) -> bytes | None:
         """Return the private key of a grant's current epoch, or None if it is to be replaced."""

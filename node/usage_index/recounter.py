@@ -192,13 +192,15 @@ class IndexRecounter:
         with closing(self._node.store.snapshot()) as ledger:
             receipt = read_receipt(ledger.get, omission.access)
             time_ms = read_access(ledger.get, grant_id, omission.access).time_ms
-        [opened] = self._builder.collect_openings(provider, index.period, [receipt])
-        if opened is None:
+        [shared] = self._builder.collect_openings(provider, index.period, [receipt])
+        if shared is None:
             return
         certified = CertifiedSnapshot(self._node)
         with certified as reader:
             prover = create_prover(self._node, reader, certified.certificate)
-            proof = prover.omission(provider, index.period, index.until_ms, omission, opened)
+            proof = prover.omission(
+                provider, index.period, index.until_ms, omission, shared.opening
+            )
         receipt_note = grant_id + time_ms.to_bytes(8, "big")
         write_atomically(path.with_suffix(".receipt"), receipt_note, mode=0o600)
         write_atomically(path, proof, mode=0o600)

@@ -51,6 +51,7 @@ NOT_EXECUTED = (
 NODE_FAILURES = (
     "clock-unconfirmed",
     "disk-unavailable",
+    "epoch-mismatch",  # a sibling has replaced the tag key meanwhile
     "key-disabled",
     "not-certified",
     "not-ready",

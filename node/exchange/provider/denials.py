@@ -32,6 +32,7 @@ PENDING_MAX = 1_000
 """Maximum number of distinct denials that wait for submission, shared fairly among consumers."""
 
 NODE_FAILURES = (
+    "epoch-mismatch",
     "busy",
     "disk-unavailable",
     "internal-error",

@@ -14,9 +14,10 @@ from support.sibling_cluster import DESK, FIRST, SECOND, Siblings, run
 from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, add_block, get_index
 
-from contracts.grants import get_subject_tag_key
+from contracts.grants import Grant, get_subject_tag_key
 from node.exchange.errors import ExchangeRefused
 from node.exchange.subject_tags import TagKeys
+from node.exchange.vault import TagKey
 
 pytestmark = pytest.mark.slow
 
@@ -152,6 +153,27 @@ def test_siblings_agree_on_the_first_key_of_grants_that_they_use_at_once(tmp_pat
         await asyncio.gather(
             *(exchange_for_case(pair, BEN, case="first", by=grant_id) for _ in range(8))
         )
+
+    run(tmp_path, scenario)
+
+
+def test_lookup_is_repeated_if_a_sibling_replaces_the_key_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(nodes: Siblings) -> None:
+        await nodes.start(SECOND)
+        get_or_create = TagKeys.get_or_create
+
+        async def get_replaced_key(keys: TagKeys, grant: Grant) -> TagKey:
+            monkeypatch.undo()
+            key = await get_or_create(keys, grant)
+            await keys._start_epoch(grant.grant_id, key.epoch + 1, key.period)
+            return key
+
+        monkeypatch.setattr(TagKeys, "get_or_create", get_replaced_key)
+        await look_up(nodes)
+        grant = grant_seen_by(nodes[DESK], nodes.grant_id)
+        assert (grant.subjects_epoch, grant.exchanges, grant.denied) == (2, 1, 0)
 
     run(tmp_path, scenario)
 
