@@ -24,6 +24,7 @@ import contextlib
 import math
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from typing import cast
 
 from contracts.consortium import get_node
 from contracts.state import View
@@ -257,7 +258,7 @@ class RpcClient:
         self._responses: dict[int, _ResponseQueue] = {}
         self._last_request_id = 0
         self._close_reason = "it was closed"
-        self._received_bytes = writer.get_extra_info("received_bytes")
+        self._checked_bytes = self.received_bytes
         self._silent_s = 0.0
         self._is_silent = False
         self._is_delivering = False
@@ -269,6 +270,11 @@ class RpcClient:
         self._task = asyncio.create_task(self._read())
         self._task.add_done_callback(self._on_closed)
         self.closed = False
+
+    @property
+    def received_bytes(self) -> int:
+        """The bytes read from the socket so far, or 0 once it is closed."""
+        return cast("int", self._writer.get_extra_info("received_bytes", 0))
 
     @property
     def is_silent(self) -> bool:
@@ -343,7 +349,7 @@ class RpcClient:
         self._outgoing.add(encode_format_frame(FrameType.CANCEL, StreamEnd(request_id)))
 
     def _has_new_bytes(self) -> bool:
-        return bool(self._writer.get_extra_info("received_bytes") != self._received_bytes)
+        return self.received_bytes != self._checked_bytes
 
     def _check_liveness(self) -> None:
         """Ping a quiet connection, and fail the calls whose patience has run out."""
@@ -351,7 +357,7 @@ class RpcClient:
         # A frame that is still arriving can be attributed to a call only if there is no other.
         if not is_quiet and not self._has_new_frame and len(self._responses) == 1:
             self._frame_progress_s = self._loop.time()
-        self._received_bytes = self._writer.get_extra_info("received_bytes")
+        self._checked_bytes = self.received_bytes
         self._has_new_frame = False
         if is_quiet:
             self._silent_s += self._limits.call_ping_interval_s

@@ -5,6 +5,8 @@
    responds first is used. Pending calls stay on the old one until they end or it times out.
 3. A dedicated connection carries one call. At most `PeerLimits.transfers_per_peer_max` are open,
    and further calls wait. Their handshakes queue too, and a failed one fails the whole queue.
+4. While other transfers make progress, a handshake that times out is repeated: the link is
+   congested, not down.
 """
 
 import asyncio
@@ -24,8 +26,8 @@ TRANSFER_DIALS_MAX = 4
 
 _CLOSED = "this node is shutting down, or the peer was removed"
 
-_Outcome = RpcClient | str
-"""A connection, or the reason why there is none. Not an exception: every caller may have left."""
+_Outcome = RpcClient | Exception
+"""A connection, or the error of its dial. It is not raised, as every caller may have left."""
 
 
 class RpcPool:
@@ -40,12 +42,12 @@ class RpcPool:
         self._shared: RpcClient | None = None
         self._shared_dial: asyncio.Task[_Outcome] | None = None
         self._clients: set[RpcClient] = set()
+        self._transfers: set[RpcClient] = set()
         self._dial_tasks: set[asyncio.Task[_Outcome]] = set()
         self._transfer_slots = asyncio.Semaphore(limits.transfers_per_peer_max)
         self._transfer_dial_slots = asyncio.Semaphore(TRANSFER_DIALS_MAX)
         self._round_trips = 0
-        self._failures = 0
-        self._failure_reason = ""
+        self._last_failure: Exception | None = None
         self._is_closed = False
 
     @property
@@ -83,9 +85,11 @@ class RpcPool:
             cleanup.callback(dial.add_done_callback, _abort_result)
             cleanup.callback(dial.cancel)
             client = await self._wait(dial, lambda: None, timeout_s=timeout_s, silence_s=silence_s)
+            self._transfers.add(client)
             try:
                 yield client
             finally:
+                self._transfers.remove(client)
                 if client.is_silent:
                     self._connection.is_silent = True
                     self._redial_shared()  # its hello will show that the peer is back
@@ -115,7 +119,7 @@ class RpcPool:
 
     async def _dial_shared(self) -> _Outcome:
         client = await self._dial("rpc", on_silent=self._redial_shared)
-        if isinstance(client, str):
+        if isinstance(client, Exception):
             return client
         if (recovered := self._get_usable()) is not None:
             client.abort()
@@ -126,24 +130,29 @@ class RpcPool:
         return client
 
     async def _dial_transfer(self) -> _Outcome:
-        failures = self._failures
+        failure = self._last_failure
         async with self._transfer_dial_slots:
-            if failures != self._failures:
-                return self._failure_reason
-            return await self._dial("transfer", on_silent=lambda: None)
+            if self._last_failure is not None and self._last_failure is not failure:
+                return self._last_failure
+            while True:
+                outcome = await self._dial("transfer", on_silent=lambda: None)
+                if isinstance(outcome, RpcClient):
+                    return outcome
+                is_flowing = any(not (each.closed or each.is_silent) for each in self._transfers)
+                if not (isinstance(outcome, TimeoutError) and is_flowing):
+                    self._last_failure = outcome
+                    return outcome
 
     async def _dial(self, purpose: Purpose, *, on_silent: Callable[[], object]) -> _Outcome:
         def count_round_trip() -> None:
             self._round_trips += 1
 
         if self._is_closed:
-            return _CLOSED
+            return ConnectionAbortedError(_CLOSED)
         try:
             reader, writer = await self._outbound.dial(self._connection, purpose, count_round_trip)
         except (*DIAL_ERRORS, Malformed) as error:
-            self._failures += 1
-            self._failure_reason = str(explain_dial_error(error).reason)
-            return self._failure_reason
+            return error
         address = self._connection.peer.address
         client = RpcClient(
             reader, writer, address=address, limits=self._limits, on_silent=on_silent
@@ -163,14 +172,14 @@ class RpcPool:
         address = self._connection.peer.address
         interval_s = min(self._limits.call_ping_interval_s, timeout_s)
         waited_s = silent_s = 0.0
-        round_trips = self._round_trips
+        progress = self._measure_progress()
         while not (await asyncio.wait([dial], timeout=interval_s))[0]:
             if (client := get_alternative()) is not None:
                 return client
             waited_s += interval_s
             silent_s += interval_s
-            if round_trips != self._round_trips:
-                round_trips, silent_s = self._round_trips, interval_s
+            if progress != self._measure_progress():
+                progress, silent_s = self._measure_progress(), interval_s
             gives_up = silence_s is not None and silent_s >= silence_s
             if gives_up or silent_s >= self._limits.silent_after_s:
                 self._connection.is_silent = True
@@ -178,10 +187,16 @@ class RpcPool:
                 raise PeerUnavailable(f"{address}: silent for {silent_s:g} s while connecting")
             if waited_s >= timeout_s:
                 raise PeerUnavailable(f"{address}: no connection within {timeout_s:g} s")
-        result = _CLOSED if self._is_closed or dial.cancelled() else dial.result()
-        if isinstance(result, str):
-            raise PeerUnavailable(f"{address}: {result}")
-        return result
+        if self._is_closed:
+            raise PeerUnavailable(f"{address}: {_CLOSED}")
+        outcome = dial.result()
+        if isinstance(outcome, Exception):
+            raise PeerUnavailable(f"{address}: {explain_dial_error(outcome).reason}")
+        return outcome
+
+    def _measure_progress(self) -> tuple[int, ...]:
+        """Return a value that changes whenever a handshake or a transfer advances."""
+        return self._round_trips, *(client.received_bytes for client in self._transfers)
 
 
 def _abort_result(task: asyncio.Task[_Outcome]) -> None:

@@ -344,6 +344,19 @@ async def test_transfers_over_limit_wait_and_evict_nothing(client_max: int) -> N
 
 
 @async_test
+async def test_handshake_lost_beside_running_transfer_is_repeated() -> None:
+    async with connected_pair(handshake_timeout_s=2 * SILENCE_S) as pair:
+        running_transfer = await pair.start_waiting(dedicated=True)
+        before, pair.link.passes_new = len(pair.link.flows), False
+        second = asyncio.create_task(pair.call(dedicated=True, silence_s=SILENCE_S))
+        await until(lambda: len(pair.link.flows) > before)
+        pair.link.passes_new = True
+        assert await second == 1
+        pair.gate.set()
+        assert await running_transfer == 1
+
+
+@async_test
 async def test_wait_for_transfer_slot_times_out_as_alive() -> None:
     async with connected_pair(transfers_per_peer_max=1) as pair:
         first = await pair.start_waiting(dedicated=True)
