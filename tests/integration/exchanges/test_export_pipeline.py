@@ -9,7 +9,7 @@ import sqlite3
 import tempfile
 import threading
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import aclosing, closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -29,6 +29,7 @@ from node.admin.dev import _submit
 from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import FILE_CHUNK_BYTES, RESUME
+from node.peers.rpc import PeerUnavailable
 from node.sources.base import SourceDataError, SourceUnavailable
 
 pytestmark = pytest.mark.slow
@@ -89,11 +90,12 @@ def test_export_is_one_file_under_one_receipt_and_survives_broken_connection(
         async def breaking(peer: bytes, method: str, body: bytes, **how: Any) -> Any:
             if method == "resume":
                 resumed_at.append(RESUME.decode(body).number)
-            async for chunk in call(peer, method, body, **how):
-                yield chunk
-                if method == "exchange" and len(chunk) == FILE_CHUNK_BYTES:
-                    (await network.get_rpc_client(peer, timeout_s=5))._writer.transport.abort()
-                    is_lost.set()
+            async with aclosing(call(peer, method, body, **how)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+                    if resumed_at == [0] and len(chunk) == FILE_CHUNK_BYTES:
+                        is_lost.set()
+                        raise PeerUnavailable("the connection was lost")
 
         async def hold_back(_sent: int) -> None:
             await is_lost.wait()
@@ -103,7 +105,7 @@ def test_export_is_one_file_under_one_receipt_and_survives_broken_connection(
         with after_each_chunk(pair, hold_back):
             response = await export(pair, progress=lambda *sizes: progress.append(sizes))
         content = read_file(response)
-        assert resumed_at == [1]
+        assert resumed_at == [0, 1]
         header, *rows = csv.reader(io.StringIO(content.decode("utf-8-sig")))
         assert header[0] == "id_number" and len({row[0] for row in rows}) == len(rows) == ROWS + 3
         assert (progress[0], progress[-1]) == ((0, len(content)), (len(content), len(content)))

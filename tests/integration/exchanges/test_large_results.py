@@ -6,7 +6,7 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import closing
+from contextlib import aclosing, closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -27,7 +27,7 @@ from integration.exchanges.large_results import (
 from ledger.codec import encode
 from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import RESUME, Chunk, Row
-from node.peers.rpc import ResponsePart
+from node.peers.rpc import PeerUnavailable, ResponsePart
 from node.server.app import make_app
 
 pytestmark = pytest.mark.slow
@@ -47,26 +47,24 @@ def test_release_resumes_after_disconnect_under_same_receipt(
         honest = network.call
         calls: list[tuple[str, bytes]] = []
 
-        async def breaking(
-            peer: bytes, method: str, body: bytes, *, timeout_s: float, traceparent: str = ""
-        ) -> AsyncIterator[bytes]:
+        async def breaking(peer: bytes, method: str, body: bytes, **how: Any) -> Any:
             calls.append((method, body))
             came = 0
-            async for chunk in honest(peer, method, body, timeout_s=timeout_s):
-                yield chunk
-                came += 1
-                if came == 3 and len(calls) <= 2:
-                    client = await network.get_rpc_client(peer, timeout_s=timeout_s)
-                    client._writer.transport.abort()
+            async with aclosing(honest(peer, method, body, **how)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+                    came += 1
+                    assert came == 1 or how["dedicated"], "only the header shares a connection"
+                    if came == 3 and len(calls) <= 3:
+                        raise PeerUnavailable("the connection was lost")
 
         monkeypatch.setattr(network, "call", breaking)
         received = await pair.exchange({"registered": True}, timeout_s=ANSWER_S)
         assert received.chunks >= 5
         inserted = [f"ROW-{number:06d}" for number in range(ROWS)]
         assert first_column(received) == ["SYN-0001", "SYN-0003", *inserted]
-        assert [method for method, _ in calls] == ["exchange", "resume", "resume"]
-        first, second = (RESUME.decode(body).number for _, body in calls[1:])
-        assert 2 <= first < second < received.chunks
+        assert [method for method, _ in calls] == ["exchange", "resume", "resume", "resume"]
+        assert [RESUME.decode(body).number for _, body in calls[1:]] == [0, 2, 4]
         await wait_for_counters(pair, 1)
 
     run(
