@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import ClassVar, Literal
 
 from contracts.catalogue import ReceiptMode
+from node.exchange.provider.bulkhead import Workload
 from node.exchange.spool import SpooledResult
 from node.peers.rpc import RpcError
 from node.sources.base import Source, SourceUnavailable
@@ -23,7 +24,7 @@ class Adapter(ABC):
             persons for a consumer must not be interruptible.
         timeout_s: How long the source may take.
         abandon_after_s: When the pipeline stops waiting for `fetch`, or None for never.
-        is_long: Whether `fetch` may occupy a slot of the source's bulkhead for a long time.
+        workload: How `fetch` counts in the source's bulkhead.
         named: The identifiers that the request names.
         subjects: The accessed fields about each data subject found so far, by identifier. Before
             `fetch`, it has what the request alone determines, which the consumer verifies.
@@ -42,7 +43,7 @@ class Adapter(ABC):
         self.mode: ReceiptMode = mode
         self.timeout_s = timeout_s
         self.abandon_after_s: float | None = timeout_s + 1.0  # the source's own error is clearer
-        self.is_long = True
+        self.workload: Workload = "long"
         self.named: frozenset[str] = frozenset()
         self.subjects: Mapping[str, frozenset[str]] = {}
         self.may_find_others = False

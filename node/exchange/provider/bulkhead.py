@@ -3,10 +3,10 @@
 1. At most `concurrency_max` requests hold a slot of a source. A slot is held until its thread ends,
    so a source that hangs occupies its own slots and no others.
 2. One consumer may use every slot. Consumers that wait are served round-robin.
-3. Long requests, such as exports, leave a quarter of the slots to short ones.
+3. Searches and exports leave a quarter of the slots to lookups and calls. At most two are exports.
 4. A request waits for at most half of its deadline, so that the consumer can still try another
    node. It is shed on arrival if the queue ahead of it is known to take longer.
-5. If the source has recently taken longer than a request has left, the request starts only if the
+5. If the source has recently taken about as long as a request has left, it starts only if the
    source, at its current rate, can finish it in time together with those in progress (Little's
    law). So the concurrency of an overloaded source falls to what it can serve in time, while a
    source that is merely slow is not limited. An idle source always starts a request.
@@ -19,14 +19,14 @@ Everything here runs on the event loop, and times are on its clock.
 
 import asyncio
 import math
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager
 from contextvars import copy_context
 from dataclasses import dataclass
 from statistics import median_low
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from node.runtime.metrics import Metrics
 from node.sources.base import CONCURRENCY_MAX
@@ -36,7 +36,10 @@ NODE_SLOTS_MAX = 4 * CONCURRENCY_MAX
 """Bounds the threads and connections of all sources. An idle source may exceed it by one."""
 
 QUEUE_LENGTH_MAX = 1_000
-"""Maximum number of one consumer's short, or long, requests that wait for one source."""
+"""Maximum number of one consumer's requests of one workload that wait for one source."""
+
+EXPORTS_MAX = 2
+"""Maximum number of concurrent exports from one source. Each takes much memory and CPU."""
 
 SAMPLES_MIN, SAMPLES_MAX = 5, 16
 """The estimates of a source's latency and rate rest on this many of its latest responses."""
@@ -44,8 +47,14 @@ SAMPLES_MIN, SAMPLES_MAX = 5, 16
 PEAK_TTL_S = 60.0
 """How long a source's highest latency is remembered. After that, more concurrency is tried."""
 
-SAFETY_FACTOR = 1.35
+LATENCY_FRACTION_MAX = 0.9
+"""A latency below this fraction of a request's time leaves enough to certify the receipt."""
+
+SAFETY_FACTOR = 1.5
 """Allows for the error of an estimate, and for certifying the receipt after the read."""
+
+Workload = Literal["short", "long", "export"]
+"""A lookup or call, a search, or an export. Only the duration of the first reflects the load."""
 
 Result = TypeVar("Result")
 
@@ -83,7 +92,7 @@ class _LoadEstimator:
 
     def get_limit(self, time_s: float) -> float:
         """Return the concurrency up to which a request can be expected to end within `time_s`."""
-        if self.peak_s < time_s or self.interval_s <= 0:
+        if self.peak_s < LATENCY_FRACTION_MAX * time_s or self.interval_s <= 0:
             return math.inf
         return max(1, time_s // (SAFETY_FACTOR * self.interval_s))
 
@@ -93,7 +102,7 @@ class _Request:
     """A request for a slot. `decision` becomes True if it gets one, and False if it is shed."""
 
     consumer: str
-    is_long: bool
+    workload: Workload
     timeout_s: float
     expires_s: float
     decision: asyncio.Future[bool]
@@ -108,13 +117,13 @@ class _Bulkhead:
     def __init__(self) -> None:
         self.concurrency_max = 1
         self.estimator = _LoadEstimator()
-        self._short = self._long = 0
+        self._held: Counter[Workload] = Counter()
         self._timeout_s = math.inf
-        self._queues: OrderedDict[tuple[str, bool], deque[_Request]] = OrderedDict()
+        self._queues: OrderedDict[tuple[str, Workload], deque[_Request]] = OrderedDict()
 
     @property
     def concurrency(self) -> int:
-        return self._short + self._long
+        return self._held.total()
 
     @property
     def limit(self) -> float:
@@ -127,12 +136,12 @@ class _Bulkhead:
 
     async def acquire(self, request: _Request) -> bool:
         """Wait for a slot. Returns False if the request is shed."""
-        if not request.is_long:
+        if request.workload == "short":
             self._timeout_s = request.timeout_s
         self._dispatch()  # a reload may have added slots
-        if self._has_free_slot(is_long=request.is_long):
+        if self._has_free_slot(request.workload):
             return self._try_start(request)
-        key = request.consumer, request.is_long
+        key = request.consumer, request.workload
         ahead = len(self._queues.get(key, ()))
         wait_s = self._get_wait_max_s(request, ahead)
         if ahead >= QUEUE_LENGTH_MAX or wait_s <= 0:
@@ -152,43 +161,42 @@ class _Bulkhead:
         return request.decision.done() and request.decision.result()
 
     def release(self, request: _Request) -> None:
-        if request.is_long:
-            self._long -= 1
-        else:
-            self._short -= 1
-            if not self._short:
-                self.estimator = _LoadEstimator()
+        self._held[request.workload] -= 1
+        if not self._held["short"]:
+            self.estimator = _LoadEstimator()
         self._dispatch()
 
-    def _has_free_slot(self, *, is_long: bool) -> bool:
-        long_max = max(1, self.concurrency_max * 3 // 4)
-        return self.concurrency < self.concurrency_max and not (is_long and self._long >= long_max)
+    def _has_free_slot(self, workload: Workload) -> bool:
+        held, long_max = self._held, max(1, self.concurrency_max * 3 // 4)
+        if workload == "export" and held["export"] >= EXPORTS_MAX:
+            return False
+        if workload != "short" and held["long"] + held["export"] >= long_max:
+            return False
+        return self.concurrency < self.concurrency_max
 
     def _try_start(self, request: _Request) -> bool:
-        if request.is_long:
-            self._long += 1
-            return True
-        if self._short >= self.estimator.get_limit(min(_get_left_s(request), request.timeout_s)):
+        limit = self.estimator.get_limit(min(_get_left_s(request), request.timeout_s))
+        if request.workload == "short" and self._held["short"] >= limit:
             return False
-        self._short += 1
+        self._held[request.workload] += 1
         return True
 
     def _get_wait_max_s(self, request: _Request, ahead: int) -> float:
         """Return how long a request may wait behind `ahead` others, or at most 0 to shed it."""
         left_s = _get_left_s(request)
-        if request.is_long or not self._short:
+        if request.workload != "short" or not self._held["short"]:
             return left_s / 2
         latency_s = self.estimator.latency_s
         wait_s = left_s / 2
         if latency_s < left_s:  # a higher one may be that of a hang that has ended
             wait_s = min(wait_s, left_s - SAFETY_FACTOR * latency_s)
         # Either estimate may date from another load, so a request has the benefit of the doubt.
-        interval_s = min(self.estimator.interval_s, latency_s / self._short)
+        interval_s = min(self.estimator.interval_s, latency_s / self._held["short"])
         return wait_s if ahead * interval_s < wait_s else 0.0
 
     def _dispatch(self) -> None:
         """Give the free slots to waiting requests."""
-        while key := next((k for k in self._queues if self._has_free_slot(is_long=k[1])), None):
+        while key := next((k for k in self._queues if self._has_free_slot(k[1])), None):
             queue = self._queues[key]
             request = queue.popleft()
             request.decision.set_result(self._try_start(request))
@@ -219,7 +227,7 @@ class Slot:
         self._is_held = False
 
         def finish(_: object) -> None:
-            if not self._request.is_long:
+            if self._request.workload == "short":
                 self._bulkhead.estimator.record(started_s, loop.time())
             self._bulkhead.release(self._request)
 
@@ -249,7 +257,7 @@ class Bulkheads:
         *,
         concurrency_max: int,
         consumer: str,
-        is_long: bool,
+        workload: Workload,
         timeout_s: float,
         deadline_s: float | None = None,
     ) -> AsyncIterator[Slot]:
@@ -257,7 +265,6 @@ class Bulkheads:
 
         Args:
             concurrency_max: The source's current setting, at least 1.
-            is_long: True for an export or a search, whose duration says nothing about the load.
             timeout_s: The time that the provider allows the source for this request.
             deadline_s: The seconds that are left of the caller's deadline, if it has one.
 
@@ -268,7 +275,7 @@ class Bulkheads:
         bulkhead = self._bulkheads.get(dataset) or self._create(dataset)
         bulkhead.concurrency_max = concurrency_max
         expires_s = loop.time() + (timeout_s if deadline_s is None else deadline_s)
-        request = _Request(consumer, is_long, timeout_s, expires_s, loop.create_future())
+        request = _Request(consumer, workload, timeout_s, expires_s, loop.create_future())
         is_node_full = sum(each.concurrency for each in self._bulkheads.values()) >= NODE_SLOTS_MAX
         if (is_node_full and bulkhead.concurrency) or not await bulkhead.acquire(request):
             self._metrics.source_shed.labels(dataset).inc()

@@ -72,7 +72,7 @@ class CallAdapter(Adapter):
         self.named = frozenset(parsed.call.subjects)
         self.subjects = dict.fromkeys(self.named, frozenset([operation.name]))
         self.may_find_others = bool(operation.response_subjects)
-        self.is_long = False
+        self.workload = "short"
         self.abandon_after_s = None  # the source enforces timeouts that restart on progress
 
     @tracing.traced("call service")

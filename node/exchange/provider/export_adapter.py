@@ -36,6 +36,7 @@ class ExportAdapter(Adapter):
     ) -> None:
         media_type = FILE_MEDIA_TYPES[file_format]
         super().__init__(source, media_type=media_type, mode="export", timeout_s=timeout_s)
+        self.workload = "export"
         self._fields = fields
         self._row_filter = row_filter
         self._since = since

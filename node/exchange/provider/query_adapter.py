@@ -54,7 +54,7 @@ class QueryAdapter(Adapter):
         self.named = self._collector.named
         self.subjects = self._collector.subjects
         self.may_find_others = self._collector.widened_query is not None
-        self.is_long = not 0 < len(self.named) <= SHORT_QUERY_SUBJECTS_MAX
+        self.workload = "short" if 0 < len(self.named) <= SHORT_QUERY_SUBJECTS_MAX else "long"
 
     def _get_timeout_s(self, limits: LimitsSection) -> float:
         return limits.source_timeout_ms / 1000

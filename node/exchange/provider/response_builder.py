@@ -208,7 +208,7 @@ class _MissingConsent(Adapter):
             mode=lookup.mode,
             timeout_s=lookup.timeout_s,
         )
-        self.is_long = lookup.is_long
+        self.workload = lookup.workload
         self.named = lookup.named
         self.subjects = dict.fromkeys(lookup.named, frozenset())
 

@@ -382,7 +382,7 @@ class Provider:
             job.authorized.dataset.offer.name,
             concurrency_max=adapter.source.concurrency_max,
             consumer=preparation.request.consumer,
-            is_long=adapter.is_long,
+            workload=adapter.workload,
             timeout_s=adapter.timeout_s,
             deadline_s=preparation.remaining_s,
         )

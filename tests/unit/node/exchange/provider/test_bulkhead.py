@@ -77,7 +77,7 @@ class Provider:
             "dataset": "people",
             "concurrency_max": concurrency_max,
             "consumer": "portal",
-            "is_long": False,
+            "workload": "short",
             "timeout_s": timeout_s,
         }
 
@@ -156,7 +156,7 @@ def test_source_that_would_time_out_gets_a_lower_limit() -> None:
         register = with_workers(1, taking(0.2))
         load = asyncio.create_task(provider.offer(register, rate=10, seconds=60))
         await asyncio.sleep(40)
-        assert provider.read_metric("concurrency_limit") == 18
+        assert provider.read_metric("concurrency_limit") == 16
         assert count_kinds(await load)["ok"] >= 0.7 * 5 * 60
         assert provider.read_metric("concurrency_limit") == 64
 
@@ -166,7 +166,7 @@ def test_source_that_would_time_out_gets_a_lower_limit() -> None:
 @pytest.mark.parametrize("seed", [0, 1])
 @pytest.mark.parametrize(
     ("concurrency_max", "rate", "latency_s", "deadline_s"),
-    [(16, 25, 0.3, 10.0), (16, 25, 0.3, 1.0), (64, 20, 2.0, 30.0), (64, 20, 2.0, 2.2)],
+    [(16, 25, 0.3, 10.0), (16, 25, 0.3, 1.0), (64, 20, 2.0, 30.0), (64, 20, 2.0, 2.3)],
 )
 def test_source_that_becomes_slow_loses_no_request(
     concurrency_max: int, rate: int, latency_s: float, deadline_s: float, seed: int
@@ -245,9 +245,12 @@ def test_waiting_consumers_take_turns() -> None:
 def test_long_requests_leave_slots_and_estimates_to_lookups() -> None:
     async def scenario() -> list[Outcome]:
         provider = Provider(4)
-        exports = provider.start(30, taking(3.0), is_long=True, timeout_s=3600.0)
+        exports = provider.start(10, taking(3.0), workload="export", timeout_s=3600.0)
+        await asyncio.sleep(1)
+        assert provider.read_metric("concurrency") == 2
+        searches = provider.start(20, taking(3.0), workload="long", timeout_s=3600.0)
         lookups = await provider.offer(taking(0.01), rate=10, seconds=30, deadline_s=0.1)
-        return lookups + await asyncio.gather(*exports)
+        return lookups + await asyncio.gather(*exports, *searches)
 
     assert set(count_kinds(simulate(scenario()))) == {"ok"}
 
