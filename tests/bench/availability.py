@@ -24,9 +24,10 @@ def availability(directory: Path, settings: Settings, _: Primitives) -> Iterator
     with deploy(directory) as deployment:
         warm_up(deployment)
         for name in settings.scenarios or [x for x in SCENARIOS if x not in OMITTED_SCENARIOS]:
-            click.echo(f"  {name}")
             duration_s = settings.seconds * (2 if name in LONG_SCENARIOS else 1)
-            yield _summarize(name, play(deployment, SCENARIOS[name], duration_s))
+            row = _summarize(name, play(deployment, SCENARIOS[name], duration_s))
+            click.echo(f"  {name}: {row.failed} of {row.requests} failed. {row.notes}")
+            yield row
 
 
 def _summarize(name: str, outcome: Outcome) -> Situation:

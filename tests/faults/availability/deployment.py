@@ -11,7 +11,8 @@ import json
 import signal
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,7 @@ PEOPLE, VEHICLES = REGISTERS = ("people", "vehicles")
 """Personal datasets. Each is a view of the same table, so that one can be slowed down alone."""
 
 ARCHIVE, SERVICE = "archive", "persons"
+START_TIMEOUT_S = 120.0
 PERSON_COUNT = 50_000
 ARCHIVE_BYTES = 10_000_000
 PURPOSE = "dpv:RequestedServiceProvision"
@@ -102,7 +104,7 @@ class Deployment:
         )
         self._prepare_hosts()
         self._configure_nodes()
-        self.cluster.start()
+        self.restart(NODES)
         issuer = id_tokens.issuer_json(url=self.issuer.url)
         self._publish_tables()
         pass_proposal(self.cluster, by=VOTERS, action="add-issuer", portal=CONSUMER, issuer=issuer)
@@ -225,17 +227,18 @@ class Deployment:
             return httpx2.get(url, headers=headers, timeout=30, trust_env=False).is_success
 
         for name in NODES:
-            self.cluster.wait_ready(self[name])
+            self.cluster.wait_ready(self[name], START_TIMEOUT_S)
         wait_for(lambda: all(has_caught_up(self[name]) for name in NODES), "the nodes to catch up")
 
     def start_node(self, name: str) -> None:
         self[name].start()
-        self.cluster.wait_ready(self[name])
+        self.cluster.wait_ready(self[name], START_TIMEOUT_S)
 
-    def restart_all(self) -> None:
-        for name in NODES:
-            self[name].stop()
-        self.cluster.start()
+    def restart(self, names: Sequence[str]) -> None:
+        with ThreadPoolExecutor(len(names)) as pool:
+            list(pool.map(Department.stop, [self[name] for name in names]))
+        for name in names:
+            self[name].start()
         self.catch_up()
 
     def drain(self, name: str) -> None:
@@ -372,26 +375,26 @@ class Deployment:
         for name in NODES:
             self[name].launcher += tracer
         try:
-            self.restart_all()
+            self.restart(NODES)
             yield
         finally:
             assign_hosts(self.network, self.cluster)
-            self.restart_all()
+            self.restart(NODES)
 
     @contextmanager
     def short_raft_logs(self) -> Iterator[None]:
-        """Restart all nodes so that even a short absence needs block sync."""
-        files = [self[name].folder / "node.toml" for name in NODES]
+        """Restart the voters so that a short absence needs block sync, as a long one does."""
+        files = [self[name].folder / "node.toml" for name in VOTERS]
         originals = {file: file.read_text() for file in files}
-        for name in NODES:
+        for name in VOTERS:
             self._append_config(name, "[limits]\nlog_entries_retained = 10")
         try:
-            self.restart_all()
+            self.restart(VOTERS)
             yield
         finally:
             for file, text in originals.items():
                 file.write_text(text)
-            self.restart_all()
+            self.restart(VOTERS)
 
     @contextmanager
     def _healing(self) -> Iterator[None]:

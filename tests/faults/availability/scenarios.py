@@ -323,9 +323,8 @@ def consumer_cut_off(applications: Applications, duration_s: float) -> Outcome:
         released = count_releases() - released_before
     delivered = [sample for sample in samples if not sample.error]
     outcome = Outcome(delivered, [sample for sample in samples if sample.error])
-    outcome.note = f"{released:.0f} releases for {len(delivered)} delivered lookups"
     if released > len(delivered):
-        outcome.violations.append(outcome.note)
+        outcome.violations.append(f"{released:.0f} releases for {len(delivered)} delivered lookups")
     return outcome
 
 
@@ -432,10 +431,11 @@ def _sync_on_slow_link(
 def join(applications: Applications, _duration_s: float, mbit_per_s: int) -> Outcome:
     """A new department's node joins over a slow link."""
     deployment = applications.deployment
-    if len(list(deployment[FIRST_NODE].client("steward").pages("/v1/datasets"))) < 80:
-        _grow_ledger(deployment)
-    with deployment.new_department(f"branch-{mbit_per_s}") as node:
-        return _sync_on_slow_link(applications, node, SPARE_HOST, mbit_per_s)
+    with deployment.short_raft_logs():
+        if len(list(deployment[FIRST_NODE].client("steward").pages("/v1/datasets"))) < 80:
+            _grow_ledger(deployment)
+        with deployment.new_department(f"branch-{mbit_per_s}") as node:
+            return _sync_on_slow_link(applications, node, SPARE_HOST, mbit_per_s)
 
 
 def returning_voter(applications: Applications, _duration_s: float) -> Outcome:
