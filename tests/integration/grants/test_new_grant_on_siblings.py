@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
+from support import services
 from support.api_caller import Caller
 from support.grants import grant_seen_by
 from support.node_pair import PURPOSE, create_grant
@@ -82,6 +83,25 @@ def test_approval_and_amendment_take_effect(
             headers = {"Idempotency-Key": f"version-{version}"}
             response = await steward.send("POST", "/v1/exchanges", json=lookup, headers=headers)
             assert response.is_success, response.text
+
+    run(tmp_path, scenario)
+
+
+def test_call_finds_a_new_service_and_a_new_grant(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(nodes: Siblings) -> None:
+        await nodes.start(SECOND_DESK)
+        caller = Caller(nodes[SECOND_DESK], "app", application=services.APPLICATION)
+        path = "/v1/services/registry/persons/persons/SYN-0007"
+        lag_until_read_barrier(nodes[SECOND_DESK].node, monkeypatch)
+        await services.publish_service(nodes[FIRST])
+        assert (await caller.send("GET", path)).json()["code"] == "field-not-granted"
+
+        lag_until_read_barrier(nodes[SECOND_DESK].node, monkeypatch)
+        await services.grant_service(nodes[FIRST], nodes[DESK])
+        response = await caller.send("GET", path)
+        assert response.json()["code"] == "no-source", "the call has reached the provider"
 
     run(tmp_path, scenario)
 

@@ -90,8 +90,9 @@ def test_exchange_search_scans_bounded_entries_per_page(monkeypatch: pytest.Monk
         return ExchangeSummary.model_construct(exchange_id=exchange_id.hex(), dataset="a/b")
 
     monkeypatch.setattr(exchange_history, "_summarize", shown)
+    monkeypatch.setattr(exchange_history, "list_siblings", lambda *_: [])
     vault = SimpleNamespace(find_requests=entries, list_gaps=list)
-    service: Any = SimpleNamespace(vault=vault, node=MagicMock())
+    service: Any = SimpleNamespace(name="desk", vault=vault, node=MagicMock())
     after, pages, found = b"", 0, []
     while pages == 0 or after:
         read.clear()
