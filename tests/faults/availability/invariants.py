@@ -11,11 +11,14 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
+from support.cluster import Department
+
 from audit.ledger_reader import read_item
 from cli.output import CommandError
 from contracts.exchanges import Receipt
 from faults.availability.deployment import BYSTANDERS, PROVIDER_NODES, Deployment
 from faults.availability.traffic import Applications, Sample, select
+from faults.load import is_retryable
 from ledger.attachments import parse_items
 from ledger.codec import Decoder
 
@@ -107,11 +110,9 @@ def _find_unlogged(
     applications: Applications, node: str, person: str, expected: dict[AccessId, str]
 ) -> set[str]:
     """Return the exchanges that are neither in a node's recent accesses nor in the usage index."""
-    auditor = applications.deployment[node].client("auditor")
     missing = set(expected.values())
     for _ in range(LOG_POLLS_MAX):
-        report = auditor.post("/v1/subject-accesses", {"identifier": person, "reason": "a check"})
-        for access in report["unindexed"]:
+        for access in _list_recent_accesses(applications.deployment[node], person):
             record_id, number = access["access_id"][:64], int(access["access_id"][64:], 16)
             missing.discard(expected.get((record_id, number), ""))
         if missing:
@@ -120,6 +121,16 @@ def _find_unlogged(
             break
         time.sleep(LOG_POLL_INTERVAL_S)
     return missing
+
+
+def _list_recent_accesses(node: Department, person: str) -> list[dict[str, str]]:
+    body = {"identifier": person, "reason": "a check"}
+    try:
+        return list(node.client("auditor").post("/v1/subject-accesses", body)["unindexed"])
+    except CommandError as error:
+        if not is_retryable(error):  # a restarted node is busy until it has loaded its index
+            raise
+        return []
 
 
 def _read_my_data(applications: Applications, person: str) -> dict[str, str | None]:
