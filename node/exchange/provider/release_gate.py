@@ -127,7 +127,9 @@ class ReleaseGate:
             return RpcError("not-certified", "the receipt is not certified at this node")
         window_ms = get_setting(context.view, "release-window-ms")
         if context.monotonic_ms - self.submitted_ms > window_ms:
-            return RpcError(WINDOW_EXPIRED, "the release took too long; send a new request")
+            return RpcError(
+                "release-window-expired", "the release took too long; send a new request"
+            )
         if revocations.is_pending(self.grant_id):
             return RpcError(REVOCATION_PENDING.code, REVOCATION_PENDING.detail)
         current = get_grant(context.view, self.grant_id)
