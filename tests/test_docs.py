@@ -23,6 +23,7 @@ from ledger.evidence import Evidence
 from node.config import SECTIONS
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.error_codes import FAILURES, REPORT_REFUSALS
+from node.exchange.subject_tags import TagKeyUnavailable
 from node.handlers.problems import PROBLEMS
 from node.health import lateness
 from node.peers.frames import PEER_ERRORS
@@ -99,7 +100,7 @@ def exchange_codes() -> set[str]:
     )
     elsewhere = codes_in("node", "RpcError", "SignInRefused", "CallRefused")
     storage_code, _ = describe_unavailable(Unavailable("the disk is full"))
-    return codes_in("node/exchange", *names) | elsewhere | {storage_code}
+    return codes_in("node/exchange", *names) | elsewhere | {storage_code, TagKeyUnavailable().code}
 
 
 def peer_codes() -> set[str]:
