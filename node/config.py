@@ -108,7 +108,7 @@ class HttpSection:
         4_194_304, "maximum size of a request body, in bytes"
     )
     wait_timeout_ms: Annotated[int, Meta(ge=100)] = _setting(
-        10_000, "maximum time that a request waits for certification, in milliseconds"
+        10_000, "default deadline of a lookup, and the wait for certification, in milliseconds"
     )
     page_max: Annotated[int, Meta(ge=1)] = _setting(500, "maximum items in one page of a list")
     connections_max: Annotated[int, Meta(ge=8)] = _setting(

@@ -214,11 +214,12 @@ class ReleaseFetcher:
         """Connect before anything is sent, so that even a write can still go to another node."""
         if attempt.node_id == self._node.identity.node_id:
             return
-        timeout_s = SILENCE_S
-        if not attempt.failover.can_move:
-            timeout_s = max(timeout_s, attempt.deadline_s - _now_s())
         try:
-            await self._network.get_rpc_client(attempt.node_id, timeout_s=timeout_s)
+            await self._network.get_rpc_client(
+                attempt.node_id,
+                timeout_s=max(SILENCE_S, attempt.deadline_s - _now_s()),
+                silence_s=SILENCE_S if attempt.failover.can_move else None,
+            )
         except PeerUnavailable as error:
             detail = f"no node of {attempt.kind.grant.request.provider} can be reached: {error}"
             raise ExchangeRefused("provider-unavailable", detail) from None

@@ -54,7 +54,10 @@ class QueryAdapter(Adapter):
         self.named = self._collector.named
         self.subjects = self._collector.subjects
         self.may_find_others = self._collector.widened_query is not None
-        self.workload = "short" if 0 < len(self.named) <= SHORT_QUERY_SUBJECTS_MAX else "long"
+        # Without personal data, a lookup is a query for one value, such as a company number.
+        is_key_lookup = not accessed and any(each.operator == "=" for each in query.conditions)
+        if is_key_lookup or 0 < len(self.named) <= SHORT_QUERY_SUBJECTS_MAX:
+            self.workload = "short"
 
     def _get_timeout_s(self, limits: LimitsSection) -> float:
         return limits.source_timeout_ms / 1000

@@ -27,7 +27,7 @@ router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRo
 
 
 TimeoutQuery = Annotated[
-    int | None, Query(ge=100, le=600_000, description="timeout in milliseconds")
+    int | None, Query(ge=100, le=600_000, description="deadline for the provider, in milliseconds")
 ]
 
 ExchangeKey = Annotated[
