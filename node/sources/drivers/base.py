@@ -1,14 +1,13 @@
 """The `Driver` class, which serves any database that SQLAlchemy supports."""
 
 import threading
-import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 import sqlalchemy
-from sqlalchemy.pool import ConnectionPoolEntry, QueuePool
+from sqlalchemy.pool import QueuePool
 
 from node.system.threads import DelayedCall
 
@@ -21,8 +20,12 @@ PING_TIMEOUT_S = 1.0
 RESPONSE_TIMEOUT_S = 5
 """Timeout of the statements that have none of their own, such as those that read the schema."""
 
-IDLE_S_MAX = 10.0
-"""Unused connections are closed within this time, long before a firewall would forget them."""
+IDLE_S_MAX = 20.0
+"""Interval at which unused connections are closed, long before a firewall would forget them.
+
+`pool_recycle` would close one only when it is needed again. By then a firewall may drop its
+packets, and some libraries wait for the server to confirm the closing.
+"""
 
 CANCEL_POLL_S = 0.1
 """Interval at which a running statement is checked for cancellation, in seconds."""
@@ -50,49 +53,6 @@ class Select:
     cancelled: threading.Event | None = None
 
 
-class _ShrinkingPool(QueuePool):
-    """A connection pool that closes the connections that are idle.
-
-    `pool_recycle` would close one only when it is needed again. By then a firewall may drop its
-    packets, and some libraries wait for the server to confirm the closing.
-    """
-
-    def __init__(self, creator: Any, **options: Any) -> None:
-        # No limit, because the source's bulkhead bounds the users. LIFO lets the surplus go idle.
-        options.update(pool_size=0, max_overflow=-1, use_lifo=True)
-        super().__init__(creator, **options)
-        self._idle_lock = threading.RLock()  # the garbage collector may return a connection
-        self._idle_since_s: dict[ConnectionPoolEntry, float] = {}
-        self._cleanup = DelayedCall(self._close_idle, delay_s=IDLE_S_MAX / 2)
-
-    def dispose(self) -> None:
-        self._cleanup.cancel()
-        with self._idle_lock:
-            self._idle_since_s.clear()
-        super().dispose()
-
-    def _do_get(self) -> ConnectionPoolEntry:
-        entry = super()._do_get()
-        with self._idle_lock:
-            self._idle_since_s.pop(entry, None)
-        return entry
-
-    def _do_return_conn(self, record: ConnectionPoolEntry) -> None:
-        with self._idle_lock:
-            self._idle_since_s[record] = time.monotonic()
-        super()._do_return_conn(record)
-        self._cleanup.schedule()
-
-    def _close_idle(self) -> None:
-        with self._idle_lock:
-            for entry, since_s in list(self._idle_since_s.items()):
-                if time.monotonic() - since_s >= IDLE_S_MAX / 2:
-                    del self._idle_since_s[entry]
-                    entry.close()  # it reconnects when it is used again
-            if self._idle_since_s:
-                self._cleanup.schedule()
-
-
 class Driver:
     """Runs statements on one database.
 
@@ -118,8 +78,16 @@ class Driver:
             ImportError: The database's library is not installed.
         """
         self.dialect = url.get_backend_name()
-        options = {"poolclass": _ShrinkingPool, "pool_pre_ping": True, **options}
+        # The pool has no limit, because the source's bulkhead bounds its users.
+        pool = {
+            "poolclass": QueuePool,
+            "pool_size": 0,
+            "pool_use_lifo": True,
+            "pool_pre_ping": True,
+        }
+        options = {**pool, **options}
         self.engine = self.reflection_engine = sqlalchemy.create_engine(url, **options)
+        self._close_idle = DelayedCall(self.engine.pool.dispose, delay_s=IDLE_S_MAX)
         refresh_password_on_connect(password, self.engine)
         sqlalchemy.event.listen(self.engine, "checkout", self._on_checkout)
         sqlalchemy.event.listen(self.engine, "checkin", self._on_checkin)
@@ -140,6 +108,7 @@ class Driver:
 
     def close(self) -> None:
         """Close all connections."""
+        self._close_idle.cancel()
         self.engine.dispose()
         self.reflection_engine.dispose()
 
@@ -149,6 +118,7 @@ class Driver:
     def _on_checkin(self, native: Any, _: object) -> None:
         if native is not None:  # or it was invalidated
             self._set_response_timeout(native, PING_TIMEOUT_S)
+            self._close_idle.schedule()
 
     def _set_response_timeout(self, native: Any, timeout_s: float) -> None:
         """Limit a connection's wait for each of the server's responses, if that is possible."""
