@@ -127,7 +127,10 @@ async def call_service(
         return await department.consumer.call(call_request)
 
     try:
-        received = await retry_if_amended(department, grant, send)
+        if parsed.operation.may_resend:
+            received = await retry_if_amended(department, grant, send)
+        else:  # the grant may be amended after the service has executed the call
+            received = await send(grant)
     except ExchangeRefused as error:
         problem = exchange_problem(department, grant.grant_id, error)
         problem.headers = {**problem.headers, **write_headers}
