@@ -177,6 +177,7 @@ def test_openings_stream_ends_when_token_is_revoked(
     opening = SimpleNamespace(to_line=lambda: bytes(openings.FLUSH_BYTES))
     monkeypatch.setattr(openings, "export_openings", lambda *_, **__: [opening] * 3)
     monkeypatch.setattr(openings, "open_snapshot", nullcontext)
+    monkeypatch.setattr(openings, "list_siblings", lambda *_: ())
     monkeypatch.setattr(openings, "log_data_access", AsyncMock())
 
     async def scenario() -> None:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import httpx2
 import pytest
@@ -145,7 +145,7 @@ def test_token_revoked_during_an_exchange_gets_no_rows(
         assert "personal data" not in response.text
 
     grant = Mock(grant_id=bytes(32), consumer="housing", request=Mock(applications=("app",)))
-    monkeypatch.setattr(exchanges, "get_grant", lambda *_: grant)
+    monkeypatch.setattr(exchanges, "get_usable_grant", AsyncMock(return_value=grant))
     monkeypatch.setattr(exchanges, "_get_page", page)
     monkeypatch.setattr(Consumer, "exchange", exchange)
     run_as_app(tmp_path, test)
