@@ -307,9 +307,11 @@ class InboundServer:
                     else min(next_check_s, receiver.deadline_s)
                 )
                 try:
-                    async with asyncio.timeout_at(wake_at_s):
+                    async with asyncio.timeout_at(wake_at_s) as timeout:
                         data = await reader.read(READ_BYTES)
                 except TimeoutError:
+                    if not timeout.expired():
+                        raise  # the socket's ETIMEDOUT, which every further read would raise too
                     if receiver.deadline_s is not None and clock() >= receiver.deadline_s:
                         raise
                     continue

@@ -1,6 +1,7 @@
 """`node.peers.network`: queue limits, timeouts and connection quotas."""
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 
@@ -8,6 +9,7 @@ import pytest
 
 from node.peers import PeerLimits
 from node.peers.frames import HELLO, FrameType, encode_frame, read_frame
+from node.peers.receiver import DirectReader, FrameReceiver
 from unit.node.peers.loopback import (
     allocate_ports,
     async_test,
@@ -140,6 +142,27 @@ async def test_connections_over_limit_are_closed_silently() -> None:
 
 
 # Slow and half-open connections.
+
+
+@async_test
+async def test_connection_that_tcp_keepalive_ends_is_closed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Its ETIMEDOUT is a `TimeoutError`. Reading on would occupy the event loop for ever."""
+    changes: asyncio.Queue[tuple[DirectReader, bool]] = asyncio.Queue()
+    set_receiver = DirectReader.set_receiver
+
+    def record(reader: DirectReader, receiver: FrameReceiver | None) -> None:
+        set_receiver(reader, receiver)
+        changes.put_nowait((reader, receiver is not None))
+
+    monkeypatch.setattr(DirectReader, "set_receiver", record)
+    a, b = make_nodes("a", "b")
+    async with running(a, b), asyncio.timeout(20):
+        reader, _ = await changes.get()
+        reader.set_exception(OSError(errno.ETIMEDOUT, "Connection timed out"))
+        while await changes.get() != (reader, False):
+            pass
 
 
 @async_test
