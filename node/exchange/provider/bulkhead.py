@@ -6,7 +6,7 @@
 3. Searches and exports leave a quarter of the slots to lookups and calls. At most two are exports.
 4. A request waits for at most half of its deadline, so that the consumer can still try another
    node. It is shed on arrival if the queue ahead of it is known to take longer.
-5. If the source has recently taken about as long as a request has left, it starts only if the
+5. If the source's latency nears the time that a request has left, the request starts only if the
    source, at its current rate, can finish it in time together with those in progress (Little's
    law). So the concurrency of an overloaded source falls to what it can serve in time, while a
    source that is merely slow is not limited. An idle source always starts a request.
@@ -41,11 +41,17 @@ QUEUE_LENGTH_MAX = 1_000
 EXPORTS_MAX = 2
 """Maximum number of concurrent exports from one source. Each takes much memory and CPU."""
 
-SAMPLES_MIN, SAMPLES_MAX = 5, 16
+SAMPLES_MIN, SAMPLES_MAX = 3, 16
 """The estimates of a source's latency and rate rest on this many of its latest responses."""
 
 PEAK_TTL_S = 60.0
 """How long a source's highest latency is remembered. After that, more concurrency is tried."""
+
+OVERLOAD_TTL_S = 5.0
+"""How long after shedding a request the estimates are kept although the source is idle."""
+
+GROWTH_FACTOR = 1.5
+"""Latencies that rise steadily by this factor show that a queue is building up in the source."""
 
 LATENCY_FRACTION_MAX = 0.9
 """A latency below this fraction of a request's time leaves enough to certify the receipt."""
@@ -69,7 +75,7 @@ class _LoadEstimator:
     Attributes:
         interval_s: The mean time between two responses, or 0 if it is unknown.
         latency_s: The median time of the latest requests, or 0 if it is unknown.
-        peak_s: The highest recent value of `latency_s`.
+        peak_s: The highest recent latency, whether measured or, while it rises, extrapolated.
     """
 
     def __init__(self) -> None:
@@ -78,7 +84,7 @@ class _LoadEstimator:
         self._finished_s = self._peak_expires_s = -math.inf
         self.interval_s = self.latency_s = self.peak_s = 0.0
 
-    def record(self, started_s: float, finished_s: float) -> None:
+    def record(self, started_s: float, finished_s: float, *, in_progress: int) -> None:
         self._intervals.append(finished_s - max(started_s, self._finished_s))
         self._latencies.append(finished_s - started_s)
         self._finished_s = finished_s
@@ -87,8 +93,12 @@ class _LoadEstimator:
         # Without the longest interval, because a pause that has ended says nothing about the rate.
         self.interval_s = (sum(self._intervals) - max(self._intervals)) / (len(self._intervals) - 1)
         self.latency_s = median_low(self._latencies)
-        if self.latency_s >= self.peak_s or finished_s >= self._peak_expires_s:
-            self.peak_s, self._peak_expires_s = self.latency_s, finished_s + PEAK_TTL_S
+        expected_s, latencies = self.latency_s, list(self._latencies)
+        if latencies == sorted(latencies) and latencies[-1] > GROWTH_FACTOR * latencies[0]:
+            # Waiting until the latency has reached the deadline would make many requests late.
+            expected_s = max(expected_s, SAFETY_FACTOR * in_progress * self.interval_s)
+        if expected_s >= self.peak_s or finished_s >= self._peak_expires_s:
+            self.peak_s, self._peak_expires_s = expected_s, finished_s + PEAK_TTL_S
 
     def get_limit(self, time_s: float) -> float:
         """Return the concurrency up to which a request can be expected to end within `time_s`."""
@@ -119,6 +129,7 @@ class _Bulkhead:
         self.estimator = _LoadEstimator()
         self._held: Counter[Workload] = Counter()
         self._timeout_s = math.inf
+        self._shed_s = -math.inf
         self._queues: OrderedDict[tuple[str, Workload], deque[_Request]] = OrderedDict()
 
     @property
@@ -128,6 +139,8 @@ class _Bulkhead:
     @property
     def limit(self) -> float:
         """The concurrency limit for a request that has the source's whole timeout."""
+        if not self._held["short"]:
+            return self.concurrency_max
         return min(self.concurrency_max, self.estimator.get_limit(self._timeout_s))
 
     @property
@@ -138,6 +151,9 @@ class _Bulkhead:
         """Wait for a slot. Returns False if the request is shed."""
         if request.workload == "short":
             self._timeout_s = request.timeout_s
+            # Soon after shedding, being idle proves nothing: other nodes may keep the source busy.
+            if not self._held["short"] and _now_s() > self._shed_s + OVERLOAD_TTL_S:
+                self.estimator = _LoadEstimator()
         self._dispatch()  # a reload may have added slots
         if self._has_free_slot(request.workload):
             return self._try_start(request)
@@ -160,10 +176,11 @@ class _Bulkhead:
                     del self._queues[key]
         return request.decision.done() and request.decision.result()
 
+    def record_response(self, started_s: float) -> None:
+        self.estimator.record(started_s, _now_s(), in_progress=self._held["short"])
+
     def release(self, request: _Request) -> None:
         self._held[request.workload] -= 1
-        if not self._held["short"]:
-            self.estimator = _LoadEstimator()
         self._dispatch()
 
     def _has_free_slot(self, workload: Workload) -> bool:
@@ -177,6 +194,7 @@ class _Bulkhead:
     def _try_start(self, request: _Request) -> bool:
         limit = self.estimator.get_limit(min(_get_left_s(request), request.timeout_s))
         if request.workload == "short" and self._held["short"] >= limit:
+            self._shed_s = _now_s()
             return False
         self._held[request.workload] += 1
         return True
@@ -221,14 +239,13 @@ class Slot:
         Neither cancelling the future nor leaving the slot's context stops `work`.
         """
         assert self._is_held, "a slot runs one function, inside its context"
-        loop = asyncio.get_running_loop()
-        started_s = loop.time()
+        started_s = _now_s()
         future = asyncio.wrap_future(self._executor.submit(copy_context().run, work))
         self._is_held = False
 
         def finish(_: object) -> None:
             if self._request.workload == "short":
-                self._bulkhead.estimator.record(started_s, loop.time())
+                self._bulkhead.record_response(started_s)
             self._bulkhead.release(self._request)
 
         future.add_done_callback(finish)
@@ -299,4 +316,8 @@ class Bulkheads:
 
 
 def _get_left_s(request: _Request) -> float:
-    return request.expires_s - asyncio.get_running_loop().time()
+    return request.expires_s - _now_s()
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()

@@ -168,6 +168,7 @@ def hung_register(applications: Applications, duration_s: float) -> Outcome:
 def overloaded_register(applications: Applications, duration_s: float) -> Outcome:
     """Twice the load that a register can serve, with deadlines of 2 s."""
     capacity_per_s = 5
+    duration_s = max(duration_s, 30)  # the first seconds are spent on measuring the register
     look_up = partial(applications.look_up, VEHICLES, timeout_ms=2_000)
     with applications.deployment.delayed_register(VEHICLES, 1 / capacity_per_s, is_serial=True):
         samples = run_load({look_up: 2 * capacity_per_s}, duration_s)

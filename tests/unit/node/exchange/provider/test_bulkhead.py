@@ -292,3 +292,28 @@ def test_hung_sources_are_bounded_and_leave_an_idle_one_working() -> None:
         assert count_kinds(await asyncio.gather(*hung))["ok"] == NODE_SLOTS_MAX + 1
 
     simulate(scenario())
+
+
+@pytest.mark.parametrize("seed", [1, 2, 8])
+@pytest.mark.parametrize("node_count", [2, 3])
+def test_overloaded_source_that_nodes_share_keeps_serving(node_count: int, seed: int) -> None:
+    """Each node sees only its own requests, and gets those that another has shed."""
+    chance, nodes = random.Random(seed), [Provider(timeout_s=5.0) for _ in range(node_count)]
+    register = with_workers(1, taking(0.2))
+
+    async def look_up() -> Outcome:
+        for node in chance.sample(nodes, node_count):
+            if (outcome := await node.request(register, deadline_s=2.0)).kind != "shed":
+                break
+        return outcome
+
+    async def scenario() -> list[Outcome]:
+        tasks = []
+        for _ in range(600):
+            tasks.append(asyncio.create_task(look_up()))
+            await asyncio.sleep(0.1)
+        return await asyncio.gather(*tasks)
+
+    kinds = count_kinds(simulate(scenario()))
+    assert kinds["ok"] >= 0.7 * 5 * 60, kinds
+    assert kinds["shed"] >= 4 * kinds["late"], kinds
