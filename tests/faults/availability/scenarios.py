@@ -234,7 +234,8 @@ def _run_fault(
         (outcome.excused if sample.error and is_lost_write else outcome.required).append(sample)
     if before:
         normal_s = 2 * get_median_s(before) + 0.2
-        slow = [x for x in lookups if x.sent_s < ended_s and (x.error or x.latency_s > normal_s)]
+        during = [x for x in lookups if x.sent_s + normal_s < ended_s]  # a repair takes CPU time
+        slow = [x for x in during if x.error or x.latency_s > normal_s]
         outcome.recovery_s = max([0.0, *(sample.sent_s - started_s for sample in slow)])
     return outcome
 
