@@ -540,15 +540,6 @@ def _parse_format(content: dict[str, Any]) -> FileFormat | None:
     return cast("FileFormat", content["format"])
 
 
-def is_export_query(text: bytes) -> bool:
-    """Return True if a query asks for a file instead of rows. Does not validate the query."""
-    try:
-        content = json.loads(text.decode())
-    except (ValueError, RecursionError):
-        return False
-    return isinstance(content, dict) and "format" in content
-
-
 def _parse_since(
     value: object, filterable: Sequence[SourceField], published: Sequence[SourceField]
 ) -> Condition:

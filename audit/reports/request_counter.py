@@ -39,6 +39,7 @@ INTERRUPTIONS = (
 PROVIDER_FAULTS = (
     "disk-unavailable",
     "no-source",
+    "source-error",
     "source-interrupted",
     "source-invalid-data",
     "source-timeout",

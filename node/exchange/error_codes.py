@@ -49,6 +49,10 @@ FAILURES: dict[str, Explanation] = {
         "Retry after the time in Retry-After. If the error persists, send fewer requests, or ask "
         "the provider's operator to check the source and its `concurrency_max`.",
     ),
+    "source-error": Explanation(
+        "The provider's source answered this query with an error. The request has a receipt.",
+        "Contact the provider, with the exchange id. The source may withhold these rows.",
+    ),
     "source-timeout": Explanation(
         "The provider's source did not respond in time.",
         "Request less data, or ask the provider's operator to raise the timeout. A service may "

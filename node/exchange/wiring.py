@@ -12,6 +12,7 @@ from node.exchange.consumer.idempotency import IdempotentExchanges
 from node.exchange.consumer.idempotency_store import IdempotencyStore
 from node.exchange.consumer.write_sender import WriteSender
 from node.exchange.messages import BODY_METHOD, CALL_METHOD
+from node.exchange.provider.bulkhead import Bulkheads
 from node.exchange.provider.response_builder import AccessLogSource, ConsentSource
 from node.exchange.provider.server import Provider
 from node.exchange.reported.bulk import AcknowledgementImporter, ReportImporter
@@ -72,6 +73,7 @@ def set_up_provider(
     tag_keys: TagKeys,
     access_log: AccessLogSource,
     consents: ConsentSource,
+    bulkheads: Bulkheads,
 ) -> Provider:
     """Serve a department's datasets to other departments."""
     provider = Provider(
@@ -82,6 +84,7 @@ def set_up_provider(
         tag_keys=tag_keys,
         access_log=access_log,
         consents=consents,
+        bulkheads=bulkheads,
         **_create_spools(config),
     )
     lifecycle.add_rpc_handlers(

@@ -14,6 +14,7 @@ from node.exchange.consumer.client import Consumer
 from node.exchange.consumer.export_jobs import ExportJobs
 from node.exchange.consumer.idempotency import IdempotentExchanges
 from node.exchange.consumer.write_sender import WriteSender
+from node.exchange.provider.bulkhead import Bulkheads
 from node.exchange.provider.server import Provider
 from node.exchange.vault import Vault
 from node.exchange.wiring import BulkImportComponents
@@ -44,6 +45,7 @@ class SharedComponents:
     node: Node
     outgoing: Outgoing
     issuer_keys: IssuerKeys
+    bulkheads: Bulkheads
     health: Health
     witness_client: WitnessClient
     usage_stats: UsageStats | None

@@ -336,7 +336,7 @@ class Problem(Exception):
                 content["remedy"] = _DENIALS[self.code].remedy
             elif self.code in FAILURES:
                 content["remedy"] = FAILURES[self.code].remedy
-                if self.code in ("source-interrupted", "source-unavailable"):
+                if self.code in ("source-error", "source-interrupted", "source-unavailable"):
                     content["title"] = FAILURES[self.code].meaning
         return content | self.extra
 

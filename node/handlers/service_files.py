@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from contracts.catalogue import Dataset, get_dataset
-from contracts.consortium import get_member, get_serving_department
+from contracts.consortium import list_serving_nodes
 from contracts.services import Service
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
@@ -102,9 +102,7 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
     network = node.network
     errors = []
     assert network is not None, "a running node has a network"
-    member = get_member(view, get_serving_department(view, dataset.publisher))
-    node_ids = () if member is None else member.nodes
-    for node_id in node_ids:
+    for node_id in list_serving_nodes(view, dataset.publisher):
         method = method_name_at(view, node_id, SERVICE_FILE_METHOD, dataset.publisher)
         chunks = network.call(
             node_id, method, dataset.offer.name.encode(), timeout_s=FETCH_TIMEOUT_S, dedicated=True

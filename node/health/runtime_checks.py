@@ -269,7 +269,7 @@ class Health:
         missing = self._missing_voters()
         if missing is not None:
             return HealthCheck("elections", "warning", *missing)
-        is_electing = self._find_obstacle() is None
+        is_electing = self._find_not_ready_reason() is None
         return check_elections(
             node.config.rpc,
             elections=node.elections.recent_elections,
@@ -457,7 +457,7 @@ class Health:
 
     def not_ready_reason(self) -> NotReadyReason | None:
         """Return why the node cannot get records certified, or None if it is ready."""
-        if obstacle := self._find_obstacle():
+        if obstacle := self._find_not_ready_reason():
             return obstacle
         cut_off = self._node.cut_off_reason
         has_leader = self._node.replica.raft.leader is not None
@@ -466,7 +466,7 @@ class Health:
             return NotReadyReason(cut_off, _CUT_OFF_REMEDY)
         return None if has_leader else _ELECTING
 
-    def _find_obstacle(self) -> NotReadyReason | None:
+    def _find_not_ready_reason(self) -> NotReadyReason | None:
         """Return what keeps this node from being ready, whatever the outcome of an election."""
         node = self._node
         if outage := node.out_of_service:

@@ -59,11 +59,7 @@ RESPONSE_CHUNKS_MAX = 16
 """Number of buffered chunks of one response at which the client stops reading the connection."""
 
 REQUEST_BATCH_MAX = 8
-"""Number of requests that a connection starts before yielding to other connections.
-
-Requests that start together share one wake-up of a source's thread. With 64 exchanges in flight,
-this saves a provider a tenth of its CPU time.
-"""
+"""Number of requests that a connection starts before yielding to other connections."""
 
 REQUEST_BYTES_PER_S = 2 * 1024 * 1024
 """Rate limit on one peer's requests, across all its connections.

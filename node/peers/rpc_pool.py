@@ -138,8 +138,10 @@ class RpcPool:
                 outcome = await self._dial("transfer", on_silent=lambda: None)
                 if isinstance(outcome, RpcClient):
                     return outcome
-                is_flowing = any(not (each.closed or each.is_silent) for each in self._transfers)
-                if not (isinstance(outcome, TimeoutError) and is_flowing):
+                has_active_transfer = any(
+                    not (each.closed or each.is_silent) for each in self._transfers
+                )
+                if not (isinstance(outcome, TimeoutError) and has_active_transfer):
                     self._last_failure = outcome
                     return outcome
 

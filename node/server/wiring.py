@@ -16,6 +16,7 @@ from node.credentials.identity import Identity, load_identity
 from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import TokenStore
 from node.errors import Unavailable
+from node.exchange.provider.bulkhead import Bulkheads
 from node.exchange.reported.bulk import VALID_MS as BULK_VALID_MS
 from node.exchange.wiring import (
     set_up_bulk_imports,
@@ -70,6 +71,7 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
         node=lifecycle.node,
         outgoing=outgoing,
         issuer_keys=issuer_keys,
+        bulkheads=Bulkheads(lifecycle.node.metrics),
         health=set_up_health(lifecycle, issuer_keys),
         witness_client=set_up_witnesses(lifecycle),
         usage_stats=set_up_statistics(lifecycle),
@@ -104,7 +106,15 @@ def _set_up_department(
     access_logs = set_up_access_logs(lifecycle, signer, vault, indexer, tag_keys, issuer_keys)
     consent = set_up_consent(lifecycle, signer, vault, issuer_keys)
     provider = set_up_provider(
-        lifecycle, config, signer, vault, sources, tag_keys, access_logs.service, consent.lookup
+        lifecycle,
+        config,
+        signer,
+        vault,
+        sources,
+        tag_keys,
+        access_logs.service,
+        consent.lookup,
+        shared.bulkheads,
     )
     consumer = set_up_consumer(lifecycle, config, signer, vault)
     bulk_imports = set_up_bulk_imports(lifecycle, config, bulk_signer, vault, provider)

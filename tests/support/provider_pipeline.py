@@ -69,7 +69,7 @@ def write_source(path: Path, rows: Sequence[Sequence[Any]]) -> Source:
 async def prepare(builder: ResponseBuilder, authorized: AuthorizedRequest) -> PreparedResponse:
     """Prepare the response to a query, without a bulkhead."""
     job = await builder.create_job(authorized, await builder.create_adapter(authorized))
-    return await builder.prepare(job, in_thread)
+    return await builder.prepare(await builder.apply_consents(job), in_thread)
 
 
 @dataclass(frozen=True)

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from cachetools import LRUCache
 
-from contracts.consortium import get_member, get_serving_department
+from contracts.consortium import list_serving_nodes
 from contracts.grants import Grant
 from ledger.types import NodeId
 from node.exchange.errors import ExchangeRefused
@@ -66,8 +66,8 @@ NODE_FAILURES = (
 
 SOURCE_FAILURES = ("no-source", "source-interrupted", "source-timeout", "source-unavailable")
 
-_VAGUE_CODES = ("not-ready", "provider-unavailable", "no-source", "unknown-method")
-"""Errors that say ever less about why a provider as a whole cannot serve."""
+_ERROR_PRECEDENCE = ("not-ready", "provider-unavailable", "no-source", "unknown-method")
+"""If nodes fail differently, any other error is reported before these, and these in this order."""
 
 
 class Ejection(NamedTuple):
@@ -138,10 +138,7 @@ class LoadBalancer:
             self._ejected[key] = code, self._now_s() + EJECTION_S
 
     def _list_nodes(self, grant: Grant) -> Sequence[NodeId]:
-        view = self._node.executed_view()
-        member = get_member(view, get_serving_department(view, grant.request.provider))
-        assert member is not None, "a grant's provider is a member"
-        return member.nodes
+        return list_serving_nodes(self._node.executed_view(), grant.request.provider)
 
     def _is_ejected(self, node_id: NodeId, grant: Grant) -> bool:
         ejections = (self._ejected.get(key) for key in _list_keys(node_id, grant))
@@ -161,7 +158,7 @@ class Failover:
     Args:
         key: The rendezvous key (`LoadBalancer.rank`).
         is_repeatable: Whether the request may be repeated although it may have been executed.
-        is_impatient: Whether the caller's timeout is so short that missing it is no node's fault.
+        has_short_deadline: Whether missing the caller's deadline is no sign of a node's failure.
         deadline_s: Event loop time at which that timeout ends.
     """
 
@@ -172,14 +169,14 @@ class Failover:
         *,
         key: bytes | None,
         is_repeatable: bool,
-        is_impatient: bool,
+        has_short_deadline: bool,
         deadline_s: float,
     ) -> None:
         self._balancer = balancer
         self._grant = grant
         self._key = key
         self._may_repeat = is_repeatable
-        self._is_impatient = is_impatient
+        self._has_short_deadline = has_short_deadline
         self._deadline_s = deadline_s
         self._untried: list[NodeId] = []
         self._refusals: list[ExchangeRefused] = []
@@ -219,7 +216,7 @@ class Failover:
             is_sent: False if the node was not reached.
         """
         has_failed = refusal.code in NODE_FAILURES or refusal.code in SOURCE_FAILURES
-        if has_failed or (refusal.code == "deadline-exceeded" and not self._is_impatient):
+        if has_failed or (refusal.code == "deadline-exceeded" and not self._has_short_deadline):
             self._balancer.eject(node_id, self._grant, refusal.code)
         if is_sent and refusal.code not in NOT_EXECUTED:
             if not has_failed or not self.can_repeat:
@@ -229,7 +226,7 @@ class Failover:
 
     async def _wait_for_next_round(self) -> None:
         """Wait for a node that is not ready, since elections and restarts take only seconds."""
-        refusal = min(self._refusals, key=_rank_vagueness)
+        refusal = min(self._refusals, key=_get_precedence)
         delay_s = READY_POLL_S * random.uniform(0.5, 1.5)  # noqa: S311 - no secret
         has_time = asyncio.get_running_loop().time() + 2 * delay_s < self._deadline_s
         if refusal.code != "not-ready" or not has_time:
@@ -238,5 +235,5 @@ class Failover:
         await asyncio.sleep(delay_s)
 
 
-def _rank_vagueness(refusal: ExchangeRefused) -> int:
-    return _VAGUE_CODES.index(refusal.code) if refusal.code in _VAGUE_CODES else -1
+def _get_precedence(refusal: ExchangeRefused) -> int:
+    return _ERROR_PRECEDENCE.index(refusal.code) if refusal.code in _ERROR_PRECEDENCE else -1

@@ -321,7 +321,7 @@ class Consumer:
             kind.grant,
             key=kind.choose_routing_key(),
             is_repeatable=kind.is_repeatable,
-            is_impatient=kind.timeout_s < self._node.config.http.wait_timeout_ms / 1000,
+            has_short_deadline=kind.timeout_s < self._node.config.http.wait_timeout_ms / 1000,
             deadline_s=deadline_s,
         )
         try:

@@ -2,7 +2,7 @@
 
 The contract, not this module, guarantees that a write is executed at most once. So a retry may
 arrive at any of the consumer's nodes, at any time. Only the node that received the service's
-response can return it again, and only for `RETAINED_MS`.
+response can return it again, and only for ten minutes (`idempotency_store`).
 """
 
 from contextlib import suppress

@@ -8,7 +8,7 @@ from contracts.catalogue import ReceiptMode
 from node.exchange.provider.bulkhead import Workload
 from node.exchange.spool import SpooledResult
 from node.peers.rpc import RpcError
-from node.sources.base import Source, SourceUnavailable
+from node.sources.base import Source, SourceQueryFailed, SourceUnavailable
 
 Interruption = Literal["disconnect", "close", "stop", "grant-change"]
 """The consumer disconnects or closes the exchange, the node stops, or the grant ends or changes."""
@@ -70,9 +70,12 @@ class Adapter(ABC):
                 return RpcError("source-interrupted", detail)
             case "unreachable":
                 detail = "the source refused the connection, or cannot be reached"
+            case _ if isinstance(error, SourceQueryFailed):  # another node would fare no better
+                detail = error.public_detail or "the source answered this query with an error"
+                return RpcError("source-error", detail)
             case _:
                 detail = error.public_detail or "the provider's node could not read from the source"
-        return RpcError("source-unavailable", detail)
+        return RpcError("source-interrupted" if self.has_data else "source-unavailable", detail)
 
     def _describe_timeout(self) -> str:
         return describe_node_timeout("source_timeout_ms", round(1000 * self.timeout_s))

@@ -38,6 +38,12 @@ NODE_SLOTS_MAX = 4 * CONCURRENCY_MAX
 QUEUE_LENGTH_MAX = 1_000
 """Maximum number of one consumer's requests of one workload that wait for one source."""
 
+STALL_S = 1.0
+"""A source that has freed no slot for this long may hang, so only a few requests wait for it.
+
+Waiting requests count against the limits of the node, which other sources need.
+"""
+
 EXPORTS_MAX = 2
 """Maximum number of concurrent exports from one source. Each takes much memory and CPU."""
 
@@ -129,7 +135,7 @@ class _Bulkhead:
         self.estimator = _LoadEstimator()
         self._held: Counter[Workload] = Counter()
         self._timeout_s = math.inf
-        self._shed_s = -math.inf
+        self._shed_s = self._started_s = -math.inf
         self._queues: OrderedDict[tuple[str, Workload], deque[_Request]] = OrderedDict()
 
     @property
@@ -160,7 +166,8 @@ class _Bulkhead:
         key = request.consumer, request.workload
         ahead = len(self._queues.get(key, ()))
         wait_s = self._get_wait_max_s(request, ahead)
-        if ahead >= QUEUE_LENGTH_MAX or wait_s <= 0:
+        is_stalled = request.workload != "export" and _now_s() > self._started_s + STALL_S
+        if ahead >= (self.concurrency_max if is_stalled else QUEUE_LENGTH_MAX) or wait_s <= 0:
             return False
         self._queues.setdefault(key, deque()).append(request)
         try:
@@ -197,6 +204,7 @@ class _Bulkhead:
             self._shed_s = _now_s()
             return False
         self._held[request.workload] += 1
+        self._started_s = _now_s()
         return True
 
     def _get_wait_max_s(self, request: _Request, ahead: int) -> float:
@@ -259,7 +267,7 @@ class Slot:
 
 
 class Bulkheads:
-    """The bulkheads of a node's sources, by dataset name."""
+    """The bulkheads of a node's sources, by dataset. A hosted one's name has its department."""
 
     def __init__(self, metrics: Metrics, executor: Executor | None = None) -> None:
         """Create no bulkhead yet. `executor` must start each function at once."""

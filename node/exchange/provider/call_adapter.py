@@ -91,7 +91,7 @@ class CallAdapter(Adapter):
         failure = super().describe_failure(error)
         if not self.may_have_arrived:
             return RpcError("source-unavailable", failure.detail)
-        if failure.code == "source-unavailable":
+        if failure.code in ("source-error", "source-unavailable"):
             return RpcError("source-interrupted", failure.detail)
         return failure
 

@@ -47,6 +47,7 @@ FAILURE_CODES = (
     "no-source",
     "out-of-service",
     "release-interrupted",
+    "source-error",
     "source-interrupted",
     "source-invalid-data",
     "source-overloaded",

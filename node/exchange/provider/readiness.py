@@ -3,9 +3,9 @@
 import asyncio
 from typing import Any
 
-from contracts.consortium import get_member, get_serving_department
 from ledger.types import NodeId
 from node.exchange.batcher import TIMEOUT_S
+from node.runtime.department_rpc import list_siblings
 from node.runtime.node import Node
 
 POLL_S = 0.1
@@ -19,15 +19,16 @@ class Readiness:
         self._node = node
         self._department = department
 
-    def find_obstacle(self) -> str | None:
+    def find_not_ready_reason(self) -> str | None:
         """Return why this node must not start an exchange, or None if it may.
 
-        A node in maintenance keeps serving while no other can, because refusing would be an outage.
+        A node in maintenance keeps serving unless another responds: refusing would be an outage.
         """
         node, network = self._node, self._node.network
         if node.in_maintenance and network is not None:
-            for sibling in self._list_siblings():
-                if network.is_responsive(sibling) and not node.peer_monitor.is_on_hold(sibling):
+            for sibling in list_siblings(self._node, self._department):
+                is_on_hold = node.peer_monitor.is_on_hold(NodeId(sibling))
+                if network.is_responsive(sibling) and not is_on_hold:
                     return "the provider's node is in maintenance"
         return node.out_of_service or node.cut_off_reason
 
@@ -44,12 +45,8 @@ class Readiness:
             await asyncio.wait([outcome], timeout=POLL_S)
             if outcome.done():
                 return True
-            if self._node.cut_off_reason is not None and self._list_siblings():
+            if self._node.cut_off_reason is not None and list_siblings(
+                self._node, self._department
+            ):
                 break
         return False
-
-    def _list_siblings(self) -> list[NodeId]:
-        view = self._node.executed_view()
-        member = get_member(view, get_serving_department(view, self._department))
-        assert member is not None, "a provider is a member"
-        return [NodeId(each) for each in member.nodes if each != self._node.identity.node_id]

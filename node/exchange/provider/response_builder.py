@@ -208,7 +208,6 @@ class _MissingConsent(Adapter):
             mode=lookup.mode,
             timeout_s=lookup.timeout_s,
         )
-        self.workload = lookup.workload
         self.named = lookup.named
         self.subjects = dict.fromkeys(lookup.named, frozenset())
 
@@ -295,23 +294,35 @@ class ResponseBuilder:
         )
 
     async def create_job(self, authorized: AuthorizedRequest, adapter: Adapter) -> ReadJob:
-        """Get the consents and the tag key, which may involve other nodes but not the source.
+        """Get the tag key, which may involve other nodes but not the source.
 
         Raises:
             RpcError: The request names too many persons, or the tag key is unavailable.
-            Unavailable: The consents cannot be read.
         """
         _, grant, dataset = authorized
         if len(adapter.named) > NAMED_SUBJECTS_MAX:
             detail = f"name at most {NAMED_SUBJECTS_MAX} persons in one request"
             raise RpcError("query-refused", detail)
-        consents: ConsentSet | None = NO_CONSENTS
-        if needs_consent(self._node.executed_view(), grant.request, dataset):
-            consents = await self._consents.find_active(grant, adapter.named)
         key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
+        return ReadJob(authorized, adapter, key)
+
+    async def apply_consents(self, job: ReadJob) -> ReadJob:
+        """Return the job with the consents that it needs, or one that refuses with a receipt.
+
+        Call this only once the request cannot be shed or cancelled: even the time that it takes
+        tells whether a person has consented.
+
+        Raises:
+            RpcError: This node is still recovering its consents.
+            Unavailable: The consents cannot be read.
+        """
+        _, grant, dataset = job.authorized
+        if not needs_consent(self._node.executed_view(), grant.request, dataset):
+            return job
+        consents = await self._consents.find_active(grant, job.adapter.named)
         if consents is None:
-            return ReadJob(authorized, _MissingConsent(adapter), key)
-        return ReadJob(authorized, adapter, key, consents)
+            return ReadJob(job.authorized, _MissingConsent(job.adapter), job.key)
+        return ReadJob(job.authorized, job.adapter, job.key, consents)
 
     @tracing.traced("prepare response")
     async def prepare(

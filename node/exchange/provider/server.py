@@ -104,6 +104,7 @@ class Provider:
         tag_keys: TagKeys,
         access_log: AccessLogSource,
         consents: ConsentSource,
+        bulkheads: Bulkheads,
     ) -> None:
         self._node = node
         self._author = author
@@ -113,7 +114,7 @@ class Provider:
         self._reservations = Reservations(vault)
         self._preparations: dict[bytes, Preparation] = {}
         self._readiness = Readiness(node, author.department)
-        self._bulkheads = Bulkheads(node.metrics)
+        self._bulkheads = bulkheads
         self.tag_keys = tag_keys
         self.revocations = RevocationSubmitter(
             node=node, author=author, vault=vault, tasks=self._tasks
@@ -335,9 +336,9 @@ class Provider:
         return request
 
     def _check_ready(self) -> None:
-        obstacle = STOPPING if self._tasks.is_stopping else self._readiness.find_obstacle()
-        if obstacle is not None:
-            raise RpcError("not-ready", obstacle)
+        reason = STOPPING if self._tasks.is_stopping else self._readiness.find_not_ready_reason()
+        if reason is not None:
+            raise RpcError("not-ready", reason)
 
     async def _prepare(self, preparation: Preparation) -> ProviderExchange:
         """Authorize a request, read its data, and get its receipt certified."""
@@ -351,7 +352,8 @@ class Provider:
                 with _not_ready_if_unavailable():
                     adapter = await self._open_adapter(preparation, authorized, held)
                     job = await self._builder.create_job(authorized, adapter)
-                slot = await self._acquire_slot(preparation, job, held)
+                    slot = await self._acquire_slot(preparation, job, held)
+                    job = await self._builder.apply_consents(job)
                 if adapter.mode == "write":  # its receipt comes before the call
                     exchange = await self._writes.execute(preparation, job, slot)
                     return exchange
@@ -378,8 +380,10 @@ class Provider:
         adapter = job.adapter
         if "grant-change" in adapter.interrupted_by:
             held.callback(asyncio.create_task(self._watch_grant(preparation)).cancel)
+        name, department = job.authorized.dataset.offer.name, self._author.department
+        is_hosted = department != self._node.config.node.department
         waiting = self._bulkheads.slot(
-            job.authorized.dataset.offer.name,
+            f"{department}/{name}" if is_hosted else name,
             concurrency_max=adapter.source.concurrency_max,
             consumer=preparation.request.consumer,
             workload=adapter.workload,

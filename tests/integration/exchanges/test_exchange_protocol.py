@@ -275,6 +275,7 @@ def test_pending_revocation_survives_restart_during_outage(
                 node=department.node, author=department.signer, vault=department.vault
             ),
             access_log=department.access_logs.service,
+            bulkheads=department.shared.bulkheads,
             consents=ConsentLookup(
                 node=department.node, store=department.consent.store, sync=department.consent.sync
             ),

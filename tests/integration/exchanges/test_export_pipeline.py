@@ -231,7 +231,7 @@ def test_failure_that_depends_on_data_has_voided_receipt(
             assert not pair.receipts()
             midway = bytes(3 * FILE_CHUNK_BYTES)
             patch.setattr(WRITE_EXPORT, fail_with(SourceUnavailable("died"), midway))
-            assert (await refusal_of(pair)).code == "source-unavailable"
+            assert (await refusal_of(pair)).code == "source-interrupted"
             patch.setattr(WRITE_EXPORT, fail_with(SourceDataError("in row 7"), b""))
             assert "row 7" not in (await refusal_of(pair)).detail
         for limits, code in [

@@ -392,7 +392,7 @@ async def _draining_node_serves_only_if_alone(harness: CrashableCluster) -> None
     assert (draining.provider.served, draining.provider.denied) == (served, 0)
     assert not draining.provider._denials._pending
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sibling.provider._readiness, "find_obstacle", lambda: "it is down")
+        patch.setattr(sibling.provider._readiness, "find_not_ready_reason", lambda: "it is down")
         patch.setattr(draining.node.network, "is_responsive", lambda _: False)
         assert await harness.send("alone") == 201
     draining.node.in_maintenance = False

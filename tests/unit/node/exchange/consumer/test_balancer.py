@@ -47,7 +47,7 @@ def send(
     errors: Mapping[NodeId, list[str]],
     *,
     is_repeatable: bool = True,
-    is_impatient: bool = False,
+    has_short_deadline: bool = False,
     timeout_s: float = 0.0,
 ) -> tuple[list[NodeId], str]:
     """Return the nodes that got a request, and its outcome. Each fails with its next error."""
@@ -59,7 +59,7 @@ def send(
             PEOPLE,
             key=None,
             is_repeatable=is_repeatable,
-            is_impatient=is_impatient,
+            has_short_deadline=has_short_deadline,
             deadline_s=deadline_s,
         )
         tried = []
@@ -100,10 +100,10 @@ def test_read_is_repeated_once_and_write_never(code: str) -> None:
     assert send(FakeBalancer(A, B, C), {A: [code]}, is_repeatable=False) == ([A], code)
 
 
-@pytest.mark.parametrize("code", ["grant-revoked", "receipt-mismatch", "deadline-exceeded"])
+@pytest.mark.parametrize("code", ["grant-revoked", "source-error", "deadline-exceeded"])
 def test_denial_or_short_timeout_neither_moves_nor_ejects(code: str) -> None:
     nodes = FakeBalancer(A, B)
-    assert send(nodes, {A: [code]}, is_impatient=True) == ([A], code)
+    assert send(nodes, {A: [code]}, has_short_deadline=True) == ([A], code)
     assert nodes.list_ejections() == []
 
 

@@ -228,6 +228,17 @@ def test_burst_of_fast_lookups_is_not_shed() -> None:
     assert set(count_kinds(simulate(scenario()))) == {"ok"}
 
 
+def test_few_requests_wait_for_a_source_that_hangs() -> None:
+    async def scenario() -> None:
+        provider = Provider(64, timeout_s=30.0)
+        load = asyncio.create_task(provider.offer(taking(30.0), rate=100, seconds=14))
+        await asyncio.sleep(13)
+        assert 64 <= (provider.read_metric("queue_length") or 0) <= 101
+        await load
+
+    simulate(scenario())
+
+
 def test_waiting_consumers_take_turns() -> None:
     async def scenario() -> Outcome:
         provider = Provider(2)

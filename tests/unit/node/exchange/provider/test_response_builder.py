@@ -191,7 +191,7 @@ def test_error_response_of_source_has_receipt(
     monkeypatch.setattr(source, "stream", Mock(side_effect=SourceQueryFailed("status 403")))
     with pipeline.session(source, modes=TABLE_MODES) as session:
         outcome = session.request(["person"], {"where": where})
-    assert (error_code(outcome), outcome.mode) == ("source-unavailable", mode)
+    assert (error_code(outcome), outcome.mode) == ("source-error", mode)
     assert set(outcome.tagged) == ({"AX"} if mode == "lookup" else set())
 
 
