@@ -220,8 +220,8 @@ PROBLEMS: dict[str, ProblemType] = {
     ),
     "no-leader": ProblemType(
         503,
-        "A majority of the nodes could not be reached to confirm the read.",
-        "Try again, or read without consistent=true.",
+        "This node could not confirm with a majority of the voters that it is up to date.",
+        "Try again. If the error persists, GET /readyz on this node gives the cause.",
     ),
     "out-of-service": ProblemType(
         503,

@@ -32,6 +32,7 @@ BACKOFF_MAX_S = 600.0
 PROBE_INTERVAL_S = 60.0
 """Interval between connection probes of a healthy source, whose password may have changed."""
 
+_TIMEOUT_REMEDY = "The source is too slow. Check its load, its locks and the network to it."
 _CONNECTION_REMEDY = (
     "Check that the source is running, that its URL, user and password in `[sources]` are "
     "correct, and that the node's user may read its file. After changing node.toml, run "
@@ -71,7 +72,9 @@ def find_source_errors(
         source.probe()
         mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
     except (SourceUnavailable, SourceDataError) as error:
-        return [ConfigInvalid(f"sources.{error}", remedy=_CONNECTION_REMEDY)]
+        is_slow = isinstance(error, SourceUnavailable) and error.cause == "timeout"
+        remedy = _TIMEOUT_REMEDY if is_slow else _CONNECTION_REMEDY
+        return [ConfigInvalid(f"sources.{error}", remedy=remedy)]
     fields_by_reason: dict[str, list[str]] = {}
     for name, mismatch in mismatches.items():
         fields_by_reason.setdefault(mismatch.message, []).append(name)

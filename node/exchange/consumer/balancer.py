@@ -122,7 +122,7 @@ class LoadBalancer:
         """Extend a node's ejection, so that only one request at a time tests it."""
         for key in _list_keys(node_id, grant):
             if (ejection := self._ejected.get(key)) is not None:
-                self._ejected[key] = ejection[0], self._now_s() + EJECTION_S
+                self.eject(node_id, grant, code=ejection[0])
 
     def record_success(self, node_id: NodeId, grant: Grant) -> None:
         """End a node's ejection."""
@@ -218,6 +218,9 @@ class Failover:
         has_failed = refusal.code in NODE_FAILURES or refusal.code in SOURCE_FAILURES
         if has_failed or (refusal.code == "deadline-exceeded" and not self._has_short_deadline):
             self._balancer.eject(node_id, self._grant, refusal.code)
+        if refusal.code == "deadline-exceeded":
+            # If a source used up the time at another node, that is the cause.
+            raise next((each for each in self._refusals if each.code == "source-timeout"), refusal)
         if is_sent and refusal.code not in NOT_EXECUTED:
             if not has_failed or not self.can_repeat:
                 raise refusal

@@ -118,6 +118,15 @@ def test_last_node_is_not_ejected() -> None:
     nodes = FakeBalancer(A, B)
     send(nodes, {A: ["not-ready"], B: ["not-ready"]})
     assert [ejection.node_id for ejection in nodes.list_ejections()] == [A]
+    nodes.time_s += EJECTION_S
+    nodes.eject(B, PEOPLE, "not-ready")
+    nodes.record_attempt(A, PEOPLE)
+    assert [ejection.node_id for ejection in nodes.list_ejections()] == [B]
+
+
+def test_slow_source_is_named_although_its_repetition_misses_the_deadline() -> None:
+    errors = {A: ["source-timeout"], B: ["deadline-exceeded"]}
+    assert send(FakeBalancer(A, B), errors) == ([A, B], "source-timeout")
 
 
 def test_one_request_tests_ejected_node() -> None:
