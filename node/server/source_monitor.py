@@ -35,8 +35,8 @@ PROBE_INTERVAL_S = 60.0
 _TIMEOUT_REMEDY = "The source is too slow. Check its load, its locks and the network to it."
 _CONNECTION_REMEDY = (
     "Check that the source is running, that its URL, user and password in `[sources]` are "
-    "correct, and that the node's user may read its file. After changing node.toml, run "
-    "`systemctl reload concordat`."
+    "correct, and that the node's user may read its file. A database must accept two connections "
+    "more than `concurrency_max`. After changing node.toml, run `systemctl reload concordat`."
 )
 _SCHEMA_REMEDY = (
     "Correct the source, or its `columns` setting. If a field has the wrong type, correct it "

@@ -56,6 +56,13 @@ STATEMENTS_MAX = 128
 SCHEMA_TTL_S = 10.0
 """How long a table's reflected schema is cached, in seconds."""
 
+SLOW_FAILURE_S = 1.0
+"""A connection that takes this long to fail opens the circuit breaker.
+
+Queries then fail at once until the database responds again. Otherwise each would spend its
+deadline here, and none would be left for the provider's other node.
+"""
+
 KEY_LOOKUP_S = 0.5
 """Minimum time allowed for finding an invalid row's key, even after the query's deadline."""
 
@@ -129,6 +136,8 @@ class SqlSource(Source):
         self._cache_lock = threading.Lock()
         self._table: Table | None = None
         self._reflection_failure: SourceUnavailable | None = None
+        self._reconnecting = threading.Lock()  # held while the circuit breaker is open
+        self._is_closed = False
         self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
 
     def stream(
@@ -141,6 +150,9 @@ class SqlSource(Source):
         timeout_s: float,
     ) -> Generator[Row, None, None]:
         """Yield the matching rows in the database's order."""
+        if self._reconnecting.locked():
+            text = f"{self.name}: connections to the database time out"
+            raise SourceUnavailable(text, cause="unreachable")
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
         by_field = self._find_columns(table, required_fields(fields, query))
@@ -240,6 +252,7 @@ class SqlSource(Source):
 
     def close(self) -> None:
         """Close all connections."""
+        self._is_closed = True
         self._driver.close()
 
     def _get_table(self, *, refresh: bool = False) -> Table:
@@ -428,15 +441,36 @@ class SqlSource(Source):
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
         """Convert the database's errors to SourceUnavailable and SourceDataError."""
+        started_s = time.monotonic()
         try:
             yield
         except (exc.SQLAlchemyError, self._driver_error) as error:
             self._table = None
-            raise sql_errors.translate_error(self.name, error) from None
+            failure = sql_errors.translate_error(self.name, error)
+            is_unreachable = (
+                isinstance(failure, SourceUnavailable) and failure.cause == "unreachable"
+            )
+            is_slow = time.monotonic() - started_s >= SLOW_FAILURE_S
+            if is_unreachable and is_slow and self._reconnecting.acquire(blocking=False):
+                threading.Thread(target=self._reconnect, name="reconnect", daemon=True).start()
+            raise failure from None
         except UnicodeError:
             raise SourceDataError(
                 f"{self.name}: a string is not in the database's encoding"
             ) from None
+
+    def _reconnect(self) -> None:
+        """Close the circuit breaker as soon as a connection succeeds, or fails quickly."""
+        try:
+            while not self._is_closed:
+                started_s = time.monotonic()
+                with suppress(exc.SQLAlchemyError, self._driver_error):
+                    self._engine.raw_connection().invalidate()
+                    return
+                if time.monotonic() - started_s < SLOW_FAILURE_S:
+                    return
+        finally:
+            self._reconnecting.release()
 
 
 def _create_driver(

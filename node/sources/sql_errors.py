@@ -40,7 +40,8 @@ _MYSQL_TIMEOUT = frozenset([1969, 3024])
 _CONNECTION_FAILURES: dict[FailureCause, str] = {
     "unreachable": (
         "Can't connect|Connection refused|connection timeout|failed to resolve"
-        "|connection to server .* failed: (?!FATAL|fe_sendauth)"
+        "|connection to server .* failed: "
+        "(No route|No such file|Network is|Connection timed out|server closed)"
     ),
     "timeout": "timed out|stopped responding",
     "interrupted": "Lost connection|gone away|closed the connection|terminating connection",

@@ -132,6 +132,20 @@ def test_silent_database_is_unreachable_after_one_attempt_for_all_who_wait(
             error = read.exception()
             assert isinstance(error, SourceUnavailable)
             assert error.cause == "unreachable"
-        assert firewall.accepted == 1
+        assert firewall.accepted <= 2  # the second is the attempt to reconnect
+
+
+def test_queries_do_not_wait_for_silent_database_until_it_is_back(
+    url: sqlalchemy.URL, firewall: Firewall
+) -> None:
+    firewall.first_forwarded = float("inf")
+    with connect(url, firewall) as source:
+        with pytest.raises(SourceUnavailable):
+            source.read(**ONE_ROW)
+        with pytest.raises(SourceUnavailable, match="connections to the database time out"):
+            source.read(**ONE_ROW)
         firewall.first_forwarded = 0
+        for thread in threading.enumerate():
+            if thread.name == "reconnect":
+                thread.join(timeout=30)
         assert source.read(**ONE_ROW).rows == ((1,),)
