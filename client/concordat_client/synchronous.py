@@ -929,7 +929,12 @@ class Client:
                 if error.kind == "call-not-repeated":
                     raise uncertain or error
                 may_have_run = error.code not in NOT_EXECUTED_CODES
-            delay_s = backoff.next_delay_s(error)
+            try:
+                delay_s = backoff.next_delay_s(error)
+            except ConcordatError:
+                if uncertain and not may_have_run and path.startswith("/v1/services/"):
+                    raise uncertain from error  # `error` would claim that nothing was executed
+                raise
             falls_back = allow_stale and backoff.failures >= CONSISTENT_READ_ATTEMPTS_MAX
             if falls_back and error.code == "no-leader":
                 options["params"].pop("consistent", None)

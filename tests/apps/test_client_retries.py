@@ -152,6 +152,12 @@ def test_retry_is_marked_if_the_service_may_have_run(
     assert ("Concordat-Retry" in fake.requests[1].headers) == may_have_run
 
 
+def test_call_that_may_have_run_is_not_reported_as_shed(fake: FakeNode) -> None:
+    replies = chain([lose_response], repeat(problem("source-overloaded")))
+    with fake.connect(replies) as client, pytest.raises(NodeUnreachable):
+        client.call("registry/persons", "/notices", method="POST")
+
+
 def test_error_of_a_service_is_returned_without_a_retry(fake: FakeNode) -> None:
     replies = repeat(lambda: httpx2.Response(503, headers={"Concordat-Receipt": "00"}))
     with fake.connect(replies) as client:

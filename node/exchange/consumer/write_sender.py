@@ -19,6 +19,7 @@ from contracts.writes import (
     get_write,
 )
 from node.errors import Unavailable, describe_unavailable
+from node.exchange.consumer.balancer import NOT_EXECUTED
 from node.exchange.consumer.client import CallRequest, Consumer, DataResponse
 from node.exchange.consumer.idempotency import IdempotentExchanges, derive_owner
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated
@@ -87,7 +88,8 @@ class WriteSender:
             write = self._get_local(blinding)
             if write is None or await self._node.certified_barrier(timeout_s=timeout_s):
                 return write
-        raise ExchangeRefused("no-leader", "no majority confirmed the state of the write")
+        detail = "no majority confirmed the state of the write, so it may have been executed"
+        raise ExchangeRefused("no-leader", detail)
 
     def get_state(self, write: WriteState) -> Literal["in-progress"] | Outcome:
         """Return a write's outcome, or what is known without one."""
@@ -113,8 +115,11 @@ class WriteSender:
             try:
                 return await self._send(request, blinding, call)
             except ExchangeRefused as error:
-                with suppress(ExchangeRefused):
+                try:
                     write = await self.find(blinding)
+                except ExchangeRefused:
+                    if error.code in (*NOT_EXECUTED, "no-leader"):
+                        raise  # `error` is only about this attempt, and there may have been others
                 if write is None or (write.was_never_sent and write.request.call == call):
                     raise
                 cause = f"the service's response is not available ({error})"

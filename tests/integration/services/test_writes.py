@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from support import event_loop, services, write_cluster
@@ -326,6 +326,17 @@ async def _outcome_waits_for_the_record_key(harness: CrashableCluster) -> None:
     assert (await harness.send("no key"), harness.count_calls("no key")) == ("write-completed", 1)
 
 
+async def _lagging_node_does_not_deny_an_execution(harness: CrashableCluster) -> None:
+    assert await harness.send("executed") == 201
+    lagging = harness.nodes["desk-2"]
+    shed = ExchangeRefused("source-overloaded", "this attempt was not executed")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(lagging.writes, "_get_local", lambda _: None)
+        patch.setattr(lagging.node, "read_barrier", AsyncMock(return_value=None))
+        patch.setattr(lagging.consumer, "call", AsyncMock(side_effect=shed))
+        assert await harness.send("executed", "desk-2") == "no-leader"
+
+
 async def _rejection_passes_through(harness: CrashableCluster) -> None:
     reply, harness.reply = harness.reply, Reply({"title": "fully booked"}, 409)
     assert [await harness.send("g"), await harness.send("g", "desk-2")] == [409, "write-rejected"]
@@ -377,6 +388,7 @@ def test_retries_limits_and_revocations_of_writes(tmp_path: Path) -> None:
         _unknown_is_repeated_only_if_idempotent,
         _unsent_write_is_repeated,
         _outcome_waits_for_the_record_key,
+        _lagging_node_does_not_deny_an_execution,
         _rejection_passes_through,
         _limits_apply_before_the_call,
         _revocation_stops_call_or_response,
