@@ -212,6 +212,11 @@ async def block_releases(
         known_outcome = True
     except Problem as problem:
         known_outcome = problem.kind != "unknown-outcome"
+        if not known_outcome:
+            problem.detail += (
+                "; until it is committed, other nodes may still release data under the grant, so "
+                "repeat the request at each of your department's nodes"
+            )
         raise
     finally:
         if known_outcome:

@@ -260,9 +260,10 @@ def test_pending_revocation_survives_restart_during_outage(
             patched.setattr(department.signer, "_ledger_id", bytes(32))
             record = department.signer.build(UnsignedRecord("grant.revoke", body, "a person"))
             patched.setattr(department.node, "submit", lost)
-            with pytest.raises(Problem):
+            with pytest.raises(Problem) as caught:
                 async with block_releases(department, grant_id, record):
                     raise Problem("unknown-outcome", "")
+            assert "other nodes may still release data" in caught.value.detail
             await department.provider.stop()
         again = Provider(
             node=department.node,
