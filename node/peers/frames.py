@@ -74,7 +74,7 @@ class PeerLimits:
         connections_per_peer_max: Limit on one peer's inbound connections of each kind: before the
             hello, for messages, and for RPCs. A new connection replaces the oldest of its kind.
         transfers_per_peer_max: Limit on dedicated connections to or from one peer. At the limit, a
-            new one waits. It leaves capacity beside the largest number of exports.
+            new one waits. Exports alone cannot reach it.
         ping_interval_s: Time between pings.
         call_ping_interval_s: Time between pings on a quiet connection with pending calls.
         silent_after_s: How long pings may go unanswered before a peer counts as unresponsive.

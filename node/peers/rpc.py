@@ -348,7 +348,7 @@ class RpcClient:
         return self.received_bytes != self._checked_bytes
 
     def _check_liveness(self) -> None:
-        """Ping a quiet connection, and fail the calls whose patience has run out."""
+        """Ping a quiet connection, and fail the calls whose `silence_s` has passed."""
         is_quiet = not (self._has_new_bytes() or self._has_new_frame or self._is_delivering)
         # A frame that is still arriving can be attributed to a call only if there is no other.
         if not is_quiet and not self._has_new_frame and len(self._responses) == 1:

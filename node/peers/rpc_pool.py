@@ -197,8 +197,8 @@ class RpcPool:
         return outcome
 
     def _measure_progress(self) -> tuple[int, ...]:
-        """Return a value that changes whenever a handshake or a transfer advances."""
-        return self._round_trips, *(client.received_bytes for client in self._transfers)
+        """Return a value that changes whenever a handshake advances or the peer sends data."""
+        return self._round_trips, *(client.received_bytes for client in self._clients)
 
 
 def _abort_result(task: asyncio.Task[_Outcome]) -> None:

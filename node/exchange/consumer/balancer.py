@@ -124,6 +124,12 @@ class LoadBalancer:
             if (ejection := self._ejected.get(key)) is not None:
                 self.eject(node_id, grant, code=ejection[0])
 
+    def record_refusal(self, node_id: NodeId, grant: Grant) -> None:
+        """Let the next request test a node, because a denial or a shed request proves nothing."""
+        for key in _list_keys(node_id, grant):
+            if (ejection := self._ejected.get(key)) is not None:
+                self._ejected[key] = ejection[0], self._now_s()
+
     def record_success(self, node_id: NodeId, grant: Grant) -> None:
         """End a node's ejection."""
         for key in _list_keys(node_id, grant):
@@ -153,13 +159,13 @@ def _list_keys(node_id: NodeId, grant: Grant) -> list[tuple[NodeId, str, str | N
 
 
 class Failover:
-    """Leads one request from node to node, by the table above.
+    """The retry policy of one request. It follows the table in this module's docstring.
 
     Args:
         key: The rendezvous key (`LoadBalancer.rank`).
         is_repeatable: Whether the request may be repeated although it may have been executed.
         has_short_deadline: Whether missing the caller's deadline is no sign of a node's failure.
-        deadline_s: Event loop time at which that timeout ends.
+        deadline_s: The caller's deadline, on the event loop's clock.
     """
 
     def __init__(
@@ -175,21 +181,22 @@ class Failover:
         self._balancer = balancer
         self._grant = grant
         self._key = key
-        self._may_repeat = is_repeatable
+        self._is_repeatable = is_repeatable
+        self._repeated_after: str | None = None  # the error of an attempt that may have run
         self._has_short_deadline = has_short_deadline
         self._deadline_s = deadline_s
         self._untried: list[NodeId] = []
         self._refusals: list[ExchangeRefused] = []
 
     @property
-    def can_move(self) -> bool:
+    def has_other_node(self) -> bool:
         """True if another node could take the request, as long as it has not been executed."""
         return any(map(self._balancer.is_responsive, self._untried))
 
     @property
     def can_repeat(self) -> bool:
         """True if another node could take the request in any case."""
-        return self._may_repeat and self.can_move
+        return self._is_repeatable and self._repeated_after is None and self.has_other_node
 
     async def choose_node(self) -> NodeId:
         """Return the node for the next attempt.
@@ -221,10 +228,12 @@ class Failover:
         if refusal.code == "deadline-exceeded":
             # If a source used up the time at another node, that is the cause.
             raise next((each for each in self._refusals if each.code == "source-timeout"), refusal)
+        if not has_failed:
+            self._balancer.record_refusal(node_id, self._grant)
         if is_sent and refusal.code not in NOT_EXECUTED:
             if not has_failed or not self.can_repeat:
                 raise refusal
-            self._may_repeat = False
+            self._repeated_after = refusal.code
         self._refusals.append(refusal)
 
     async def _wait_for_next_round(self) -> None:
@@ -233,7 +242,10 @@ class Failover:
         delay_s = READY_POLL_S * random.uniform(0.5, 1.5)  # noqa: S311 - no secret
         has_time = asyncio.get_running_loop().time() + 2 * delay_s < self._deadline_s
         if refusal.code != "not-ready" or not has_time:
-            raise refusal
+            if self._repeated_after is None or refusal.code not in NOT_EXECUTED:
+                raise refusal
+            earlier = f"an earlier attempt may have read the data ({self._repeated_after})"
+            raise ExchangeRefused(refusal.code, f"{refusal.detail}; {earlier}")
         self._refusals.clear()
         await asyncio.sleep(delay_s)
 

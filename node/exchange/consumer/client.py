@@ -68,13 +68,7 @@ from node.runtime.node import Node
 from node.system import tracing
 from node.system.threads import in_thread
 
-TRANSIENT_FAILURES = (
-    *NOT_EXECUTED,
-    "busy",
-    "signing-unavailable",
-    "source-interrupted",
-    "source-timeout",
-)
+TRANSIENT_FAILURES = (*NOT_EXECUTED, "busy", "signing-unavailable")
 """Codes of a provider that cannot serve anyone at the moment.
 
 The consumer stores no vault entry for them, because an application that keeps retrying would fill

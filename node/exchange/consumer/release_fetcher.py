@@ -218,7 +218,7 @@ class ReleaseFetcher:
             await self._network.get_rpc_client(
                 attempt.node_id,
                 timeout_s=max(SILENCE_S, attempt.deadline_s - _now_s()),
-                silence_s=SILENCE_S if attempt.failover.can_move else None,
+                silence_s=SILENCE_S if attempt.failover.has_other_node else None,
             )
         except PeerUnavailable as error:
             detail = f"no node of {attempt.kind.grant.request.provider} can be reached: {error}"

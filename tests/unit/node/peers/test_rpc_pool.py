@@ -357,6 +357,18 @@ async def test_handshake_lost_beside_running_transfer_is_repeated() -> None:
 
 
 @async_test
+async def test_lost_handshake_beside_working_calls_leaves_peer_responsive() -> None:
+    async with connected_pair(handshake_timeout_s=2 * SILENCE_S) as pair:
+        running_call = await pair.start_waiting()
+        pair.link.passes_new = False
+        with pytest.raises(PeerUnavailable):
+            await pair.call(dedicated=True, silence_s=SILENCE_S)
+        assert pair.is_responsive
+        pair.gate.set()
+        assert await running_call == 1
+
+
+@async_test
 async def test_wait_for_transfer_slot_times_out_as_alive() -> None:
     async with connected_pair(transfers_per_peer_max=1) as pair:
         first = await pair.start_waiting(dedicated=True)

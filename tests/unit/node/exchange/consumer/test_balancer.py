@@ -151,3 +151,31 @@ def test_nodes_that_are_not_ready_are_asked_again(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(balancer, "READY_POLL_S", 0.001)
     assert send(FakeBalancer(A), {A: ["not-ready"] * 2}, timeout_s=60) == ([A] * 3, "served")
     assert send(FakeBalancer(A), {A: ["not-ready"] * 2}) == ([A], "not-ready")
+
+
+@pytest.mark.parametrize("code", ["consent-required", "source-overloaded"])
+def test_refused_test_request_does_not_renew_an_ejection(code: str) -> None:
+    nodes = FakeBalancer(A, B)
+    send(nodes, {A: ["not-ready"]})
+    nodes.time_s += EJECTION_S
+    send(nodes, {A: [code]})
+    assert nodes.list_ejections() == []
+
+
+def test_shed_repetition_mentions_the_attempt_that_may_have_read() -> None:
+    async def run() -> None:
+        failover = Failover(
+            FakeBalancer(A, B),
+            PEOPLE,
+            key=None,
+            is_repeatable=True,
+            has_short_deadline=False,
+            deadline_s=0,
+        )
+        for code in ("provider-unavailable", "source-overloaded"):
+            node_id = await failover.choose_node()
+            failover.handle_failure(node_id, ExchangeRefused(code, ""), is_sent=True)
+        await failover.choose_node()
+
+    with pytest.raises(ExchangeRefused, match="an earlier attempt may have read"):
+        asyncio.run(run())
