@@ -53,7 +53,8 @@ class Reservations:
         account = self._accounts.get(grant.grant_id)
         if account is None:
             account = _Account(grant.exchanges)
-        reserved = Counts(max(0, account.exchanges - grant.exchanges) + 1)
+        account.exchanges = max(account.exchanges, grant.exchanges)  # other nodes add receipts too
+        reserved = Counts(account.exchanges - grant.exchanges + 1)
         # This refusal gets no receipt, so it must not depend on responses that have none yet.
         settled = self._get_charged(grant).minus(account.unsettled)
         refusal = find_limit_refusal(grant, reserved, time_ms=time_ms)

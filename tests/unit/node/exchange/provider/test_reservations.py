@@ -2,8 +2,10 @@
 
 import asyncio
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.grants import Grant
 from contracts.limits import Counts
@@ -70,3 +72,11 @@ def test_uncertified_response_causes_no_refusal_without_receipt(tmp_path: Path) 
         vault.close()
 
     asyncio.run(scenario())
+
+
+def test_receipts_of_a_sibling_do_not_cancel_later_reservations() -> None:
+    grant, reservations = create_grant(exchanges_max=10), Reservations(Mock(Vault))
+    assert reservations.begin(grant, time_ms=0) is None
+    grant = replace(grant, total=Counts(8))
+    admitted = [reservations.begin(grant, time_ms=0) is None for _ in range(3)]
+    assert admitted == [True, True, False]
