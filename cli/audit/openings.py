@@ -116,7 +116,7 @@ def openings(
     request = {"grant_id": grant, "from_ms": from_ms, "to_ms": to_ms, "reason": reason}
     request |= {"tags": tags or queries, "queries": queries}
     file_count = len({each for each in sources if not is_live(each)})
-    statuses = [connect(each, token).get("/v1/status") for each in sources if is_live(each)]
+    statuses = [_fetch_status(each, token) for each in sources if is_live(each)]
     with ExitStack() as stack:
         files = [(each, stack.enter_context(_fetch(each, token, request))) for each in sources]
         mirror = stack.enter_context(Mirror.open(mirror_path))
@@ -145,6 +145,18 @@ def openings(
         output.note(describe_status(mirror.status))
     if summary.counts["mismatched"] or result.get("violations"):
         raise SystemExit(ExitCode.FINDING)
+
+
+def _fetch_status(url: str, token: str | None) -> Any:
+    try:
+        return connect(url, token).get("/v1/status")
+    except CommandError as error:
+        if error.code == "unknown-token":
+            error.remedy = (
+                f"Ask the provider for a token that all its nodes know, including {url}. Or save "
+                "that node's `GET /v1/openings` with its own token, and pass the file instead."
+            )
+        raise
 
 
 def _compare_nodes(

@@ -24,7 +24,8 @@ def print_recovery_key(recovery: RecoveryKey, *, is_first: bool) -> None:
     click.echo("             Write it down and keep it in a safe: it is shown only once")
     if not is_first:
         click.echo("             It replaces any earlier recovery key of the department, which is")
-        click.echo("             still needed to decrypt older backups")
+        click.echo("             still needed to decrypt older backups. If the department has")
+        click.echo("             other nodes, enter the new key there: concordat-node backup-key")
 
 
 def print_admission_steps(proposal: str, path: Path) -> None:

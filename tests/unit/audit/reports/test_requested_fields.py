@@ -13,6 +13,7 @@ from support.mirrors import mirror_branch
 from audit.openings import OpenedGroup, Opening
 from audit.reports.requested_fields import REQUESTED_FIELDS_FILE
 from cli.main import main
+from cli.output import CommandError
 from contracts.reports import Report, encode_report
 from node.exchange.openings import requested_fields
 from unit.audit.reports.fake_provider import Provider, people
@@ -133,3 +134,12 @@ def test_auditor_is_told_of_a_node_that_was_not_asked(
     assert (
         json.loads(auditor.run("openings", "http://first", str(file)).stdout)["nodes_missed"] == 0
     )
+
+
+def test_node_that_does_not_know_the_token_is_named(
+    auditor: Auditor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = Mock()
+    node.get.side_effect = CommandError("refused", "", code="unknown-token")
+    monkeypatch.setattr("cli.audit.openings.connect", lambda *_: node)
+    assert "http://second" in auditor.run("openings", "http://second").output
