@@ -10,6 +10,7 @@ and the applications run on the test's own switch port, which only a host's fire
 import json
 import signal
 import ssl
+import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -380,6 +381,21 @@ class Deployment:
         finally:
             assign_hosts(self.network, self.cluster)
             self.restart(NODES)
+
+    @contextmanager
+    def stalled_disk(self, name: str) -> Iterator[None]:
+        """Block a running node's syncs. It still answers pings."""
+        needs_tool("strace")
+        process = self[name].process
+        assert process is not None
+        command = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync,fsync"]
+        command += ["-e", "inject=fdatasync,fsync:delay_enter=600s", "-p", str(process.pid)]
+        with subprocess.Popen(command) as tracer:
+            try:
+                yield
+                assert tracer.poll() is None, "strace could not attach"
+            finally:
+                tracer.kill()
 
     @contextmanager
     def short_raft_logs(self) -> Iterator[None]:

@@ -281,6 +281,18 @@ def lost_quorum(applications: Applications, duration_s: float, node: str = FIRST
     return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
 
 
+def broken_link(applications: Applications, duration_s: float, node: str = SECOND_NODE) -> Outcome:
+    """The link between the consumer and a provider's node fails. Both keep the quorum."""
+    fault = applications.deployment.cut_off(node, (CONSUMER,))
+    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+
+
+def stalled_disk(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
+    """The disk of a provider's node stops responding."""
+    fault = applications.deployment.stalled_disk(node)
+    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+
+
 def lost_leader(applications: Applications, duration_s: float) -> Outcome:
     """The leader loses power."""
     leader = applications.deployment.cluster.leader().name
@@ -327,6 +339,8 @@ def consumer_cut_off(applications: Applications, duration_s: float) -> Outcome:
     outcome = Outcome(delivered, [sample for sample in samples if sample.error])
     if released > len(delivered):
         outcome.violations.append(f"{released:.0f} releases for {len(delivered)} delivered lookups")
+    if any(sample.error != "503 no-leader" for sample in outcome.excused):
+        outcome.violations.append(f"the wrong cause was named: {count_errors(samples)}")
     return outcome
 
 
@@ -485,6 +499,8 @@ SCENARIOS: dict[str, Scenario] = {
     "database-reset": database_reset,
     "database-silent": database_silent,
     "lost-quorum": lost_quorum,
+    "broken-link": broken_link,
+    "stalled-disk": stalled_disk,
     "killed-node": killed_node,
     "rolling-restart": rolling_restart,
     "lost-leader": lost_leader,
