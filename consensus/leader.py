@@ -70,7 +70,7 @@ QUIET_HEARTBEATS = 4
 QUIET_BYTES = 64 * 1024
 """A peer gets one more heartbeat before it is polled for every QUIET_BYTES in flight.
 
-The peer needs time to process them, and heartbeats and polls overtake large appends.
+The peer needs time to process them, and heartbeats overtake large appends.
 """
 
 RESENT_BYTES_MAX = 1024 * 1024

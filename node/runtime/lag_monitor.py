@@ -16,7 +16,7 @@ from collections.abc import Callable
 LEADERLESS_TIMEOUTS_MAX = 3
 """Election timeouts without a leader that count as an ordinary election.
 
-They start when the leader is given up, which takes a voter one or two more.
+A voter needs one or two further timeouts before that, to notice the leader's loss.
 """
 
 LAG_TIMEOUTS_MAX = 10

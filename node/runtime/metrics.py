@@ -64,7 +64,7 @@ class Metrics:
         )
         self.source_concurrency_limit = Gauge(
             "concordat_source_concurrency_limit",
-            "The source's concurrency_max, or less while its requests time out",
+            "The source's concurrency_max, or less while its latency is near the timeout",
             ("dataset",),
             registry=self.registry,
         )

@@ -39,7 +39,7 @@ QUEUE_LENGTH_MAX = 1_000
 """Maximum number of one consumer's requests of one workload that wait for one source."""
 
 STALL_S = 1.0
-"""A source that has freed no slot for this long may hang, so only a few requests wait for it.
+"""A full source that has started no request for this long may hang, so its queue is kept short.
 
 Waiting requests count against the limits of the node, which other sources need.
 """
@@ -216,7 +216,7 @@ class _Bulkhead:
         wait_s = left_s / 2
         if latency_s < left_s:  # a higher one may be that of a hang that has ended
             wait_s = min(wait_s, left_s - SAFETY_FACTOR * latency_s)
-        # Either estimate may date from another load, so a request has the benefit of the doubt.
+        # Either estimate may date from another load, so the lower one is used.
         interval_s = min(self.estimator.interval_s, latency_s / self._held["short"])
         return wait_s if ahead * interval_s < wait_s else 0.0
 
@@ -284,14 +284,14 @@ class Bulkheads:
         consumer: str,
         workload: Workload,
         timeout_s: float,
-        deadline_s: float | None = None,
+        remaining_s: float | None = None,
     ) -> AsyncIterator[Slot]:
         """Wait for a slot, and hold it until the context ends or `Slot.run` takes it over.
 
         Args:
             concurrency_max: The source's current setting, at least 1.
             timeout_s: The time that the provider allows the source for this request.
-            deadline_s: The seconds that are left of the caller's deadline, if it has one.
+            remaining_s: The seconds that are left of the caller's deadline, if it has one.
 
         Raises:
             SourceOverloaded: The request was shed. The message may be told to the consumer.
@@ -299,7 +299,7 @@ class Bulkheads:
         loop = asyncio.get_running_loop()
         bulkhead = self._bulkheads.get(dataset) or self._create(dataset)
         bulkhead.concurrency_max = concurrency_max
-        expires_s = loop.time() + (timeout_s if deadline_s is None else deadline_s)
+        expires_s = loop.time() + (timeout_s if remaining_s is None else remaining_s)
         request = _Request(consumer, workload, timeout_s, expires_s, loop.create_future())
         is_node_full = sum(each.concurrency for each in self._bulkheads.values()) >= NODE_SLOTS_MAX
         if (is_node_full and bulkhead.concurrency) or not await bulkhead.acquire(request):

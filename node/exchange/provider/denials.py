@@ -31,7 +31,7 @@ RETRY_S = 1.0
 PENDING_MAX = 1_000
 """Maximum number of distinct denials that wait for submission, shared fairly among consumers."""
 
-NODE_FAILURES = (
+RECEIPT_FAILURES = (
     "epoch-mismatch",
     "busy",
     "disk-unavailable",
@@ -42,7 +42,7 @@ NODE_FAILURES = (
 """Rejections of a receipt that are not the request's fault."""
 
 FAILURE_CODES = (
-    *NODE_FAILURES,
+    *RECEIPT_FAILURES,
     "cancelled",
     "no-source",
     "out-of-service",

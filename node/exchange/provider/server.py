@@ -223,7 +223,7 @@ class Provider:
         running = list(self._preparations.values())
         for each in running:
             each.interrupt("stop", "out-of-service" if each.has_started else "not-ready", STOPPING)
-        # Waiting in line behind the consumers lets them have their small results first.
+        # The RPC handlers wait for the same events and wake first, so small results are still sent.
         waits = [*(each.wait() for each in running), *(each.task for each in running)]
         await asyncio.gather(*waits, return_exceptions=True)
         self._table.stop_all(RpcError("out-of-service", STOPPING))
@@ -320,7 +320,10 @@ class Provider:
         signed, request = self._authorizer.parse(sender, body)
         self._check_ready()
         if not self._table.slots.acquire(request.consumer):
-            detail = f"too many exchanges for {request.consumer} are in progress"
+            detail = (
+                f"too many exchanges for {request.consumer} are in progress at the provider's "
+                "node; its operator can raise `limits.exchanges_in_flight_max`"
+            )
             raise RpcError("source-overloaded", detail)
         try:
             with _not_ready_if_unavailable():
@@ -376,7 +379,7 @@ class Provider:
     async def _acquire_slot(
         self, preparation: Preparation, job: ReadJob, held: AsyncExitStack
     ) -> Slot:
-        """Wait for the source's bulkhead. This is the last step that the caller's deadline ends."""
+        """Wait for the source's bulkhead. No later step observes the caller's deadline."""
         adapter = job.adapter
         if "grant-change" in adapter.interrupted_by:
             held.callback(asyncio.create_task(self._watch_grant(preparation)).cancel)
@@ -388,7 +391,7 @@ class Provider:
             consumer=preparation.request.consumer,
             workload=adapter.workload,
             timeout_s=adapter.timeout_s,
-            deadline_s=preparation.remaining_s,
+            remaining_s=preparation.remaining_s,
         )
         try:
             slot = await held.enter_async_context(waiting)

@@ -43,7 +43,7 @@ from node.exchange.provider.adapter import Adapter
 from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer, check_refusal
 from node.exchange.provider.bulkhead import Slot
 from node.exchange.provider.call_adapter import CallAdapter
-from node.exchange.provider.denials import NODE_FAILURES
+from node.exchange.provider.denials import RECEIPT_FAILURES
 from node.exchange.provider.exchange_table import ProviderExchange
 from node.exchange.provider.preparation import Preparation
 from node.exchange.provider.readiness import Readiness
@@ -186,7 +186,7 @@ class WriteExecutor:
             on_stall = partial(preparation.dismiss, "not-ready", STALLED)
             return await self._certifier.certify(prepared, on_stall)
         except RpcError as error:
-            if error.code in NODE_FAILURES:
+            if error.code in RECEIPT_FAILURES:
                 raise RpcError("not-ready", error.detail) from None
             raise
 

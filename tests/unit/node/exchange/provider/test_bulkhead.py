@@ -89,7 +89,7 @@ class Provider:
         except SourceOverloaded:
             return Outcome("shed", started_s, now_s() - started_s)
         duration_s = now_s() - started_s
-        is_late = duration_s + RECEIPT_S > options.get("deadline_s", options["timeout_s"])
+        is_late = duration_s + RECEIPT_S > options.get("remaining_s", options["timeout_s"])
         return Outcome("late" if is_late else "ok", started_s, duration_s)
 
     def start(self, count: int, register: Register, **options: Any) -> list[asyncio.Task[Outcome]]:
@@ -137,7 +137,7 @@ def test_overloaded_source_keeps_serving_at_its_own_rate(
     concurrency_max: int, workers: int, latency_s: float, overload: int, seed: int
 ) -> None:
     register, capacity = with_workers(workers, taking(latency_s)), workers / latency_s
-    load = {"rate": overload * capacity, "seconds": 30, "deadline_s": 2.0, "seed": seed}
+    load = {"rate": overload * capacity, "seconds": 30, "remaining_s": 2.0, "seed": seed}
     outcomes = simulate(Provider(concurrency_max).offer(register, **load))
     assert count_kinds(outcomes)["ok"] >= 0.7 * capacity * 30, count_kinds(outcomes)
     assert max(each.duration_s for each in outcomes if each.kind == "shed") <= 1.001
@@ -146,7 +146,7 @@ def test_overloaded_source_keeps_serving_at_its_own_rate(
 def test_overload_that_lasts_is_served_with_varying_service_times() -> None:
     chance = random.Random(1)
     register = with_workers(1, lambda: asyncio.sleep(chance.uniform(0.05, 0.35)))
-    outcomes = simulate(Provider().offer(register, rate=10, seconds=200, deadline_s=2.0, seed=1))
+    outcomes = simulate(Provider().offer(register, rate=10, seconds=200, remaining_s=2.0, seed=1))
     assert count_kinds(outcomes)["ok"] >= 0.7 * 5 * 200, count_kinds(outcomes)
 
 
@@ -165,16 +165,16 @@ def test_source_that_would_time_out_gets_a_lower_limit() -> None:
 
 @pytest.mark.parametrize("seed", [0, 1])
 @pytest.mark.parametrize(
-    ("concurrency_max", "rate", "latency_s", "deadline_s"),
+    ("concurrency_max", "rate", "latency_s", "remaining_s"),
     [(16, 25, 0.3, 10.0), (16, 25, 0.3, 1.0), (64, 20, 2.0, 30.0), (64, 20, 2.0, 2.3)],
 )
 def test_source_that_becomes_slow_loses_no_request(
-    concurrency_max: int, rate: int, latency_s: float, deadline_s: float, seed: int
+    concurrency_max: int, rate: int, latency_s: float, remaining_s: float, seed: int
 ) -> None:
     def register() -> Awaitable[None]:
         return asyncio.sleep(0.002 if now_s() < 3 else latency_s)
 
-    load = {"rate": rate, "seconds": 30, "deadline_s": deadline_s, "seed": seed}
+    load = {"rate": rate, "seconds": 30, "remaining_s": remaining_s, "seed": seed}
     outcomes = simulate(Provider(concurrency_max).offer(register, **load))
     assert set(count_kinds(outcomes)) == {"ok"}
     assert median(each.duration_s for each in outcomes) == pytest.approx(latency_s)
@@ -187,7 +187,7 @@ def test_wide_latency_spread_loses_no_request(seed: int) -> None:
     def register() -> Awaitable[None]:
         return asyncio.sleep(chance.choice([0.002, 0.002, 0.05, 0.3, 1.5]))
 
-    outcomes = simulate(Provider().offer(register, rate=20, seconds=60, deadline_s=3.0, seed=seed))
+    outcomes = simulate(Provider().offer(register, rate=20, seconds=60, remaining_s=3.0, seed=seed))
     assert set(count_kinds(outcomes)) == {"ok"}
 
 
@@ -198,7 +198,7 @@ def test_source_recovers_at_once_after_a_hang(latency_s: float, end_s: float) ->
         hang_s = end_s - now_s() if 2 < now_s() < end_s else 0
         return asyncio.sleep(min(10.0, hang_s + latency_s))
 
-    outcomes = simulate(Provider().offer(register, rate=25, seconds=35, deadline_s=2.0))
+    outcomes = simulate(Provider().offer(register, rate=25, seconds=35, remaining_s=2.0))
     later = [each for each in outcomes if each.started_s > end_s + latency_s]
     assert set(count_kinds(later)) == {"ok"}
 
@@ -206,7 +206,7 @@ def test_source_recovers_at_once_after_a_hang(latency_s: float, end_s: float) ->
 def test_short_deadlines_do_not_affect_other_callers() -> None:
     async def scenario() -> list[Outcome]:
         provider, load = Provider(), {"rate": 15, "seconds": 20}
-        hasty = provider.offer(taking(0.3), deadline_s=0.01, **load)
+        hasty = provider.offer(taking(0.3), remaining_s=0.01, **load)
         return (await asyncio.gather(hasty, provider.offer(taking(0.3), **load)))[1]
 
     assert max(each.duration_s for each in simulate(scenario())) == pytest.approx(0.3)
@@ -216,14 +216,14 @@ def test_idle_source_starts_a_request_whatever_its_deadline() -> None:
     async def scenario() -> Outcome:
         provider = Provider()
         await asyncio.gather(*provider.start(16, taking(5.0)))
-        return await provider.request(taking(0.001), deadline_s=0.1)
+        return await provider.request(taking(0.001), remaining_s=0.1)
 
     assert simulate(scenario()).kind == "ok"
 
 
 def test_burst_of_fast_lookups_is_not_shed() -> None:
     async def scenario() -> list[Outcome]:
-        return await asyncio.gather(*Provider(4).start(900, taking(0.004), deadline_s=10.0))
+        return await asyncio.gather(*Provider(4).start(900, taking(0.004), remaining_s=10.0))
 
     assert set(count_kinds(simulate(scenario()))) == {"ok"}
 
@@ -260,7 +260,7 @@ def test_long_requests_leave_slots_and_estimates_to_lookups() -> None:
         await asyncio.sleep(1)
         assert provider.read_metric("concurrency") == 2
         searches = provider.start(20, taking(3.0), workload="long", timeout_s=3600.0)
-        lookups = await provider.offer(taking(0.01), rate=10, seconds=30, deadline_s=0.1)
+        lookups = await provider.offer(taking(0.01), rate=10, seconds=30, remaining_s=0.1)
         return lookups + await asyncio.gather(*exports, *searches)
 
     assert set(count_kinds(simulate(scenario()))) == {"ok"}
@@ -314,7 +314,7 @@ def test_overloaded_source_that_nodes_share_keeps_serving(node_count: int, seed:
 
     async def look_up() -> Outcome:
         for node in chance.sample(nodes, node_count):
-            if (outcome := await node.request(register, deadline_s=2.0)).kind != "shed":
+            if (outcome := await node.request(register, remaining_s=2.0)).kind != "shed":
                 break
         return outcome
 
