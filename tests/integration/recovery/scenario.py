@@ -355,6 +355,8 @@ class Scenario:
         person = self.pick_person()
 
         def is_indexed(page: Any) -> bool:
+            if page["period"]["start_ms"] > until_ms:
+                return True  # on a quarter's last day, a clock that is ahead opens the next one
             needed_ms = min(until_ms, page["period"]["end_ms"])
             indexes = [each["index"] for each in page["providers"] if each["index"]]
             return any(index["until_ms"] >= needed_ms for index in indexes)
