@@ -281,9 +281,9 @@ def lost_quorum(applications: Applications, duration_s: float, node: str = FIRST
     return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
 
 
-def broken_link(applications: Applications, duration_s: float, node: str = SECOND_NODE) -> Outcome:
-    """The link between the consumer and a provider's node fails. Both keep the quorum."""
-    fault = applications.deployment.cut_off(node, (CONSUMER,))
+def broken_link(applications: Applications, duration_s: float) -> Outcome:
+    """The link between the consumer and a provider's node fails. Neither is the leader."""
+    fault = applications.deployment.cut_off(SECOND_NODE, (CONSUMER,))
     return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
 
 
@@ -513,5 +513,13 @@ SCENARIOS: dict[str, Scenario] = {
 }
 """The joins come first, so that the size of their ledger does not depend on the others."""
 
-NODE_FAULTS = (frozen_node, power_loss, killed_node, database_reset, database_silent, lost_quorum)
+NODE_FAULTS = (
+    frozen_node,
+    power_loss,
+    killed_node,
+    database_reset,
+    database_silent,
+    lost_quorum,
+    stalled_disk,
+)
 """The scenarios whose `node` can be either of the provider's nodes."""

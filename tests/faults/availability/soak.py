@@ -36,6 +36,7 @@ RESTARTING = ("power-loss", "killed-node", "rolling-restart", "lost-leader")
 NOT_RESTARTING = (
     *("slow-register", "slow-service", "hung-register", "overloaded-register"),
     *("frozen-node", "database-reset", "database-silent", "lost-quorum", "consumer-cut-off"),
+    *("stalled-disk", "broken-link"),
     *("export-on-slow-link", "idle-connections-dropped", "lossy-network"),
 )
 
