@@ -96,8 +96,8 @@ _CONNECTING = DialFailure(
 _SILENT = DialFailure(
     LocalizedText("it has stopped responding"),
     LocalizedText(
-        "The node is frozen, its machine is down, or the network drops the packets. Ask its "
-        "operator to run `concordat-node doctor`."
+        "The node is stopped or frozen, its machine is down, or the network drops the packets. "
+        "Ask its operator to run `concordat-node doctor`."
     ),
 )
 
@@ -320,12 +320,10 @@ class Health:
 
     def _diagnose(self, peer: NodeId) -> DialFailure | None:
         """Return why a peer does not respond, or None if it does."""
-        network = self._node.network
         if self._is_responsive(peer):
             return None
-        if network is not None and peer in network.connected:
-            return _SILENT
-        return self._node.peer_monitor.unreachable.get(peer, _CONNECTING)
+        monitor = self._node.peer_monitor
+        return monitor.unreachable.get(peer, _SILENT if monitor.has_seen(peer) else _CONNECTING)
 
     def _is_responsive(self, peer: NodeId) -> bool:
         # Being connected is not enough: a dead node's connection stays open for a while.

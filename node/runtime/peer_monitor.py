@@ -139,6 +139,10 @@ class PeerMonitor:
         self.unreachable.pop(peer, None)
         self._seen_peers.add(peer)
 
+    def has_seen(self, peer: NodeId) -> bool:
+        """Return True if a peer has been connected or reported as unreachable since the start."""
+        return peer in self._seen_peers
+
     def on_members_changed(self, members: Set[NodeId]) -> None:
         """Clear the alarms of nodes that are retired or no longer members."""
         for peer in {

@@ -1,5 +1,6 @@
-"""Which of a provider's two nodes serve a grant's lookups."""
+"""Which of a provider's two nodes serve a grant's lookups, and how a lost one is reported."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -25,5 +26,17 @@ def test_lookups_are_spread_unless_nodes_count_a_limit_separately(
         for _ in range(30):
             await exchange_for_case(nodes.pair(DESK), ADA, case="case")
         assert sum(nodes[name].provider.served > 0 for name in (FIRST, SECOND)) == serving_nodes
+
+    run(tmp_path, scenario)
+
+
+def test_lost_node_is_not_reported_as_still_connecting(tmp_path: Path) -> None:
+    async def scenario(nodes: Siblings) -> None:
+        desk, lost = nodes[DESK], nodes[FIRST].node.identity.node_id
+        await nodes.stop(FIRST)
+        while desk.consumer.balancer.is_responsive(lost):
+            await asyncio.sleep(0.02)
+        [check] = (each for each in desk.health.live_checks() if each.name == "peers")
+        assert "it has stopped responding" in str(check)
 
     run(tmp_path, scenario)
