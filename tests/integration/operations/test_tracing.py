@@ -160,7 +160,7 @@ def test_one_trace_runs_from_the_application_to_the_source(traffic: Traffic) -> 
     )
     call = expect_exchange(f"GET {route}", prepare, "  call service", "    GET")
     assert traffic.get_tree("call") == call
-    steps = (prepare, certify, certify, prepare, "  call service", "    POST", certify)
+    steps = (prepare, certify, certify, prepare, "  call service", "    POST")
     assert traffic.get_tree("write") == expect_exchange(f"POST {route}", *steps, verifications=2)
     assert traffic.get_tree("write again") == [f"POST {route}"]
     assert traffic.get_tree("record") == ["POST /v1/grants", "  submit record"]
