@@ -302,6 +302,9 @@ class ReleaseFetcher:
             return ExchangeRefused("provider-unavailable", detail)
         if attempt.transfer.header is not None:
             return ExchangeRefused("release-interrupted", "the response arrived too slowly")
+        if (reason := self._node.cut_off_reason) is not None:
+            detail = f"the request was sent, but no receipt arrived in time; {reason}"
+            return ExchangeRefused("no-leader", detail)
         setting = "this node's operator can raise `limits.export_timeout_ms`"
         if attempt.kind.has_deadline:
             setting = "raise the request's `timeout_ms` or this node's `http.wait_timeout_ms`"
