@@ -208,7 +208,7 @@ def test_provider_killed_mid_stream_voids_exchange_and_serves_retry(
     assert get_discrepancies(cluster, grant_id) == []
 
 
-def test_retry_after_consumer_crash_is_served_under_original_receipt(
+def test_retry_after_consumer_crash_is_a_new_exchange_unless_the_response_was_stored(
     cluster: Cluster,
 ) -> None:
     """The consumer is killed after receiving the result, and again after delivering it."""
@@ -227,9 +227,10 @@ def test_retry_after_consumer_crash_is_served_under_original_receipt(
         request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried").json()
         == first.json()
     )
-    wait_for_grant(cluster["health"], grant_id, exchanges=1, acknowledged=1, voided=0)
-    [only] = get_outcomes(cluster, grant_id)
-    assert (only["exchange_id"], only["outcome"]) == (first.json()["exchange_id"], "complete")
+    wait_for_grant(cluster["health"], grant_id, exchanges=2, acknowledged=1, voided=0)
+    lost, served = get_outcomes(cluster, grant_id)
+    assert lost["outcome"] == "not acknowledged"
+    assert (served["exchange_id"], served["outcome"]) == (first.json()["exchange_id"], "complete")
     cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/revoke", {"reason": "over"})
     refused = request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried")
     assert (refused.status_code, refused.json()["code"]) == (403, "grant-revoked")
