@@ -362,20 +362,26 @@ def test_proof_of_an_access_log_is_valid_or_says_that_it_is_incomplete(
     scenario: Scenario, recovery: Recovery
 ) -> None:
     consortium = scenario.consortium
-    pages = scenario.read_access_log(scenario.before.lookups[0].person)
-    oldest = min(pages, key=lambda page: page["period"]["number"])
-    (consortium.folder / "log.json").write_text(oldest["proof"])
-    voters = consortium.get(PROVIDER, "auditor", "/verify/voters.json")
-    (consortium.folder / "voters.json").write_bytes(voters.content)
     command = page_command(
         "concordat audit check bundle.json --genesis genesis.json --voters",
         {"bundle.json": "log.json"},
         guide="auditing.md",
     )
     is_missing = are_accesses_missing(recovery)
-    output = consortium.run(
-        command, exit_codes=[UNCONFIRMED] if is_missing else [VALID, UNCONFIRMED]
-    )
+
+    def verify_current_proof() -> str | None:
+        pages = scenario.read_access_log(scenario.before.lookups[0].person)
+        oldest = min(pages, key=lambda page: page["period"]["number"])
+        (consortium.folder / "log.json").write_text(oldest["proof"])
+        voters = consortium.get(PROVIDER, "auditor", "/verify/voters.json")
+        (consortium.folder / "voters.json").write_bytes(voters.content)
+        output = consortium.run(
+            command, exit_codes=[UNCONFIRMED] if is_missing else [VALID, UNCONFIRMED]
+        )
+        # An index is published every few seconds here, and may overtake the provider's response.
+        return None if "There is a newer one" in output else output
+
+    output = wait_for(verify_current_proof, "a proof from the latest usage index")
     assert f"lookup by {CONSUMER}" in output
     awaits_recount = "confirmed by nobody yet" in output
     assert is_missing or awaits_recount or "the log is complete up to" in output, output
