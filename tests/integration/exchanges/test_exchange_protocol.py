@@ -503,7 +503,10 @@ def test_outage_fills_only_affected_consumers_slots(
         is_over.set()
         void = await pair.wait_for_void()
         assert (void.delivered_bytes, void.reason) == (0, "release-window-expired")
-        assert len(pair.receipts()) == 2 and not provider.in_flight
+        async with asyncio.timeout(30):  # the later receipt may be rejected after that void
+            while provider.in_flight:
+                await asyncio.sleep(0.01)
+        assert len(pair.receipts()) == 2
 
     run(tmp_path, scenario)
 
