@@ -154,16 +154,21 @@ def test_downloaded_access_log_verifies_at_another_department(
 
 
 def test_times_do_not_depend_on_the_time_zone_of_the_browser(site: MyDataSite) -> None:
-    page = site.open(timezone_id="Pacific/Kiritimati")
+    page = site.open()
     sign_in(page, site.person)
-    with page.expect_response("**/verify/voters.json") as response:
-        page.reload()
-    anchor = page.locator("#anchor:not([hidden])")
-    anchor.wait_for(state="attached")
-    other = site.open(timezone_id="America/St_Johns", storage_state=page.context.storage_state())
-    other.route("**/verify/voters.json", lambda route: route.fulfill(body=response.value.body()))
-    other.goto("/my-data")
-    expect(other.locator("#anchor")).to_have_text(anchor.text_content() or "")
+    session = page.context.storage_state()
+    # The page shows the time of the voter chain, so both browsers must receive the same one.
+    voter_chain = page.request.get("/verify/voters.json").body()
+
+    def read_anchor(timezone_id: str) -> str:
+        visitor = site.open(timezone_id=timezone_id, storage_state=session)
+        visitor.route("**/verify/voters.json", lambda route: route.fulfill(body=voter_chain))
+        visitor.goto("/my-data")
+        return visitor.locator("#anchor:not([hidden])").text_content() or ""
+
+    anchor = read_anchor("Pacific/Kiritimati")
+    assert re.search(r"\d\d:\d\d", anchor)
+    assert read_anchor("America/St_Johns") == anchor
 
 
 def test_log_with_missing_entry_is_never_shown_as_complete(site: MyDataSite) -> None:
