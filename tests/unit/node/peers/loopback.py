@@ -19,6 +19,7 @@ from nacl.signing import SigningKey
 from support import event_loop
 from support.factories import signer
 from support.ports import free_ports
+from support.stream_server import stream_server
 
 from consensus.messages import PROTOCOL_VERSION
 from node.peers import Peer, PeerLimits, PeerNetwork
@@ -229,31 +230,18 @@ async def raw_server(
     context: ssl.SSLContext | None = None,
 ) -> AsyncIterator[None]:
     """Listen with a member's key, and run `handler` on each connection until exit."""
-    tasks: set[asyncio.Task[None]] = set()
 
-    async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        tasks.add(task)
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             async for _ in handler(reader, writer):
                 pass
-        except (OSError, EOFError, asyncio.CancelledError):
-            pass
         finally:
             writer.transport.abort()
 
     trusted = [tls_key(member) for member in members]
     context = context or create_tls_context(tls_seed(name), trusted, server=True)
-    server = await asyncio.start_server(accepted, "127.0.0.1", port, ssl=context)
-    try:
+    async with stream_server(serve, port, tls=context):
         yield
-    finally:
-        server.close()
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        await server.wait_closed()
 
 
 async def read_until_closed(reader: asyncio.StreamReader) -> list[tuple[FrameType, bytes]]:

@@ -3,13 +3,13 @@
 import asyncio
 import dataclasses
 import os
-import socket
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any
 
 import pytest
+from support.stream_server import stream_server
 
 from node.peers import CallTimeout, PeerLimits, PeerUnavailable
 from node.peers.frames import REQUEST_BYTES_MAX
@@ -41,7 +41,6 @@ class Link:
         self.flows: list[asyncio.Event] = []
         self.passes_new = True
         self.bytes_per_s = 10**12
-        self.tasks: list[asyncio.Task[None]] = []
 
     def freeze(self) -> None:
         self.passes_new = False
@@ -53,24 +52,17 @@ class Link:
         for flow in self.flows:
             flow.set()
 
-    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.flows.append(flow := asyncio.Event())
         if self.passes_new:
             flow.set()
-        far = socket.create_connection(("127.0.0.1", self._port))
-        self.tasks.append(asyncio.create_task(self._serve(flow, reader, writer, far)))
-
-    async def _serve(
-        self,
-        flow: asyncio.Event,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        far: socket.socket,
-    ) -> None:
-        far_reader, far_writer = await asyncio.open_connection(sock=far)
-        await asyncio.gather(
-            self._forward(flow, reader, far_writer), self._forward(flow, far_reader, writer)
-        )
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._port)
+        try:
+            await asyncio.gather(
+                self._forward(flow, reader, far_writer), self._forward(flow, far_reader, writer)
+            )
+        finally:
+            far_writer.transport.abort()
 
     async def _forward(
         self, flow: asyncio.Event, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -134,17 +126,9 @@ async def connected_pair(
     server_limits: PeerLimits = LIMITS, **client_limits: Any
 ) -> AsyncIterator[Pair]:
     pair = Pair(dataclasses.replace(LIMITS, **client_limits), server_limits)
-    async with running(pair.b):
-        server = await asyncio.start_server(pair.link.accept, "127.0.0.1", pair.ports["link"])
-        try:
-            async with running(pair.a):
-                await wait_connected(pair.a, pair.b)
-                yield pair
-        finally:
-            server.close()
-            for task in pair.link.tasks:
-                task.cancel()
-            await asyncio.gather(*pair.link.tasks, return_exceptions=True)
+    async with running(pair.b), stream_server(pair.link.serve, pair.ports["link"]), running(pair.a):
+        await wait_connected(pair.a, pair.b)
+        yield pair
 
 
 async def until(condition: Callable[[], object]) -> None:
