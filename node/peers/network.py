@@ -188,7 +188,7 @@ class PeerNetwork:
         del self._connections[node_id]
         self._dial_tasks.pop(node_id).cancel()
         self._inbound.remove_peer(connection.peer)
-        self._spawn(self._pools.pop(node_id).close())
+        self._pools.pop(node_id).abort()
 
     async def stop(self) -> None:
         """Close all connections. Pending calls fail."""

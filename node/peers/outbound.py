@@ -134,7 +134,10 @@ class OutboundConnector:
                     self._events.on_unreachable(connection.peer, explain_dial_error(error))
             else:
                 backoff_s, connection.last_problem = backoff_s_min, ("", "")
-                await self._send_messages(connection, reader, writer)
+                try:
+                    await self._send_messages(connection, reader, writer)
+                finally:
+                    abort(writer)  # a second cancellation may have interrupted the graceful close
                 last_connected_s = clock()
             await asyncio.sleep(_jittered(backoff_s_min))
             with contextlib.suppress(TimeoutError):

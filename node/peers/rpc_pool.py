@@ -94,11 +94,17 @@ class RpcPool:
                     self._connection.is_silent = True
                     self._redial_shared()  # its hello will show that the peer is back
 
-    async def close(self) -> None:
-        """Close all connections. Pending and later calls fail."""
+    def abort(self) -> None:
+        """Close all connections without waiting. Pending and later calls fail."""
         self._is_closed = True
         for task in self._dial_tasks:
             task.cancel()
+        for client in self._clients:
+            client.abort()
+
+    async def close(self) -> None:
+        """Close all connections like `abort`, and wait for their tasks to end."""
+        self.abort()
         closing = [client.close() for client in self._clients]
         await asyncio.gather(*self._dial_tasks, *closing, return_exceptions=True)
 

@@ -42,6 +42,7 @@ from node.peers.rpc import (
     first_chunk,
     read_response,
 )
+from node.peers.streams import start_tls
 from node.system.rate_limit import RateLimiter
 from unit.node.peers.loopback import (
     Node,
@@ -53,6 +54,7 @@ from unit.node.peers.loopback import (
     raw_server,
     read_until_closed,
     running,
+    stall_after_hello,
 )
 
 CHUNK_BYTES = 50_000
@@ -372,6 +374,31 @@ async def test_call_fails_if_peer_is_removed_while_dialling() -> None:
     async with raw_server("b", ports["b"], "a", greet), running(a):
         with pytest.raises(PeerUnavailable, match="the peer was removed"):
             await anext(a.network.call(node_id("b"), "echo", b"", timeout_s=20))
+
+
+@pytest.mark.parametrize("iterations", range(6))
+@async_test
+async def test_stop_during_removal_of_peer_closes_its_connections(
+    iterations: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dialled: list[asyncio.StreamWriter] = []
+
+    async def record_writer(*arguments: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        reader, writer = await start_tls(*arguments)
+        dialled.append(writer)
+        return reader, writer
+
+    monkeypatch.setattr("node.peers.outbound.start_tls", record_writer)
+    ports = dict(zip("ab", free_ports(2), strict=True))
+    a = make_node("a", ports)
+    async with raw_server("b", ports["b"], "a", stall_after_hello):
+        async with running(a):
+            await a.events.until(lambda: bool(a.network.connected))
+            await a.network.get_rpc_client(node_id("b"), timeout_s=20)
+            a.network.update([])
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+        assert [writer.is_closing() for writer in dialled] == [True, True]
 
 
 # The server side, at frame level.
