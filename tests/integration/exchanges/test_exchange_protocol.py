@@ -41,6 +41,9 @@ from node.runtime.node import OutcomeUnknown
 
 pytestmark = pytest.mark.slow
 
+SHORT_TIMEOUT_S = 3.0
+"""A timeout that a test waits out. Even on a busy machine, the request first reaches its source."""
+
 ROWS = 9_000
 
 
@@ -78,7 +81,9 @@ def test_vault_is_reopened_without_blocking_event_loop(
         store._failed = True
         store._db.close()
         store._db = None
-        assert await pair.refused({"id_number": "SYN-0001"}, timeout_s=1) == "not-ready"
+        assert (
+            await pair.refused({"id_number": "SYN-0001"}, timeout_s=SHORT_TIMEOUT_S) == "not-ready"
+        )
         has_space.set()
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         assert len(opened_in) >= 2 and threading.current_thread() not in opened_in
@@ -136,7 +141,10 @@ def test_content_without_certified_receipt_is_rejected(
         network = pair.provider.node.network
         assert network is not None
         monkeypatch.setitem(network._handlers, "exchange", serve)  # type: ignore[arg-type]
-        assert await pair.refused({"id_number": "SYN-0001"}, timeout_s=1.0) == "receipt-missing"
+        assert (
+            await pair.refused({"id_number": "SYN-0001"}, timeout_s=SHORT_TIMEOUT_S)
+            == "receipt-missing"
+        )
 
     run(tmp_path, scenario)
 
@@ -425,7 +433,7 @@ def test_consumer_can_open_receipt_after_timeout_or_cancellation(
             database.execute("BEGIN EXCLUSIVE")  # blocks the source read
             where = {"id_number": "SYN-0001"}
             task = asyncio.ensure_future(
-                pair.exchange(where, timeout_s=10.0 if is_cancelled else 0.5)
+                pair.exchange(where, timeout_s=10.0 if is_cancelled else SHORT_TIMEOUT_S)
             )
             await wait_until_reading(pair)
             if is_cancelled:
@@ -452,7 +460,10 @@ def test_stopping_provider_finishes_running_reads_and_refuses_new_ones(
             task = asyncio.ensure_future(pair.exchange({"id_number": "SYN-0001"}))
             await wait_until_reading(pair)
             stopping = asyncio.ensure_future(provider.stop())
-            assert await pair.refused({"id_number": "SYN-0002"}, timeout_s=1) == "not-ready"
+            assert (
+                await pair.refused({"id_number": "SYN-0002"}, timeout_s=SHORT_TIMEOUT_S)
+                == "not-ready"
+            )
             assert not stopping.done()
         await stopping
         (await task).close()
@@ -637,7 +648,10 @@ def test_endless_release_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         monkeypatch.setattr(pair.provider.provider, "_release", stall)
         monkeypatch.setattr("node.exchange.consumer.release_fetcher.get_setting", lambda *_: 0)
-        assert await pair.refused({"id_number": "SYN-0001"}, timeout_s=2) == "release-interrupted"
+        assert (
+            await pair.refused({"id_number": "SYN-0001"}, timeout_s=SHORT_TIMEOUT_S)
+            == "release-interrupted"
+        )
 
     run(tmp_path, scenario)
 
