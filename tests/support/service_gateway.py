@@ -4,7 +4,6 @@ The registry publishes each service with the proposed settings, and the service 
 """
 
 import json
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -21,9 +20,6 @@ from support.dev_consortium import run_dev_consortium
 
 PROVIDER, CONSUMER = "registry", "service-desk"
 APPLICATION_TOKEN = "cct_dev-service-desk-app"
-
-READ_ATTEMPTS_MAX = 20
-"""A consistent read fails during an election, which a stall on a busy machine can cause."""
 
 
 class Gateway:
@@ -103,11 +99,7 @@ class Gateway:
     def _request(self, department: str, method: str, path: str, body: Any = None) -> Any:
         headers = {"Authorization": f"Bearer cct_dev-{department}-steward"}
         url = self._urls[department] + path
-        for _ in range(READ_ATTEMPTS_MAX):
-            response = self._client.request(method, url, json=body, headers=headers)
-            if method != "GET" or response.status_code != 503:
-                break
-            time.sleep(int(response.headers.get("Retry-After", "1")))
+        response = self._client.request(method, url, json=body, headers=headers)
         assert response.is_success, response.text
         return response.json()
 
