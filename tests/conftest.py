@@ -9,6 +9,7 @@ from collections.abc import Generator
 from pathlib import Path
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 
 PROJECT = Path(__file__).resolve().parent.parent
@@ -22,6 +23,10 @@ os.unsetenv("COLUMNS")
 
 # With the default threshold, collecting garbage dominates test collection and AST-based checks.
 gc.set_threshold(50_000, 20, 20)
+
+# The default traceback, with highlighted source and locals, blocks an in-process node's event loop
+# for long enough to cause an election.
+structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 
 settings.register_profile(
     "quick",

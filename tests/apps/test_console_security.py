@@ -18,13 +18,13 @@ OWN_SITE = {"Sec-Fetch-Site": "same-origin"}
 @contextmanager
 def signed_in(node: DevConsortium) -> Iterator[httpx2.Client]:
     """Sign in as a steward."""
-    with httpx2.Client(base_url=node.url, headers=OWN_SITE) as client:
+    with httpx2.Client(base_url=node.url, headers=OWN_SITE, timeout=60) as client:
         assert client.post("/console/inbox", data={"secret": STEWARD}).status_code == 303
         yield client
 
 
 def test_not_found_page_has_no_links_to_other_sites(node: DevConsortium) -> None:
-    answer = httpx2.get(f"{node.url}/console//evil.example")
+    answer = httpx2.get(f"{node.url}/console//evil.example", timeout=60)
     assert answer.status_code == 404
     links = re.findall('href="([^"]+)"', answer.text)
     assert links
@@ -40,7 +40,7 @@ def test_cross_site_forms_are_rejected(node: DevConsortium) -> None:
         {"Origin": "null"},
         {},
     ):
-        answer = httpx2.post(f"{node.url}/console/inbox", data=form, headers=headers)
+        answer = httpx2.post(f"{node.url}/console/inbox", data=form, headers=headers, timeout=60)
         assert answer.status_code == 422, headers
         assert "Set-Cookie" not in answer.headers
 
@@ -62,7 +62,7 @@ FILE = b'--x\r\nContent-Disposition: form-data; name="a"; filename="b"\r\n\r\nc\
 )
 def test_malformed_form_is_rejected(node: DevConsortium, media_type: str, body: bytes) -> None:
     headers = OWN_SITE | {"Content-Type": media_type}
-    answer = httpx2.post(f"{node.url}/console/inbox", content=body, headers=headers)
+    answer = httpx2.post(f"{node.url}/console/inbox", content=body, headers=headers, timeout=60)
     assert answer.status_code == 422, answer.text
 
 

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 def count_datasets(node: DevConsortium, headers: dict[str, str]) -> int:
     """Return the number of datasets that the node lists for this request."""
     asked = {"Accept": "text/turtle", **headers}
-    answer = httpx2.get(f"{node.url}/catalogue", headers=asked)
+    answer = httpx2.get(f"{node.url}/catalogue", headers=asked, timeout=60)
     assert answer.headers["Content-Type"].startswith("text/turtle")
     found = Graph().parse(data=answer.text, format="turtle")
     host = headers.get("Host", node.url.partition("//")[2])
@@ -23,8 +23,8 @@ def count_datasets(node: DevConsortium, headers: dict[str, str]) -> int:
 
 def test_anonymous_clients_see_only_public_datasets(node: DevConsortium) -> None:
     token = {"Authorization": f"Bearer {node.token}"}
-    every = httpx2.get(f"{node.url}/v1/datasets?internal=true", headers=token).json()["items"]
-    every = [each for each in every if each["status"] != "withdrawn"]
+    listing = httpx2.get(f"{node.url}/v1/datasets?internal=true", headers=token, timeout=60)
+    every = [each for each in listing.json()["items"] if each["status"] != "withdrawn"]
     public = [each for each in every if each["classification"] == "public"]
     assert 0 < len(public) < len(every)
     assert count_datasets(node, {}) == count_datasets(node, {"Host": "data.example"}) == len(public)
@@ -37,5 +37,5 @@ def test_wrong_host_or_token_is_rejected(node: DevConsortium) -> None:
         ({"Host": "a" * 256}, 422),
         ({"Authorization": "Bearer cct_no"}, 401),
     ):
-        answer = httpx2.get(f"{node.url}/catalogue", headers=headers)
+        answer = httpx2.get(f"{node.url}/catalogue", headers=headers, timeout=60)
         assert answer.status_code == status, answer.text

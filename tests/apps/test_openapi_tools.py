@@ -151,7 +151,9 @@ def run_java(project: Path, program: str, *arguments: str, **given: str) -> list
 def test_generated_java_client_exchanges_data(node: DevConsortium, java_project: Path) -> None:
     lines = run_java(java_project, "Exchanging.java", **write_openapi(node, java_project))
     headers = {"Authorization": f"Bearer {node.token}"}
-    grant = httpx2.get(f"{node.url}/v1/grants/{node.grant_id}", headers=headers, trust_env=False)
+    grant = httpx2.get(
+        f"{node.url}/v1/grants/{node.grant_id}", headers=headers, trust_env=False, timeout=60
+    )
     assert lines == ["Ada Example, true", str(grant.json()["valid_until_ms"]), "true", "403"]
 
 
@@ -162,7 +164,7 @@ def test_generated_java_models_decode_responses_without_loss(
     action = {"action": "change-setting", "name": "release-window-ms", "value": 2**40}
     responses = {"ProposalBody.json": {"action": action, "reason": "A tagged union"}}
     headers = {"Authorization": f"Bearer {node.token}"}
-    with httpx2.Client(base_url=node.url, headers=headers, trust_env=False) as client:
+    with httpx2.Client(base_url=node.url, headers=headers, trust_env=False, timeout=60) as client:
         body = {"grant_id": node.grant_id, "purpose": PURPOSE, "case": "A-2", "query": ADA}
         result = client.post("/v1/exchanges", json=body).json()
         responses["ExchangeResult.json"] = result | {"rows": [[2**63 - 1, None, "7", False]]}

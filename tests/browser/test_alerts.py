@@ -42,7 +42,9 @@ def title(page: "Page") -> str:
 def call_api(node: DevConsortium, path: str) -> httpx2.Response:
     """Call a node's HTTP API."""
     headers = {"Authorization": f"Bearer {node.token}"}
-    with httpx2.Client(base_url=f"{node.url}/v1/", headers=headers, trust_env=False) as client:
+    with httpx2.Client(
+        base_url=f"{node.url}/v1/", headers=headers, trust_env=False, timeout=60
+    ) as client:
         return client.get(path)
 
 

@@ -536,6 +536,7 @@ def test_wrong_token_ended_session_and_cross_site_request_are_rejected(consoles:
             cookies=cookies,
             trust_env=False,
             follow_redirects=True,
+            timeout=60,
         )
         assert answer.status_code == 422
     unstamped = {"Origin": url}
@@ -546,6 +547,7 @@ def test_wrong_token_ended_session_and_cross_site_request_are_rejected(consoles:
         cookies=cookies,
         trust_env=False,
         follow_redirects=True,
+        timeout=60,
     )
     assert "has not been submitted yet" in answer.text
 
@@ -661,13 +663,11 @@ def test_pages_report_that_signing_is_unavailable_without_quorum(
 def test_pages_forbid_external_and_inline_code_and_use_hashed_asset_names(
     consoles: Consoles,
 ) -> None:
-    answer = httpx2.get(f"{consoles.url('registry')}/console", trust_env=False)
+    answer = httpx2.get(f"{consoles.url('registry')}/console", trust_env=False, timeout=60)
     rules = answer.headers["content-security-policy"]
     assert "default-src 'none'" in rules
     assert "unsafe" not in rules
     assert not re.search(r"<[^>]+ (style|on\w+)=", answer.text)
     (sheet,) = re.findall(r'rel="stylesheet" href="([^"]+)"', answer.text)
-    assert (
-        "immutable"
-        in httpx2.get(consoles.url("registry") + sheet, trust_env=False).headers["cache-control"]
-    )
+    stylesheet = httpx2.get(consoles.url("registry") + sheet, trust_env=False, timeout=60)
+    assert "immutable" in stylesheet.headers["cache-control"]

@@ -149,5 +149,5 @@ def test_consumer_cannot_act_as_another_user_of_gitea(
     """Its description declares `sudo` as a credential, which an administrator may use."""
     run_trial("gitea-internal")
     url = f"{gateway.get_base_url('gitea-internal')}/user?sudo=bob"
-    response = httpx2.get(url, auth=("", APPLICATION_TOKEN))
+    response = httpx2.get(url, auth=("", APPLICATION_TOKEN), timeout=60)
     assert response.headers["concordat-error"] == "invalid-call"

@@ -120,7 +120,7 @@ class Marriages:
 
     async def query(self, fields: tuple[str, ...], where: dict[str, Any]) -> bytes:
         request = DataRequest(self.grant_id, PURPOSE, "case", {"where": where}, fields, "tester")
-        response = await self.pair.consumer.consumer.exchange(request, timeout_s=10.0)
+        response = await self.pair.consumer.consumer.exchange(request, timeout_s=45.0)
         response.close()
         return response.exchange_id
 

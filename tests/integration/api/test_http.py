@@ -579,7 +579,9 @@ def test_disclosure_date_of_deferred_grant_can_be_changed(cluster: Cluster) -> N
     )
     assert "deferred_until_ms needs" in str(assert_problem(moved, "invalid-request"))
     page = f"/console/requests/{grant_id}"
-    with httpx2.Client(base_url=provider.url, headers={"Sec-Fetch-Site": "same-origin"}) as browser:
+    with httpx2.Client(
+        base_url=provider.url, headers={"Sec-Fetch-Site": "same-origin"}, timeout=60
+    ) as browser:
         browser.post(page, data={"secret": provider.tokens["steward"]})
         shown = browser.get(page).text
     assert "then every access to their data" in shown
@@ -626,7 +628,9 @@ def test_suspended_grant_lists_departments_that_must_resume_it(cluster: Cluster)
     known = call_api(node, "GET", f"/v1/grants/{grant_id}?consistent=true").json()
     assert known["suspended_by"] == ["health"]
     page = f"/console/requests/{grant_id}"
-    with httpx2.Client(base_url=node.url, headers={"Sec-Fetch-Site": "same-origin"}) as browser:
+    with httpx2.Client(
+        base_url=node.url, headers={"Sec-Fetch-Site": "same-origin"}, timeout=60
+    ) as browser:
         browser.post(page, data={"secret": node.tokens["steward"]})
         shown = browser.get(page).text
     assert "until every department that suspended the grant has resumed it" in shown

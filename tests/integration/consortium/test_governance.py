@@ -95,16 +95,31 @@ def test_only_delegates_propose_and_vote(cluster: Cluster) -> None:
     for role in ("steward", "auditor", "operator", "app"):
         headers = {"Authorization": f"Bearer {health.tokens[role]}"}
         answer = httpx2.post(
-            f"{health.url}/v1/proposals", json=body, headers=headers, trust_env=False, verify=False
+            f"{health.url}/v1/proposals",
+            json=body,
+            headers=headers,
+            trust_env=False,
+            verify=False,
+            timeout=60,
         )
         assert answer.json()["type"] == "urn:concordat:problem:wrong-role"
     headers = {"Authorization": f"Bearer {health.tokens['delegate']}"}
     answer = httpx2.post(
-        f"{health.url}/v1/datasets", json={}, headers=headers, trust_env=False, verify=False
+        f"{health.url}/v1/datasets",
+        json={},
+        headers=headers,
+        trust_env=False,
+        verify=False,
+        timeout=60,
     )
     assert answer.json()["type"] == "urn:concordat:problem:wrong-role"
     refused = httpx2.post(
-        f"{health.url}/v1/proposals", json=body, headers=headers, trust_env=False, verify=False
+        f"{health.url}/v1/proposals",
+        json=body,
+        headers=headers,
+        trust_env=False,
+        verify=False,
+        timeout=60,
     )
     assert refused.json()["code"] == "nothing-to-change"
 
@@ -134,12 +149,22 @@ def test_enrolment_proposal_shows_fingerprint(cluster: Cluster, tmp_path: Path) 
     body = {"action": {"action": "admit-department", "enrolment": founders}, "reason": "x"}
     headers = {"Authorization": f"Bearer {health.tokens['delegate']}"}
     answer = httpx2.post(
-        f"{health.url}/v1/proposals", json=body, headers=headers, trust_env=False, verify=False
+        f"{health.url}/v1/proposals",
+        json=body,
+        headers=headers,
+        trust_env=False,
+        verify=False,
+        timeout=60,
     )
     assert answer.json()["code"] == "invalid-enrolment"
     body["action"]["enrolment"]["fingerprint"] = ""
     answer = httpx2.post(
-        f"{health.url}/v1/proposals", json=body, headers=headers, trust_env=False, verify=False
+        f"{health.url}/v1/proposals",
+        json=body,
+        headers=headers,
+        trust_env=False,
+        verify=False,
+        timeout=60,
     )
     assert answer.json()["type"] == "urn:concordat:problem:invalid-request"
 

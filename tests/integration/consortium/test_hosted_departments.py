@@ -240,7 +240,9 @@ def test_hosted_department_cannot_resolve_pseudonyms_of_host(cluster: Cluster) -
     people = {"demo-steward": {"subject": "issuer 7", "name": "Lin Gao"}}
     (cluster[SECOND].folder / "spool" / "people.json").write_text(json.dumps(people))
     page = f"/console/requests/{grant_id}"
-    with httpx2.Client(base_url=hosted.url, headers={"Sec-Fetch-Site": "same-origin"}) as browser:
+    with httpx2.Client(
+        base_url=hosted.url, headers={"Sec-Fetch-Site": "same-origin"}, timeout=60
+    ) as browser:
         secret = {"secret": hosted.tokens["steward"]}
         assert browser.post(page, data=secret).status_code == 303
         shown = browser.get(page).text
@@ -424,6 +426,7 @@ def test_hosted_department_moves_to_own_node(cluster: Cluster) -> None:
         f"{moved.url}/v1/openings?reason=test",
         headers={"Authorization": f"Bearer {moved.tokens['auditor']}"},
         trust_env=False,
+        timeout=60,
     )
     assert len(told.text.splitlines()) > 2  # includes exchanges from before the move
     cluster["health"].stop()

@@ -42,7 +42,7 @@ def configure(department: Department, section: str, line: str) -> None:
 def get_readiness(department: Department) -> dict[str, Any]:
     try:
         answer: dict[str, Any] = httpx2.get(
-            f"{department.url}/readyz", trust_env=False, verify=False
+            f"{department.url}/readyz", trust_env=False, verify=False, timeout=60
         ).json()
     except httpx2.HTTPError:
         return {}

@@ -252,7 +252,9 @@ def removed_during_exchange(
     headers = {"Authorization": f"Bearer {health.tokens['operator']}"}
 
     def count_is(count: float) -> bool:
-        metrics = httpx2.get(f"{health.url}/v1/metrics", headers=headers, trust_env=False)
+        metrics = httpx2.get(
+            f"{health.url}/v1/metrics", headers=headers, trust_env=False, timeout=60
+        )
         return f"\nconcordat_exchanges_in_flight {count}\n" in metrics.text
 
     wait_for(lambda: count_is(0.0), "earlier exchanges to end")

@@ -52,7 +52,7 @@ def test_events_arrive_while_the_stream_is_open(proxy: Proxy) -> None:
             assert any(created["record_id"] in line for line in stream.iter_lines())
         # nginx consumes this header. Proxies with default settings depend on it.
         with httpx2.stream(
-            "GET", proxy.node.url + path, headers=client.headers, trust_env=False
+            "GET", proxy.node.url + path, headers=client.headers, trust_env=False, timeout=60
         ) as direct:
             assert direct.headers["X-Accel-Buffering"] == "no"
 

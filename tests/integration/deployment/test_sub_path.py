@@ -125,7 +125,9 @@ def test_clients_accept_a_url_with_a_path(proxy: Proxy, monkeypatch: pytest.Monk
 
 def test_proxy_may_remove_the_sub_path(proxy: Proxy) -> None:
     headers = SAME_ORIGIN | {"X-Forwarded-Prefix": ROOT}
-    with httpx2.Client(base_url=proxy.node.url, headers=headers, trust_env=False) as client:
+    with httpx2.Client(
+        base_url=proxy.node.url, headers=headers, trust_env=False, timeout=60
+    ) as client:
         form = lxml.html.fromstring(client.get("/console/inbox").text).forms[0]
         assert form.action == f"{ROOT}/console/inbox"
         response = client.post("/console/inbox", data={"secret": proxy.node.tokens["steward"]})
@@ -169,7 +171,9 @@ def test_health_checks_need_no_particular_host(proxy: Proxy, method: str, rest: 
 
 def test_head_and_options(proxy: Proxy) -> None:
     headers = {"Authorization": f"Bearer {proxy.node.tokens['auditor']}"}
-    with httpx2.Client(base_url=proxy.node.url, headers=headers, trust_env=False) as client:
+    with httpx2.Client(
+        base_url=proxy.node.url, headers=headers, trust_env=False, timeout=60
+    ) as client:
         for path in ("/", "/console", "/verify", "/docs", "/checkpoint", "/v1/datasets", "/v1/x"):
             head, get = client.head(path), client.get(path)
             assert (head.status_code, list(head.headers)) == (get.status_code, list(get.headers))

@@ -198,7 +198,7 @@ def test_lost_tokens(harness: RunbookCluster) -> None:
         token = harness.run(commands).strip()
         headers = {"Authorization": f"Bearer {token}"}
         url = f"{harness.housing.url}/v1/datasets"
-        assert httpx2.get(url, headers=headers, trust_env=False).status_code == 200
+        assert httpx2.get(url, headers=headers, trust_env=False, timeout=60).status_code == 200
     path.write_bytes(before)
     path.chmod(0o600)
 

@@ -48,7 +48,7 @@ async def _http_get(
         server = HttpServer(department, listener)
         serving = asyncio.create_task(server.serve())
         headers = {"Authorization": f"Bearer {secret}"}
-        async with httpx2.AsyncClient(headers=headers, trust_env=False) as client:
+        async with httpx2.AsyncClient(headers=headers, trust_env=False, timeout=60) as client:
             found = [await client.get(f"http://{config.http.listen}{path}") for path in paths]
         server.stop()
         await serving

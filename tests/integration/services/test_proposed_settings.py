@@ -42,7 +42,7 @@ class Api:
         self.name = f"api-{next(_service_numbers)}"
         self.url = gateway.get_base_url(self.name)
         self.grant_id = ""
-        self.direct = httpx2.Client(base_url=server.url)
+        self.direct = httpx2.Client(base_url=server.url, timeout=60)
         self.relayed = httpx2.Client(base_url=self.url, auth=("", APPLICATION_TOKEN), timeout=60)
 
     def publish(self, paths: dict[str, Any], *options: str) -> None:

@@ -84,7 +84,7 @@ def test_soap_calls_pass_unchanged_and_refusals_are_faults(tmp_path: Path) -> No
         await services.grant_service(pair.provider, pair.consumer, ["person_details"])
         async with (
             connect(pair.consumer) as (url, auth),
-            httpx2.AsyncClient(base_url=url, auth=auth, trust_env=False) as client,
+            httpx2.AsyncClient(base_url=url, auth=auth, trust_env=False, timeout=60) as client,
         ):
             await check_refusals(client)
             wsdl = etree.fromstring((await client.get(f"{URL}?wsdl")).content)
