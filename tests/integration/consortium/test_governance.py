@@ -26,6 +26,12 @@ def concordat(department: Department, *arguments: str) -> str:
     return run(build_command("concordat", "consortium", *arguments, *options))
 
 
+def post(department: Department, role: str, path: str, body: object) -> httpx2.Response:
+    """Send a JSON request with the department's token for a role."""
+    url, headers = department.url + path, {"Authorization": f"Bearer {department.tokens[role]}"}
+    return httpx2.post(url, json=body, headers=headers, trust_env=False, verify=False, timeout=60)
+
+
 def run_write_command(department: Department, *arguments: str) -> dict[str, Any]:
     """Run a command that writes a record, and return its JSON output."""
     answer: dict[str, Any] = json.loads(concordat(department, *arguments, "--format=json"))
@@ -93,34 +99,11 @@ def test_only_delegates_propose_and_vote(cluster: Cluster) -> None:
     health = cluster["health"]
     body = {"action": {"action": "resume-department", "department": "housing"}, "reason": "x"}
     for role in ("steward", "auditor", "operator", "app"):
-        headers = {"Authorization": f"Bearer {health.tokens[role]}"}
-        answer = httpx2.post(
-            f"{health.url}/v1/proposals",
-            json=body,
-            headers=headers,
-            trust_env=False,
-            verify=False,
-            timeout=60,
-        )
+        answer = post(health, role, "/v1/proposals", body)
         assert answer.json()["type"] == "urn:concordat:problem:wrong-role"
-    headers = {"Authorization": f"Bearer {health.tokens['delegate']}"}
-    answer = httpx2.post(
-        f"{health.url}/v1/datasets",
-        json={},
-        headers=headers,
-        trust_env=False,
-        verify=False,
-        timeout=60,
-    )
+    answer = post(health, "delegate", "/v1/datasets", {})
     assert answer.json()["type"] == "urn:concordat:problem:wrong-role"
-    refused = httpx2.post(
-        f"{health.url}/v1/proposals",
-        json=body,
-        headers=headers,
-        trust_env=False,
-        verify=False,
-        timeout=60,
-    )
+    refused = post(health, "delegate", "/v1/proposals", body)
     assert refused.json()["code"] == "nothing-to-change"
 
 
@@ -147,25 +130,10 @@ def test_enrolment_proposal_shows_fingerprint(cluster: Cluster, tmp_path: Path) 
     concordat(health, "withdraw", proposal)
     founders = json.loads((health.folder / "health.enrolment.json").read_text())
     body = {"action": {"action": "admit-department", "enrolment": founders}, "reason": "x"}
-    headers = {"Authorization": f"Bearer {health.tokens['delegate']}"}
-    answer = httpx2.post(
-        f"{health.url}/v1/proposals",
-        json=body,
-        headers=headers,
-        trust_env=False,
-        verify=False,
-        timeout=60,
-    )
+    answer = post(health, "delegate", "/v1/proposals", body)
     assert answer.json()["code"] == "invalid-enrolment"
     body["action"]["enrolment"]["fingerprint"] = ""
-    answer = httpx2.post(
-        f"{health.url}/v1/proposals",
-        json=body,
-        headers=headers,
-        trust_env=False,
-        verify=False,
-        timeout=60,
-    )
+    answer = post(health, "delegate", "/v1/proposals", body)
     assert answer.json()["type"] == "urn:concordat:problem:invalid-request"
 
 
