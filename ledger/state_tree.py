@@ -469,6 +469,8 @@ class UnflushedPageCache:
                 first, base = cached_heights.start, cached_pages
                 break
             for key in _CHANGED.decode(changed):
+                if key in values:
+                    continue  # a busy grant changes in almost every block
                 value = get(store_keys.state_key(key))
                 if value is None:
                     raise Malformed("changed state keys", "one of them has no value")

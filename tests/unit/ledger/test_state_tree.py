@@ -214,3 +214,17 @@ def test_cached_unflushed_pages_match_the_tree_during_and_after_flushes() -> Non
             opened = open_latest_tree(store.get, height, cache)
             assert all(opened.prove(key) == tree.prove(key) for key in keys)
     assert cache.load(store.get, height) is cache.load(store.get, height)
+
+
+def test_unflushed_value_is_read_once_however_many_blocks_set_it() -> None:
+    changed = changed_keys({b"grant": b"value"})
+    store = {store_keys.changed_key(Height(height)): changed for height in range(1, 51)}
+    store[store_keys.state_key(b"grant")] = b"value"
+    reads = []
+
+    def get(key: bytes) -> bytes | None:
+        reads.append(key)
+        return store.get(key)
+
+    assert UnflushedPageCache().load(get, Height(50))
+    assert reads.count(store_keys.state_key(b"grant")) == 1
