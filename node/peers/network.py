@@ -138,6 +138,11 @@ class PeerNetwork:
         """Total size of all send queues."""
         return sum(connection.bytes_total for connection in self._connections.values())
 
+    def is_connected(self, peer: bytes) -> bool:
+        """Return True if a peer is in `connected`, without checking all the others."""
+        connection = self._connections.get(peer)
+        return connection is not None and connection.connected
+
     def is_responsive(self, peer: bytes) -> bool:
         """Return False for a peer that is disconnected or known to be silent. Does no I/O.
 

@@ -409,7 +409,7 @@ class Node:
         # Hearing the leader is not enough: records travel on this node's own connection to it.
         network, leader = self.network, self.replica.raft.leader
         has_contact = self.replica.is_leader or (
-            network is not None and leader in network.connected
+            network is not None and leader is not None and network.is_connected(leader)
         )
         self._lag.observe(
             height=self.replica.durable_height,
