@@ -127,7 +127,10 @@ class RecordSigner:
             Malformed: The record is too large.
         """
         if idempotency is None:
-            return self._sign(unsigned, secrets.token_bytes(16))
+            # As in UUIDv7 (RFC 9562), the time comes first. A long ledger then looks up and stores
+            # each nonce next to the previous one, instead of in a random place on the disk.
+            timestamp = self._clock.now_ms().to_bytes(6, "big")
+            return self._sign(unsigned, timestamp + secrets.token_bytes(10))
         token, key = idempotency
         nonce = self._derive_nonce(token, key)
         content_digest = _digest(unsigned)

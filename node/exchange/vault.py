@@ -30,7 +30,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `u` exchange id       | plaintext: grant id and height of an unfinished exchange      |
 | `e` record id         | plaintext: grant id and record of a pending revocation        |
 | `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
-| `j` job               | plaintext: the `Progress` of a background job                 |
+| `j` job               | plaintext: a job's `Progress`, or the unsent acknowledgements |
 | `v`                   | empty: verifies the node's secret                             |
 | `r`                   | plaintext: the time of a copy, whose scopes may have expired  |
 | `i`                   | plaintext: each restore's `VaultGap`                          |
@@ -356,7 +356,11 @@ class Vault:
         self._identity = identity
         self._subject_count_lock = threading.Lock()
         self._store = KeyValueStore(
-            path, corruption_remedy=CORRUPTION_REMEDY, alarms=alarms, measure_sync=measure_sync
+            path,
+            corruption_remedy=CORRUPTION_REMEDY,
+            alarms=alarms,
+            measure_sync=measure_sync,
+            is_large=True,
         )
         self._scoped = ScopedStore(
             self._store, identity.derive("vault"), corruption_remedy=CORRUPTION_REMEDY

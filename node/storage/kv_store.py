@@ -19,7 +19,14 @@ from typing import Any
 from node.errors import Unavailable
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
-from node.storage.leveldb import DISK_ERRORS, error_message, open_database, read_error
+from node.storage.leveldb import (
+    DISK_ERRORS,
+    LARGE_STORE_OPTIONS,
+    error_message,
+    open_database,
+    read_error,
+    seek_value,
+)
 from node.system.alarms import Alarms
 from node.system.files import remedy_for_message, unavailable
 from node.system.threads import in_thread
@@ -27,6 +34,8 @@ from node.system.threads import in_thread
 PAGE_KEYS = 10_000
 """Number of keys that a scan reads at a time. The store may be reopened between pages."""
 
+SCAN_PAGE_KEYS = 500
+"""The same for a scan that also reads the values."""
 
 REOPEN_HEADROOM_BYTES = 256 * 1024
 """Free disk space required to reopen the store, in addition to the size of its logs."""
@@ -49,12 +58,19 @@ class KeyValueStore:
         corruption_remedy: str,
         alarms: Alarms | None = None,
         measure_sync: SyncTimer = nullcontext,
+        is_large: bool = False,
         **options: Any,
     ) -> None:
         """Open or create the store, accessible only to the node's user.
 
         `corruption_remedy`, `options` and the errors are those of `open_database`.
+
+        Args:
+            is_large: Tune for very many small values under hashed keys.
         """
+        if is_large:
+            options |= LARGE_STORE_OPTIONS
+        self._read = seek_value if is_large else _get_value
         self.path = path
         self._alarms = alarms or Alarms()
         self._measure_sync = measure_sync
@@ -76,8 +92,7 @@ class KeyValueStore:
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None."""
         with self._shared_access() as database:
-            value: bytes | None = database.get(key)
-            return value
+            return self._read(database, key)
 
     def snapshot_getter(self) -> Callable[[bytes], bytes | None]:
         """Return a `get` function that reads from a point-in-time snapshot.
@@ -91,17 +106,16 @@ class KeyValueStore:
             with self._shared_access():
                 if generation != self._generation:
                     raise Unavailable(f"{self.path} was reopened")
-                value: bytes | None = snapshot.get(key)
-                return value
+                return self._read(snapshot, key)
 
         return get
 
-    def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys with this prefix and their values, in order.
+    def scan(self, prefix: bytes, after: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys with this prefix and their values in order, starting after `after`.
 
         The scan is not isolated: it may see some concurrent writes.
         """
-        return self._scan_pages(prefix, None, PAGE_KEYS, values=True)
+        return self._scan_pages(prefix, after, SCAN_PAGE_KEYS, values=True)
 
     def keys(
         self, prefix: bytes, *, after: bytes | None = None, page_keys: int = PAGE_KEYS
@@ -278,3 +292,8 @@ class KeyValueStore:
     def _raise_alarm(self, error: NodeError) -> None:
         detail = f"{error}. {error.remedy}"
         self._alarms.activate(Alarm("disk-unavailable", detail), about=str(self.path))
+
+
+def _get_value(source: Any, key: bytes) -> bytes | None:
+    value: bytes | None = source.get(key)
+    return value

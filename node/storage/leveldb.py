@@ -10,7 +10,7 @@ store that has silently lost its latest writes (`node.storage.watermark`).
 
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import asdict
 from functools import partial
@@ -33,13 +33,16 @@ from node.storage.torn_write import truncate_torn_writes
 from node.storage.watermark import WatermarkFile, check_not_behind
 from node.system.files import make_private_directory, remedy_for_message, unavailable
 
-WRITE_BUFFER_BYTES = 16 * 1024 * 1024
-BLOCK_CACHE_BYTES = 8 * 1024 * 1024
-OPEN_FILES_MAX = 180
-"""Maximum number of memory-mapped tables, of 2 MB each.
+LARGE_STORE_OPTIONS: Mapping[str, Any] = {
+    "write_buffer_size": 16 * 1024 * 1024,
+    "max_file_size": 8 * 1024 * 1024,
+    "max_open_files": 250,
+}
+"""LevelDB options for the stores that grow with the traffic: ledger, vault and usage indexes.
 
-With ten million records the whole node then uses 280 MB of memory. A hundred more tables raise
-throughput by 5 % and cost 60 MB.
+Each compaction lists all files, so a large store needs fewer than the default size of 2 MB gives.
+Files of 32 MB would nearly double the ledger's disk writes. Open files are memory-mapped, up to
+2 GB per store: that counts as resident memory, but is page cache that the kernel can evict.
 """
 
 CLOSE_TIMEOUT_S = 10.0
@@ -164,10 +167,8 @@ class LedgerStore:
         self._db = open_database(
             path,
             corruption_remedy=StoreCorrupt.remedy,
-            write_buffer_size=WRITE_BUFFER_BYTES,
-            lru_cache_size=BLOCK_CACHE_BYTES,
-            max_open_files=OPEN_FILES_MAX,
             bloom_filter_bits=10,
+            **LARGE_STORE_OPTIONS,
         )
         mark = self.get(store_keys.BATCH_MARK)
         self.batch_number = 0 if mark is None else int.from_bytes(mark[:8], "big")
@@ -272,26 +273,27 @@ def _release(source: Any, reads: _ReadTracker) -> None:
             reads.end()
 
 
-def _get(source: Any, key: bytes, reads: _ReadTracker) -> bytes | None:
-    """Return the value at `key`, or None. Hashed keys are read with an iterator.
+def seek_value(source: Any, key: bytes) -> bytes | None:
+    """Read a hashed key from a LevelDB database or snapshot. Returns None if it is absent.
 
     LevelDB's `Get` counts lookups that had to search more than one file, and after a hundred it
     compacts the file with ten others (seek compaction). Hashed keys trigger this constantly, which
-    caused most disk writes on a long ledger. An iterator avoids it for 3 to 6 µs more. It is not
-    used for other keys because it also reads a neighbouring block on each level, which for entries
-    and attachments can be megabytes.
+    causes most disk writes of a large store. An iterator avoids it for 3 to 6 µs more. It also
+    reads a neighbouring block on each level, so it does not suit keys beside very large values.
     """
+    with source.raw_iterator(verify_checksums=True) as iterator:
+        iterator.seek(key)
+        return iterator.value() if iterator.valid() and iterator.key() == key else None
+
+
+def _get(source: Any, key: bytes, reads: _ReadTracker) -> bytes | None:
+    """Return the value at `key`, or None."""
     reads.begin()
     try:
-        if key[:1] not in _HASHED_KEY_PREFIXES:
-            stored: bytes | None = source.get(key, verify_checksums=True)
-            return stored
-        iterator = source.raw_iterator(verify_checksums=True)
-        try:
-            iterator.seek(key)
-            return iterator.value() if iterator.valid() and iterator.key() == key else None
-        finally:
-            iterator.close()
+        if key[:1] in _HASHED_KEY_PREFIXES:
+            return seek_value(source, key)
+        stored: bytes | None = source.get(key, verify_checksums=True)
+        return stored
     except leveldb.Error as error:
         raise read_error(error) from None
     finally:

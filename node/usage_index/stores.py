@@ -25,9 +25,6 @@ from node.system.files import make_private_directory
 IDLE_STORES_MAX = 2
 """Number of unused stores that stay open, so that memory does not grow with the periods."""
 
-BLOOM_FILTER_BITS = 10
-"""Bits per key of LevelDB's Bloom filter. Most reads are for a tag that is not in the index."""
-
 CORRUPTION_REMEDY = (
     "Stop the node, remove this directory, and start the node. It rebuilds the index."
 )
@@ -121,7 +118,7 @@ class IndexStores:
             path,
             corruption_remedy=CORRUPTION_REMEDY,
             alarms=self._alarms,
-            bloom_filter_bits=BLOOM_FILTER_BITS,
+            is_large=True,
         )
 
     def _get_path(self, store_id: StoreId) -> Path:

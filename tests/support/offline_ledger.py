@@ -5,7 +5,6 @@ nodes get hard links to the same LevelDB tables, which are immutable. All nodes 
 final checkpoint and resume from it.
 """
 
-import itertools
 import os
 import shutil
 import time
@@ -62,7 +61,6 @@ class RecordSigner:
     def __init__(self, ledger_id: bytes, folders: Mapping[str, Path]) -> None:
         self.names = tuple(folders)
         self._ledger_id = ledger_id
-        self._numbers = itertools.count()
         self._signers = {
             name: Signer(read_key_file(folder / "keys" / "record.key"))
             for name, folder in folders.items()
@@ -99,7 +97,7 @@ class RecordSigner:
             key=signer.public_key,
             created_ms=now_ms,
             valid_until_ms=now_ms + 3_600_000,
-            nonce=os.urandom(8) + next(self._numbers).to_bytes(8, "big"),
+            nonce=now_ms.to_bytes(6, "big") + os.urandom(10),
             body=msgspec.Raw(encode(body)),
             attached=attached,
         )

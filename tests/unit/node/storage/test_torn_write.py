@@ -149,7 +149,7 @@ def test_corrupt_acknowledged_manifest_tail_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The edit that replaced the first log with a table is corrupt, and that log is deleted."""
-    monkeypatch.setattr(leveldb, "WRITE_BUFFER_BYTES", 64 * 1024)
+    monkeypatch.setitem(leveldb.LARGE_STORE_OPTIONS, "write_buffer_size", 64 * 1024)
     store = LedgerStore(tmp_path / "data")
     for number in range(1, 7):  # the third log waits until the first is flushed
         store.write(batch(number, 40_000))
