@@ -9,16 +9,23 @@ extends it incrementally with new receipts:
 
 | key             | value                                                              |
 |-----------------|--------------------------------------------------------------------|
+| `a` key hash, batch | staged: the key, and the items that a batch adds to its list   |
+| `m`             | the `_Staging`, while anything is staged                           |
 | `g` grant id    | the grant's `GrantProgress`                                        |
-| `i` key, number | one item of the access list at a key                               |
+| `i` key hash, number | one item of the access list at a key                          |
 | `p` path        | a page of the tree (`ledger.state_tree`)                           |
 | `t` digest      | the `AccessTerms` with that digest                                 |
 | `u` key hash    | the key's `IndexEntry`                                             |
 | `n`             | number of receipts whose tags could not be opened, 8 bytes         |
 | `n` grant, epoch | the same for one grant and tag epoch                              |
 
-Nothing is ever deleted from a store. If some of a period's receipts expire (`contracts.retention`),
-its index is built again in an empty one.
+Tags are random, so adding them in ledger order would read and rewrite pages all over a large store.
+An update is therefore an external sort in two phases. `stage_batch` stores the new accesses under
+their key hashes, which the store keeps sorted. `merge_staged` then moves them into the tree in that
+order, which visits each page once. In between, the store must not be searched (`has_staged`).
+
+No access is ever removed from a store. If some of a period's receipts expire
+(`contracts.retention`), its index is built again in an empty one.
 
 Throughout this module, `ledger` reads the ledger's store and `store` reads the index's store.
 """
@@ -100,6 +107,11 @@ ACCESSES_MAX = 1_000_000
 RESPONSE_ITEMS_MAX = 10_000
 """Maximum number of list items in one response."""
 
+MERGE_ITEMS_MAX = 2_000
+"""A step of the merge ends once it has this many list items."""
+
+_STAGED_PREFIX = b"a"  # first, so that no read of an absent key has to skip the deleted ones
+_STAGING_KEY = b"m"
 _PROGRESS_PREFIX = b"g"
 _ITEM_PREFIX = b"i"
 _PAGE_PREFIX = b"p"
@@ -163,6 +175,19 @@ class GrantProgress(Format, frozen=True):
 
 
 _PROGRESS = Decoder[GrantProgress](GrantProgress, what="index progress", bytes_max=64 * 1024)
+
+
+class _Staging(Format, frozen=True):
+    """The number of staged batches, and the last store key that was merged since the latest."""
+
+    batches: Natural
+    merged_until: bytes | None = None
+
+
+_STAGING = Decoder[_Staging](_Staging, what="index staging", bytes_max=1024)
+
+Scan = Callable[[bytes, bytes | None], Iterable[tuple[bytes, bytes]]]
+"""Yields a store's keys with a prefix, and their values, in order and optionally after a key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -315,10 +340,10 @@ def verify_opened_tags(
     return opening.groups if root == receipt.subjects_root else None
 
 
-def index_batch(
+def stage_batch(
     store: Get, batch: ReceiptBatch, openings: Sequence[OpenedTags | None]
 ) -> dict[bytes, bytes]:
-    """Return the store writes that add a batch to the index. They must be applied atomically.
+    """Return the store writes that stage a batch for `merge_staged`. Apply them atomically.
 
     Args:
         openings: One per receipt, verified with `verify_opened_tags`, or None if there is none.
@@ -346,11 +371,47 @@ def index_batch(
                 added.setdefault(pending.grant_id + tag, []).append(item)
     for key, count in unopened.items():
         writes[key] = _encode_u64(_read_counter(store, key) + count)
+    staging = store(_STAGING_KEY)
+    number = 0 if staging is None else _STAGING.decode(staging).batches
+    for key, items in added.items():
+        writes[_STAGED_PREFIX + hash_key(key) + _encode_u64(number)] = key + b"".join(items)
+    writes[_STAGING_KEY] = encode(_Staging(number + 1))
+    return writes
+
+
+def has_staged(store: Get) -> bool:
+    """Return True if the grants' progress is ahead of the access lists and the root."""
+    return store(_STAGING_KEY) is not None
+
+
+def merge_staged(store: Get, scan: Scan) -> tuple[dict[bytes, bytes], list[bytes]]:
+    """Return the writes and deletes that move the next staged accesses into the tree.
+
+    Apply them atomically, and repeat while `has_staged` is true.
+    """
+    staging = _STAGING.decode(store(_STAGING_KEY) or b"")
+    added: dict[bytes, list[bytes]] = {}
+    merged, count = [], 0
+    for store_key, value in scan(_STAGED_PREFIX, staging.merged_until):
+        offsets = range(2 * HASH_BYTES, len(value), ACCESS_ITEM_BYTES)
+        items = added.setdefault(value[: offsets.start], [])
+        items.extend(value[offset : offset + ACCESS_ITEM_BYTES] for offset in offsets)
+        merged.append(store_key)
+        count += len(offsets)
+        if count >= MERGE_ITEMS_MAX:
+            position = {_STAGING_KEY: encode(replace(staging, merged_until=store_key))}
+            return _append_items(store, added) | position, merged
+    return _append_items(store, added), [*merged, _STAGING_KEY]
+
+
+def _append_items(store: Get, added: Mapping[bytes, Sequence[bytes]]) -> dict[bytes, bytes]:
+    """Return the store writes that extend the access lists at some keys."""
+    writes: dict[bytes, bytes] = {}
     values: dict[bytes, bytes] = {}
     for key, items in added.items():
         entry = get_index_entry(store, key)
         for number, item in enumerate(items, entry.accesses.count):
-            writes[_ITEM_PREFIX + key + _encode_u64(number)] = item
+            writes[_get_item_key(key, number)] = item
         values[key] = encode(IndexEntry(key, entry.accesses.append(items)))
         writes[_ENTRY_PREFIX + hash_key(key)] = values[key]
     pages = open_tree(store).update(values).pages
@@ -360,7 +421,7 @@ def index_batch(
 def finalize_index(
     ledger: Get, view: View, store: Get, provider: str, period: int
 ) -> dict[bytes, bytes]:
-    """Return the store writes that record the list of covered grants, after the last batch."""
+    """Return the store writes that record the list of covered grants, after the merge."""
     items = []
     for grant, used in iter_period_grants(ledger, view, provider, period):
         for epoch in get_progress(store, grant.grant_id, used).epochs:
@@ -372,8 +433,7 @@ def finalize_index(
     if value == get_index_entry(store, COVERED_GRANTS_KEY):
         return {}
     writes = {
-        _ITEM_PREFIX + COVERED_GRANTS_KEY + _encode_u64(position): item
-        for position, item in enumerate(items)
+        _get_item_key(COVERED_GRANTS_KEY, position): item for position, item in enumerate(items)
     }
     writes[_ENTRY_PREFIX + hash_key(COVERED_GRANTS_KEY)] = encode(value)
     pages = open_tree(store).update({COVERED_GRANTS_KEY: encode(value)}).pages
@@ -388,6 +448,10 @@ def get_index_summary(store: Get) -> tuple[bytes, int]:
 def count_unopened(store: Get, grant_id: bytes, epochs: Iterable[int]) -> int:
     """Return the number of a grant's indexed receipts, in these tag epochs, that are unopened."""
     return sum(_read_counter(store, _get_unopened_key(grant_id, epoch)) for epoch in epochs)
+
+
+def _get_item_key(key: bytes, number: int) -> bytes:
+    return _ITEM_PREFIX + hash_key(key) + _encode_u64(number)
 
 
 def _get_unopened_key(grant_id: bytes, epoch: int) -> bytes:
@@ -824,7 +888,7 @@ def _iter_index_list(store: Get, key: bytes) -> Iterator[bytes]:
     """Yield up to ACCESSES_MAX list items at a key. The store may be remote (`read_for_peer`)."""
     size = COVERED_GRANT_BYTES if key == COVERED_GRANTS_KEY else ACCESS_ITEM_BYTES
     number, count = 0, min(get_index_entry(store, key).accesses.count, ACCESSES_MAX)
-    while number < count and (joined := store(_ITEM_PREFIX + key + _encode_u64(number))):
+    while number < count and (joined := store(_get_item_key(key, number))):
         for offset in range(0, min(len(joined), size * (count - number)), size):
             yield joined[offset : offset + size]
             number += 1

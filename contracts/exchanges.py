@@ -454,7 +454,7 @@ def record_receipts(context: Context, body: Receipts) -> Refusal | None:
             return Refusal(
                 "invalid-lines", f"the grant's total rows or bytes would exceed {TOTAL_MAX}"
             )
-        record_access(context, grant, line.subjects_epoch)
+        record_access(context, grant, epoch=line.subjects_epoch, count=line.count)
         updated = _extend_epoch(updated, line.subjects_epoch, time_ms=context.time_ms)
         put_grant(context, _count_mode(updated, line, time_ms=context.time_ms))
     return None

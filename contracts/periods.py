@@ -13,7 +13,7 @@ from datetime import date, timedelta
 
 from msgspec.structs import replace
 
-from contracts.calendars import DAY_MS
+from contracts.calendars import DAY_MS, get_calendar, offset_ms
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_setting
 from contracts.grants import Expiry, Grant
@@ -25,6 +25,7 @@ from contracts.state import (
     period_grants_list,
     provider_periods_key,
     read,
+    receipt_counts_key,
 )
 from ledger.codec import Decoder, Format
 from ledger.types import Natural
@@ -35,6 +36,9 @@ CLOCK_JUMP_MS_MAX = 36 * 60 * 60 * 1000
 Ledger time cannot go back, so it can be this far ahead once the clocks have been corrected. The
 limit is below the two days by which a voter accepts committed entries ahead of its own clock.
 """
+
+RECEIPT_COUNT_STEP = 100
+"""`ReceiptCounts` grows by this much at every hundredth receipt of a grant, to save writes."""
 
 _CYCLE_DAYS, _CYCLE_QUARTERS = 146_097, 1_600  # the Gregorian calendar repeats every 400 years
 _UNIX_EPOCH = date(1970, 1, 1)
@@ -146,8 +150,26 @@ class GrantPeriods(Format, frozen=True):
     periods: tuple[GrantPeriod, ...] = ()
 
 
+class ReceiptCounts(Format, frozen=True):
+    """Estimates of a provider's receipts for personal data in a period, including expired ones.
+
+    They determine the time allowed for indexing and recounting. They are not part of `Period`,
+    which access logs disclose, because they include the receipts of deferred grants.
+
+    Attributes:
+        total: The current number.
+        at_latest_index: The number when the period's latest index was published.
+        at_previous_index: The same for the index before that one.
+    """
+
+    total: Natural = 0
+    at_latest_index: Natural = 0
+    at_previous_index: Natural = 0
+
+
 _BYTES_MAX = 64 * 1024 * 1024
 
+_RECEIPT_COUNTS = Decoder[ReceiptCounts](ReceiptCounts, what="receipt counts", bytes_max=64)
 _PROVIDER_PERIODS = Decoder[ProviderPeriods](ProviderPeriods, what="periods", bytes_max=_BYTES_MAX)
 _GRANT_PERIODS = Decoder[GrantPeriods](GrantPeriods, what="periods", bytes_max=_BYTES_MAX)
 
@@ -192,6 +214,26 @@ def get_period(view: View, provider: str, number: int) -> Period | None:
     return get_provider_periods(view, provider).retained.get(number)
 
 
+def get_receipt_counts(view: View, provider: str, period: int) -> ReceiptCounts:
+    """Return the estimated numbers of a provider's receipts in a period."""
+    return read(view, receipt_counts_key(provider, period), _RECEIPT_COUNTS) or ReceiptCounts()
+
+
+def get_cutoff_ms(view: View, time_ms: int) -> int:
+    """Return the last index cutoff at or before a Unix time.
+
+    Cutoffs are the multiples of `index-interval-ms` in the local time of the consortium's calendar.
+    Daily indexing therefore starts at local midnight.
+    """
+    local_ms = time_ms + offset_ms(get_calendar(view).utc_offset)
+    return time_ms - local_ms % get_setting(view, "index-interval-ms")
+
+
+def get_cutoff_after_ms(view: View, time_ms: int) -> int:
+    """Return the first index cutoff after a Unix time."""
+    return get_cutoff_ms(view, time_ms) + get_setting(view, "index-interval-ms")
+
+
 def get_next_cutoff_ms(view: View, period: Period) -> int | None:
     """Return the first cutoff for which a period's next index is due and can be published.
 
@@ -199,8 +241,7 @@ def get_next_cutoff_ms(view: View, period: Period) -> int | None:
     """
     if period.index_due_ms is None:
         return None
-    due_ms = max(period.index_due_ms, period.expired_ms + 1)
-    return due_ms + -due_ms % get_setting(view, "index-interval-ms")
+    return get_cutoff_after_ms(view, max(period.index_due_ms - 1, period.expired_ms))
 
 
 def get_grant_periods(view: View, grant_id: bytes) -> tuple[GrantPeriod, ...]:
@@ -215,10 +256,11 @@ def get_grant_period(view: View, grant_id: bytes, number: int) -> GrantPeriod | 
     return next((period for period in periods if period.number == number), None)
 
 
-def record_access(context: Context, grant: Grant, epoch: int) -> None:
-    """Add a receipt line to the current period, if its dataset has a subject field.
+def record_access(context: Context, grant: Grant, *, epoch: int, count: int) -> None:
+    """Add a line of `count` receipts to the current period, if its dataset has a subject field.
 
-    Only the first line per grant, period and epoch changes the state.
+    Most lines change nothing: only the first per grant, period and epoch does, and one that
+    completes a `RECEIPT_COUNT_STEP`.
 
     Args:
         grant: The grant before the line is added.
@@ -236,6 +278,20 @@ def record_access(context: Context, grant: Grant, epoch: int) -> None:
         epochs = tuple(sorted((*periods[-1].epochs, epoch)))
         periods[-1] = replace(periods[-1], epochs=epochs)
         view.put_value(grant_periods_key(grant.grant_id), GrantPeriods(tuple(periods)))
+    if steps := (grant.exchanges % RECEIPT_COUNT_STEP + count) // RECEIPT_COUNT_STEP:
+        counts = get_receipt_counts(view, grant.request.provider, number)
+        counts = replace(counts, total=counts.total + steps * RECEIPT_COUNT_STEP)
+        view.put_value(receipt_counts_key(grant.request.provider, number), counts)
+
+
+def record_index(context: Context, period: Period, until_ms: int) -> None:
+    """Record that the author has published a period's index with the cutoff `until_ms`."""
+    provider = context.department
+    update_periods(context, provider, [replace(period, indexed_until_ms=until_ms)])
+    counts = get_receipt_counts(context.state, provider, period.number)
+    if counts.total:
+        counts = ReceiptCounts(counts.total, counts.total, counts.at_latest_index)
+        context.state.put_value(receipt_counts_key(provider, period.number), counts)
 
 
 def _add_grant(context: Context, grant: Grant, number: int) -> None:
@@ -249,7 +305,7 @@ def _add_grant(context: Context, grant: Grant, number: int) -> None:
         period = periods[-1]
     else:
         start_ms = period_end_ms(view, number - 1)
-        cutoff_ms = context.time_ms - context.time_ms % context.setting("index-interval-ms")
+        cutoff_ms = get_cutoff_ms(view, context.time_ms)
         period = Period(number, start_ms, period_end_ms(view, number), max(start_ms, cutoff_ms))
     disclosures = period.disclosures
     if grant.disclosed_from_ms > context.time_ms:

@@ -474,9 +474,9 @@ REFUSALS: dict[str, Explanation] = {
         "No action is needed: the nodes expire each period when it is due.",
     ),
     "invalid-index": Explanation(
-        "The usage index's cutoff is not a multiple of index-interval-ms, is in the future, is "
-        "too old, or is not after the previous cutoff or the latest expiry. Or its period has no "
-        "unexpired receipts, or needs no new index.",
+        "The usage index's cutoff is not a multiple of index-interval-ms in local time, is in "
+        "the future, is too old, or is not after the previous cutoff or the latest expiry. Or its "
+        "period has no unexpired receipts, or needs no new index.",
         "No action is needed: the provider's node will publish the next index on schedule.",
     ),
     "unknown-index": Explanation(

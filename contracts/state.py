@@ -27,6 +27,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `consent/` consent id                           | Consent                                 |
 | `periods/` provider                             | ProviderPeriods                         |
 | `grant-periods/` grant id                       | GrantPeriods                            |
+| `receipt-counts/` provider `/` period, 8 bytes  | ReceiptCounts                           |
 | `index/` provider `/` period, cutoff, 16 bytes  | IndexState                              |
 | `recounter/` provider `/` department            | 01, once it has recounted an index      |
 | `expiry/` grant id, period, 8 bytes             | the Expiry before that of the period    |
@@ -379,6 +380,11 @@ def provider_periods_key(provider: str) -> bytes:
 def grant_periods_key(grant_id: bytes) -> bytes:
     """Return the key of the periods in which personal data was accessed under a grant."""
     return b"grant-periods/" + grant_id
+
+
+def receipt_counts_key(provider: str, period: int) -> bytes:
+    """Return the key of the estimated numbers of a provider's receipts in a period."""
+    return f"receipt-counts/{provider}/".encode() + period.to_bytes(8, "big")
 
 
 def period_grants_list(provider: str, period: int) -> bytes:

@@ -10,8 +10,8 @@ Each list belongs to one grant, so its order does not depend on when grants ente
 
 An index covers one provider's receipts for datasets with a subject field, in one period
 (`contracts.periods`), as of a *cutoff* time: it leaves out later receipts, those that expired
-earlier (`contracts.retention`), and grants whose disclosure is still deferred. The cutoff is a
-multiple of the setting `index-interval-ms` in Unix time. An open period gets a new root at each
+earlier (`contracts.retention`), and grants whose disclosure is still deferred. By default, there is
+a cutoff at each local midnight (`get_cutoff_ms`). An open period gets a new root at each
 cutoff. The first cutoff at or after its end *closes* it, and it then needs a new root only when a
 deferral ends or some of its receipts expire.
 
@@ -48,7 +48,7 @@ from contracts.consortium import (
 )
 from contracts.grant_lifecycle import current_event
 from contracts.grants import Grant, GrantEvent
-from contracts.periods import Period, get_period, update_periods
+from contracts.periods import Period, get_cutoff_ms, get_period, record_index
 from contracts.refusals import Refusal
 from contracts.state import (
     Context,
@@ -394,14 +394,14 @@ def publish(context: Context, body: SubjectsIndex) -> Refusal | None:
         pending_height=pending_height,
     )
     context.state.put_value(index_key(provider, body.period, body.until_ms), state)
-    update_periods(context, provider, [replace(period, indexed_until_ms=body.until_ms)])
+    record_index(context, period, body.until_ms)
     return None
 
 
 def _find_cutoff_error(context: Context, period: Period, until_ms: int) -> str | None:
     interval_ms = context.setting("index-interval-ms")
-    if until_ms % interval_ms:
-        return f"is not a multiple of {interval_ms} ms"
+    if until_ms != get_cutoff_ms(context.state, until_ms):
+        return f"is not a multiple of {interval_ms} ms in the calendar's local time"
     if until_ms > context.time_ms:
         return "is in the future"
     if until_ms < context.time_ms - interval_ms - context.setting("record-window-ms"):

@@ -26,9 +26,8 @@ from audit.usage_index import (
     read_access,
 )
 from contracts.catalogue import parse_dataset
-from contracts.consortium import get_setting
 from contracts.grants import Grant, get_subject_tag_key, parse_grant
-from contracts.periods import Period, get_provider_periods
+from contracts.periods import Period, get_cutoff_ms, get_provider_periods
 from contracts.retention import get_due_ms, get_holds
 from contracts.usage_index import get_index, is_disclosed
 from ledger.errors import LedgerError, ProofMismatch
@@ -225,7 +224,7 @@ class SubjectAudit:
     def _explain_missing_log(self, coverage: Coverage, period: Period) -> list[str]:
         if period.indexed_until_ms:
             return ["it supplied no usage index, so nothing is proven"]
-        cutoff_ms = self._mirror_ms - self._mirror_ms % get_setting(self._view, "index-interval-ms")
+        cutoff_ms = get_cutoff_ms(self._view, self._mirror_ms)
         if coverage.proven_until_ms is not None and not period.is_index_due(cutoff_ms):
             return []  # all its accesses are after the latest cutoff
         return [

@@ -393,7 +393,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.consents:Consent",
         "contracts.emergencies:UnreviewedEmergencies",
         "contracts.writes:WriteState",
-        "contracts.periods:ProviderPeriods Period GrantPeriods GrantPeriod",
+        "contracts.periods:ProviderPeriods Period GrantPeriods GrantPeriod ReceiptCounts",
         "contracts.usage_index:IndexState RecountDraw IndexEntry AccessTerms",
         "contracts.shared_documents:CandidateDocument",
         "contracts.vocabularies:Terms",

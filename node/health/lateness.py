@@ -4,7 +4,10 @@
    therefore also true while a job hangs, and after a restart.
 2. The jobs go by block time, and an idle ledger has no new blocks. A delay therefore counts from
    the first block that allows the work.
-3. Work is *late* once its delay exceeds `index-interval-ms` plus `MARGIN_MS`.
+3. The time allowed for a rebuild, or for the recount of a closed period, is not a delay
+   (`node.usage_index.schedule`). Daily work has no such allowance: if it takes longer than a day,
+   the node is falling behind.
+4. Work is *late* once its delay exceeds `index-interval-ms` plus `MARGIN_MS`.
 """
 
 from bisect import bisect_left
@@ -15,7 +18,13 @@ from typing import NamedTuple
 
 from audit.usage_index import iter_providers
 from contracts.consortium import get_setting, is_retired
-from contracts.periods import get_next_cutoff_ms, get_period, get_provider_periods
+from contracts.periods import (
+    Period,
+    get_cutoff_after_ms,
+    get_next_cutoff_ms,
+    get_period,
+    get_provider_periods,
+)
 from contracts.retention import get_latest_expiry_ms
 from contracts.usage_index import IndexState, get_index, get_latest_index, get_recounters
 from ledger.timestamps import format_date, format_time
@@ -27,7 +36,10 @@ from node.runtime.node import Node
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 from node.usage_index.indexer import UsageIndexer
-from node.usage_index.recounter import list_due_recounters
+from node.usage_index.schedule import (
+    get_rebuild_allowance_ms,
+    list_due_recounters,
+)
 from node.usage_index.stores import StoreId
 
 INTERVAL_S = 60.0
@@ -196,10 +208,19 @@ class LatenessMonitor:
                         index=_describe_index(department.name, period.start_ms),
                         time=format_time(due_ms),
                     )
-                    yield Delay(department.name, self._get_delay_ms(due_ms), text)
+                    allowed_ms = self._get_index_allowance_ms(department.name, period)
+                    yield Delay(department.name, self._get_delay_ms(due_ms) - allowed_ms, text)
+
+    def _get_index_allowance_ms(self, provider: str, period: Period) -> int:
+        """Return the time allowed for a period's next index after an expiry or a disclosure."""
+        until_ms, now_ms = period.indexed_until_ms, self._node.clock.now_ms()
+        if period.has_expiry_since(until_ms) or period.has_disclosure_between(until_ms, now_ms):
+            return get_rebuild_allowance_ms(self._node.view(), provider, period.number)
+        return 0
 
     def _iter_recount_delays(self) -> Iterator[Delay]:
         """Yield each pending recount for its provider, and for the departments assigned so far."""
+        view = self._node.view()
         served = {each.name for each in self.departments}
         for provider in iter_providers(self._node.store.get):
             for state in self._iter_current_indexes(provider):
@@ -216,8 +237,11 @@ class LatenessMonitor:
                     time=format_time(since_ms),
                     names=format_names(assigned),
                 )
+                due_ms = since_ms
+                if state.is_closed:
+                    due_ms += get_rebuild_allowance_ms(view, provider, state.index.period)
                 for name in served & {provider, *assigned}:
-                    yield Delay(name, self._node.clock.now_ms() - since_ms, text)
+                    yield Delay(name, self._node.clock.now_ms() - due_ms, text)
 
     def _check_recount_results(self) -> Iterator[HealthCheck]:
         """Report the indexes that are not late, but disputed or without an eligible recounter."""
@@ -286,8 +310,8 @@ class LatenessMonitor:
             return get_latest_expiry_ms(view, store_id.provider) + 1
         if department != store_id.provider:
             return period.expired_ms + 1
-        interval_ms = get_setting(view, "index-interval-ms")
-        return (period.expired_ms // interval_ms + 1) * interval_ms
+        allowed_ms = get_rebuild_allowance_ms(view, department, period.number)
+        return get_cutoff_after_ms(view, period.expired_ms) + allowed_ms
 
     def _get_delay_ms(self, due_ms: int) -> int:
         """Return the age of the first block at or after `due_ms`, or 0 if there is none."""

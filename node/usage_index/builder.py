@@ -24,8 +24,10 @@ from audit.usage_index import (
     PendingReceipt,
     finalize_index,
     get_index_summary,
-    index_batch,
+    has_staged,
     iter_pending_batches,
+    merge_staged,
+    stage_batch,
     verify_opened_tags,
 )
 from contracts.exchanges import Receipt
@@ -168,7 +170,11 @@ class IndexBuilder:
                 ledger, view, index, provider=provider, period=period, until_ms=until_ms
             ):
                 openings = self.open_receipts(provider, period.number, batch.receipts)
-                store.write(index_batch(index, batch, openings))
+                store.write(stage_batch(index, batch, openings))
+                if time.monotonic() - self._started_s > TIME_SLICE_S:
+                    return None
+            while has_staged(index):
+                store.write(*merge_staged(index, store.scan))
                 if time.monotonic() - self._started_s > TIME_SLICE_S:
                     return None
             if writes := finalize_index(ledger, view, index, provider, period.number):

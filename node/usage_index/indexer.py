@@ -5,8 +5,7 @@
                                                   └─ on a mismatch, `index-entry` RPC ── proof
 
 `contracts.usage_index` defines what an index covers and which department has to recount it.
-`index_publisher` and `index_recounter` are the two roles. Both use `index_builder` to fill the
-stores of `index_stores`.
+`publisher` and `recounter` are the two roles. Both use `builder` to fill their `stores`.
 """
 
 import asyncio
@@ -19,9 +18,9 @@ import structlog
 
 from audit.proofs.build import Unprovable
 from audit.usage_index import read_for_peer
-from contracts.consortium import get_node, get_serving_department, get_setting
+from contracts.consortium import get_node, get_serving_department
 from contracts.grants import get_grant
-from contracts.periods import get_grant_period
+from contracts.periods import get_cutoff_ms, get_grant_period
 from contracts.usage_index import get_latest_index, is_disclosed, must_recount
 from ledger.blocks import parse_block_header
 from ledger.codec import Format, encode
@@ -42,7 +41,8 @@ from node.runtime.prover import NotCertified
 from node.system.threads import in_thread
 from node.usage_index.builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBuilder, SharedTags
 from node.usage_index.publisher import IndexPublisher
-from node.usage_index.recounter import IndexRecounter, list_due_recounters
+from node.usage_index.recounter import IndexRecounter
+from node.usage_index.schedule import list_due_recounters
 from node.usage_index.stores import IndexStores, StoreId
 from node.usage_index.unindexed_accesses import AccessTableUpdater
 
@@ -117,7 +117,7 @@ class UsageIndexer:
         settled_ms = self.settled_ms()
         if not settled_ms:
             return jobs  # the store may still be empty
-        until_ms = settled_ms - settled_ms % get_setting(self._node.view(), "index-interval-ms")
+        until_ms = get_cutoff_ms(self._node.view(), settled_ms)
         for period in self.publisher.list_due(until_ms):
             update = partial(self.publisher.update, period, until_ms)
             jobs[self._author.department, period.number] = update

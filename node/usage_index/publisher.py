@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
-from audit.usage_index import get_index_summary, iter_period_grants
+from audit.usage_index import get_index_summary, has_staged, iter_period_grants
 from contracts.consortium import is_retired
 from contracts.periods import Period, get_period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, get_index, get_latest_index, needs_new_recount
@@ -169,7 +169,9 @@ class IndexPublisher:
         view = self._node.view()
         latest = get_index(view, self._department, period.number, period.indexed_until_ms)
         with self._stores.open(store_id) as store:
-            return latest is not None and latest.index.summary == get_index_summary(store.get)
+            if latest is None or has_staged(store.get):
+                return False
+            return latest.index.summary == get_index_summary(store.get)
 
     @contextmanager
     def open_published(self, period: int) -> Iterator[PublishedIndex]:
@@ -203,6 +205,8 @@ class IndexPublisher:
                 store_id, until_ms = built
                 store = context.enter_context(self._stores.open(store_id))
                 index = PublishedIndex(until_ms, store.snapshot_getter())
+                if has_staged(index.get):
+                    raise
             yield index
 
     def count_unopened(self, period: int) -> int:
@@ -229,6 +233,8 @@ class IndexPublisher:
         return missing
 
     def _match_published(self, period: int, get: Get) -> PublishedIndex | None:
+        if has_staged(get):
+            return None
         view, summary = self._node.view(), get_index_summary(get)
         state = get_latest_index(view, self._department, period)
         for _ in range(RECENT_INDEXES_MAX):

@@ -7,7 +7,7 @@ some: a loss that the provider states is not an omission.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -19,7 +19,7 @@ from audit.usage_index import (
     read_access,
     read_receipt,
 )
-from contracts.consortium import get_setting, is_retired
+from contracts.consortium import is_retired
 from contracts.grants import get_grant
 from contracts.periods import get_period, get_provider_periods
 from contracts.usage_index import (
@@ -27,13 +27,10 @@ from contracts.usage_index import (
     SubjectsRecount,
     get_index,
     get_latest_index,
-    get_recounters,
     is_recount_settled,
     must_recount,
 )
-from ledger.blocks import block_hash, parse_block_header
 from ledger.codec import Format
-from ledger.store_keys import find_header, read_leaf
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 from node.replica.ports import Alarm
@@ -43,40 +40,8 @@ from node.runtime.prover import CertifiedSnapshot, create_prover
 from node.system.files import write_atomically
 from node.system.threads import in_thread
 from node.usage_index.builder import INDEX_ENTRY_METHOD, IndexBuilder
+from node.usage_index.schedule import is_recount_window_closed, list_due_recounters
 from node.usage_index.stores import IndexStores, StoreId
-
-OPEN_RECOUNTERS_PER_INTERVAL = 24
-"""Number of departments per index interval that become due to recount an open period."""
-
-CLOSED_RECOUNTERS_PER_INTERVAL = 4
-"""The same for a closed period, whose recount takes longer because it starts from scratch."""
-
-RECOUNT_WINDOW_INTERVALS = 7
-"""Age, in index intervals, from which a confirmed index is assigned to nobody.
-
-The order of recounters changes with the membership, which must not reopen the tags of old periods.
-"""
-
-
-def _is_final(node: Node, state: IndexState) -> bool:
-    window_ms = RECOUNT_WINDOW_INTERVALS * get_setting(node.view(), "index-interval-ms")
-    return bool(state.confirmed) and node.clock.now_ms() > state.event.time_ms + window_ms
-
-
-def list_due_recounters(node: Node, state: IndexState) -> Sequence[str]:
-    """Return the departments that have become due to recount an index so far, in order."""
-    view = node.view()
-    leaf_index = find_header(node.store.get, state.draw.height + 1)
-    if leaf_index is None or _is_final(node, state):
-        return ()
-    header = read_leaf(node.store.get, leaf_index)
-    seed = block_hash(header)
-    recounters = get_recounters(view, state.event.department, seed, state.draw.previous)
-    count = CLOSED_RECOUNTERS_PER_INTERVAL if state.is_closed else OPEN_RECOUNTERS_PER_INTERVAL
-    escalation_ms = get_setting(view, "index-interval-ms") // count
-    since_ms = max(state.event.time_ms, parse_block_header(header).time_ms)
-    waited_ms = max(0, node.clock.now_ms() - since_ms)
-    return recounters[: 1 + waited_ms // escalation_ms]
 
 
 class IndexRecounter:
@@ -125,7 +90,7 @@ class IndexRecounter:
             assigned = list_due_recounters(self._node, state)
             if must_recount(state, self._department, assigned):
                 due.append(state)
-            elif _is_final(self._node, state) or is_recount_settled(
+            elif is_recount_window_closed(self._node, state) or is_recount_settled(
                 state, self._department, assigned
             ):
                 self._finished.add(key)

@@ -114,12 +114,13 @@ def verify_omission(statement: Any) -> str:
 
 @pytest.mark.parametrize("uses", [ACCESSES, ACCESSES[:1], []], ids=["five", "one", "none"])
 def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> None:
+    from support.index_store import index_batch
+
     from audit.usage_index import (
         OpenedTags,
         PendingReceipt,
         ReceiptBatch,
         get_index_summary,
-        index_batch,
         prove_access_list,
     )
     from contracts.exchanges import Receipt, group_tags, subjects_root
@@ -135,7 +136,7 @@ def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> Non
     made = [(use, *receipt(tag)) for use, tag in about]
     terms = AccessTerms(1, "dpv:Purpose", "dpv:LegalBasis", "lookup")
     pending = [PendingReceipt(bytes(32), use, 0, terms, each, 1) for use, each, _ in made]
-    store = index_batch(lambda _: None, ReceiptBatch(pending, {}), [opened for *_, opened in made])
+    store = index_batch({}, ReceiptBatch(pending, {}), [opened for *_, opened in made])
     root, _ = get_index_summary(store.get)
     assert compute_index_root(encode(prove_access_list(store.get, bytes(32) + SUBJECT_TAG))) == root
 

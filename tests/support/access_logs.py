@@ -11,7 +11,6 @@ from audit.usage_index import (
     VerifiableAccessLog,
     finalize_index,
     get_index_summary,
-    index_batch,
     iter_pending_batches,
     parse_tag_keys,
     prove_access_list,
@@ -47,6 +46,7 @@ from ledger.codec import encode
 from ledger.vrf import VrfKey
 from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
+from support.index_store import index_batch
 from support.leveldb_ledger import GRANT_TERMS, grant_request
 from support.service_operations import PERSONS
 
@@ -167,7 +167,7 @@ class PatientRegister:
             branch.get, view, store.get, provider="health", period=period, until_ms=until_ms
         ):
             openings = [self._openings[each.receipt.exchange_id] for each in batch.receipts]
-            store.update(index_batch(store.get, batch, openings))
+            index_batch(store, batch, openings)
         store.update(finalize_index(branch.get, view, store.get, "health", self.period))
         index = SubjectsIndex(self.period, until_ms, *get_index_summary(store.get))
         branch.block(sign("health", "subjects.index", index, created_ms=until_ms), time_ms=until_ms)

@@ -52,6 +52,7 @@ from node.exchange.vault import (
     Progress,
     ProviderEntry,
     Scope,
+    SubjectTag,
     TagKey,
     Vault,
 )
@@ -116,6 +117,8 @@ class Plan:
         deferred_quarters: If positive, adds a grant on the first dataset whose accesses are
             disclosed after that many quarters. It is still deferred if this exceeds `quarters`.
         end_ms: The cutoff of the last index: a midnight in UTC, by default the last one.
+        is_busy: Lookups share records as on a busy node, and only `persons` get real tags. That is
+            several times faster to write. It needs at least `LINES_MAX` grants.
     """
 
     quarters: int = 4
@@ -127,6 +130,7 @@ class Plan:
     legal_hold: bool = False
     deferred_quarters: int = 0
     end_ms: int = field(default_factory=last_midnight_ms)
+    is_busy: bool = False
 
     @property
     def periods(self) -> range:
@@ -165,6 +169,21 @@ class Access(NamedTuple):
     def scope(self) -> Scope:
         """The grant and period with which the access expires."""
         return Scope(self.grant_id, quarter_of(self.time_ms))
+
+
+class _RandomTagKey(TagKey):
+    """Makes up tags and proofs of the right size."""
+
+    def compute_tag(self, identifier: str, *, proof: bool) -> SubjectTag:
+        return SubjectTag(os.urandom(32), os.urandom(80))
+
+
+class _Lookup(NamedTuple):
+    person: str
+    key: TagKey
+    served: ProviderEntry
+    requested: ConsumerEntry
+    receipt: exchanges.Receipt
 
 
 class GivenConsent(NamedTuple):
@@ -316,13 +335,16 @@ class HistoryWriter:
         for grant_id, _ in lookups:
             self._renew_tag_key(grant_id)
         self._commit()
-        acknowledgements = [self._add_receipt(*lookup) for lookup in lookups]
+        size = exchanges.LINES_MAX if self._plan.is_busy else 1
+        records = [
+            [self._build_lookup(*lookup) for lookup in sorted(lookups[start : start + size])]
+            for start in range(0, len(lookups), size)
+        ]
+        record_ids = [self._add_receipts(record) for record in records]
         self._commit()
         self._write_access_rows()
-        for (grant_id, _), item in zip(lookups, acknowledgements, strict=True):
-            line = exchanges.SummaryLine(grant_id, 1, items_root([item]))
-            body = exchanges.Acknowledgements((line,))
-            self._add_record(CONSUMER, "exchange.acknowledgements", body, item)
+        for record, record_id in zip(records, record_ids, strict=True):
+            self._add_acknowledgements(record, record_id)
         self._commit()
 
     def add_consents(self, count: int) -> None:
@@ -462,33 +484,52 @@ class HistoryWriter:
         self._queue(self._vaults[PROVIDER].put_tag_key, public_key, seed, scope=key.scope)
         self._add_record(PROVIDER, "subjects.key", SubjectsKey(grant_id, epoch, public_key, period))
 
-    def _add_receipt(self, grant_id: bytes, person: str) -> bytes:
-        """Add a lookup's receipt and vault entries, and return its encoded acknowledgement."""
-        history = self._history
-        history.lookups += 1
-        key = history.tag_keys[grant_id]
+    def _build_lookup(self, grant_id: bytes, person: str) -> _Lookup:
+        self._history.lookups += 1
+        key = self._history.tag_keys[grant_id]
+        if self._plan.is_busy and person not in self._plan.persons:
+            key = _RandomTagKey(key.grant_id, key.epoch, key.prover, key.period)
+            person = person.replace("SYN", "OLD")  # no real lookup may find the random proof
         served, requested = self._build_entries(key, person)
-        receipt = self._build_receipt(served, requested)
-        item, exchange_id = encode(receipt), receipt.exchange_id
-        line = exchanges.ReceiptLine(
-            grant_id, 1, PURPOSE, LEGAL_BASIS, 1, ROWS, SIZE_BYTES, items_root([item]), key.epoch
+        return _Lookup(person, key, served, requested, self._build_receipt(served, requested))
+
+    def _add_receipts(self, lookups: Sequence[_Lookup]) -> bytes:
+        """Add the record and vault entries of lookups under distinct grants. Returns its id."""
+        history = self._history
+        items = [encode(lookup.receipt) for lookup in lookups]
+        terms = (1, PURPOSE, LEGAL_BASIS, 1, ROWS, SIZE_BYTES)
+        lines = tuple(
+            exchanges.ReceiptLine(lookup.key.grant_id, *terms, items_root([item]), lookup.key.epoch)
+            for lookup, item in zip(lookups, items, strict=True)
         )
-        body = exchanges.Receipts((line,))
-        record_id = self._add_record(PROVIDER, "exchange.receipts", body, item)
-        requested.receipt_record = record_id
-        pending = PendingEntry(exchange_id, None, served, key.period, history.time_ms)
-        self._queue(self._vaults[PROVIDER].begin, [pending])
-        self._queue(self._vaults[CONSUMER].put_entry, exchange_id, requested, period=key.period)
-        access_id, terms = encode_access_id(record_id, 0), get_line_terms(line, FIELDS)
-        row = AccessRow(history.lines[grant_id], access_id, history.time_ms, terms)
-        self._access_rows.append((key.scope, served.subjects[0].tags[0], row))
-        history.lines[grant_id] += 1
-        if person in self._plan.persons:
-            access = Access(history.time_ms, grant_id, exchange_id, requested.case)
-            history.accesses.setdefault(person, []).append(access)
-        return encode(
-            exchanges.Acknowledgement(exchange_id, record_id, receipt.request, receipt.response)
-        )
+        body = exchanges.Receipts(lines)
+        record_id = self._add_record(PROVIDER, "exchange.receipts", body, *items)
+        pending = []
+        for number, (person, key, served, requested, receipt) in enumerate(lookups):
+            grant_id, exchange_id = key.grant_id, receipt.exchange_id
+            requested.receipt_record = record_id
+            pending.append(PendingEntry(exchange_id, None, served, key.period, history.time_ms))
+            self._queue(self._vaults[CONSUMER].put_entry, exchange_id, requested, period=key.period)
+            access_id = encode_access_id(record_id, number)
+            access_terms = get_line_terms(lines[number], FIELDS)
+            row = AccessRow(history.lines[grant_id], access_id, history.time_ms, access_terms)
+            self._access_rows.append((key.scope, served.subjects[0].tags[0], row))
+            history.lines[grant_id] += 1
+            if person in self._plan.persons:
+                access = Access(history.time_ms, grant_id, exchange_id, requested.case)
+                history.accesses.setdefault(person, []).append(access)
+        self._queue(self._vaults[PROVIDER].begin, pending)
+        return record_id
+
+    def _add_acknowledgements(self, lookups: Sequence[_Lookup], record_id: bytes) -> None:
+        items, lines = [], []
+        for lookup in lookups:
+            receipt = lookup.receipt
+            fields = (receipt.exchange_id, record_id, receipt.request, receipt.response)
+            items.append(encode(exchanges.Acknowledgement(*fields)))
+            lines.append(exchanges.SummaryLine(lookup.key.grant_id, 1, items_root(items[-1:])))
+        body = exchanges.Acknowledgements(tuple(lines))
+        self._add_record(CONSUMER, "exchange.acknowledgements", body, *items)
 
     def _write_access_rows(self) -> None:
         rows, self._access_rows = self._access_rows, []

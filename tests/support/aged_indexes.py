@@ -64,7 +64,9 @@ def _extend_index(
         ledger.get, view, store.get, provider=name, period=period, until_ms=until_ms
     ):
         openings = [_open_tags(vault, each.receipt.exchange_id) for each in batch.receipts]
-        store.write(usage_index.index_batch(store.get, batch, openings))
+        store.write(usage_index.stage_batch(store.get, batch, openings))
+    while usage_index.has_staged(store.get):
+        store.write(*usage_index.merge_staged(store.get, store.scan))
     store.write(usage_index.finalize_index(ledger.get, view, store.get, name, period.number))
     return usage_index.get_index_summary(store.get)
 

@@ -12,6 +12,7 @@ from typing import Any
 from support.bundles import BundleLedger
 from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
+from support.index_store import index_batch
 from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, dataset, grant_request, receipts
 
 from audit.evidence.equivocation import find_equivocations
@@ -23,7 +24,6 @@ from audit.usage_index import (
     OpenedTags,
     find_omitted_access,
     get_index_summary,
-    index_batch,
     iter_pending_batches,
 )
 from contracts.calendars import DAY_MS
@@ -94,14 +94,12 @@ def omission_proof(branch: Branch) -> bytes:
     [complete] = iter_pending_batches(
         branch.get, view, {}.get, provider="health", period=period, until_ms=until_ms
     )
-    incomplete = index_batch(
-        {}.get, replace(complete, receipts=complete.receipts[1:]), [opened, None]
-    )
+    incomplete = index_batch({}, replace(complete, receipts=complete.receipts[1:]), [opened, None])
     index = SubjectsIndex(period.number, until_ms, *get_index_summary(incomplete.get))
     branch.block(sign("health", "subjects.index", index, created_ms=until_ms), time_ms=until_ms)
     branch.certify(consortium.departments)
     found = find_omitted_access(
-        index_batch({}.get, complete, 3 * [opened]).get, incomplete.get, index.root
+        index_batch({}, complete, 3 * [opened]).get, incomplete.get, index.root
     )
     assert found is not None
     return Prover(branch.genesis, branch).omission("health", period.number, until_ms, found, opened)

@@ -33,7 +33,7 @@ from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
 from node.usage_index import builder
 from node.usage_index import indexer as usage_index
-from node.usage_index.recounter import list_due_recounters
+from node.usage_index.schedule import list_due_recounters
 
 pytestmark = pytest.mark.slow
 

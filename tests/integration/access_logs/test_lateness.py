@@ -4,9 +4,12 @@ import asyncio
 import re
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec.structs import replace
 from support.audit_tables import query_ledger
 from support.node_pair import Pair, run
 from support.residents import ADA
@@ -20,7 +23,8 @@ from support.usage_indexes import (
 )
 
 from contracts.catalogue import DatasetOffer
-from contracts.usage_index import SubjectsRecount
+from contracts.periods import ReceiptCounts
+from contracts.usage_index import IndexState, SubjectsRecount
 from ledger.genesis import Setting
 from node.admin import dev
 from node.admin.doctor.running_node import check_running_node
@@ -28,6 +32,7 @@ from node.handlers.context import DepartmentContext
 from node.health import lateness
 from node.http.metrics import render_metrics
 from node.retention.enforcer import RetentionEnforcer
+from node.usage_index import schedule
 from node.usage_index.indexer import UsageIndexer
 
 pytestmark = pytest.mark.slow
@@ -130,3 +135,31 @@ def test_neither_a_dispute_nor_an_idle_ledger_is_lateness(tmp_path: Path) -> Non
         assert await observe(provider, "usage-index") == (0, "")
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_large_recount_gets_time_before_others_are_due_or_it_is_late(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hour_ms = 3_600_000
+    hourly = hour_ms // schedule.RECEIPT_ALLOWANCE_MS
+    counts = ReceiptCounts(90 * hourly, 90 * hourly, 88 * hourly)
+
+    async def scenario(pair: Pair) -> None:
+        node, first = pair.provider.node, await publish_index(pair)
+        await wait_for_warning(pair.provider, "recount", "the usage index of registry")
+
+        def count_due(state: IndexState, hours: int) -> int:
+            clock = SimpleNamespace(now_ms=lambda: first.event.time_ms + hours * hour_ms)
+            later: Any = SimpleNamespace(view=node.view, store=node.store, clock=clock)
+            return len(schedule.list_due_recounters(later, state))
+
+        assert count_due(first, 1) == 3
+        monkeypatch.setattr(schedule, "get_receipt_counts", lambda *_: counts)
+        assert await observe(pair.provider, "recount") == (0, "")
+        assert [count_due(first, hours) for hours in (89, 91, 179, 181)] == [1, 2, 2, 3]
+        daily = replace(first, draw=replace(first.draw, until_ms=0))
+        assert [count_due(daily, hours) for hours in (1, 3, 91, 93)] == [1, 2, 2, 3]
+        confirmed = replace(first, confirmed=("an-accomplice",))
+        assert [count_due(confirmed, hours) for hours in (89, 91)] == [1, 0]
+
+    run(tmp_path, scenario, settings=SHORT_PERIODS, others=("taxes", "tourism"))

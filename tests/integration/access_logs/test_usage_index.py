@@ -28,8 +28,9 @@ from audit.usage_index import (
     OpenedTags,
     ReceiptBatch,
     get_index_entry,
-    index_batch,
+    has_staged,
     iter_pending_batches,
+    stage_batch,
 )
 from contracts.exchanges import Receipt, group_tags, subjects_root
 from contracts.grants import Grant, get_grant
@@ -103,9 +104,9 @@ def test_shutdown_does_not_wait_for_throttled_indexer(
             monkeypatch.setattr(builder, "THROTTLE_STEP_S", 0)
             monkeypatch.setattr(builder, "THROTTLE_FACTOR", 1_000_000_000)
             loop.call_soon_threadsafe(begun.set)
-            return index_batch(*found)
+            return stage_batch(*found)
 
-        monkeypatch.setattr(builder, "index_batch", noted)
+        monkeypatch.setattr(builder, "stage_batch", noted)
         publishing = asyncio.create_task(publish_index(pair))
         await begun.wait()
         publishing.cancel()
@@ -264,3 +265,22 @@ def test_only_nodes_of_same_department_can_open_each_others_receipts(
             assert found == [None], "no node could open it, so none is asked"
 
     event_loop.run(play())
+
+
+def test_readers_do_not_see_a_store_with_staged_accesses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its root is still the published one, but its progress would hide the staged accesses."""
+
+    async def scenario(pair: Pair) -> None:
+        index, usage = (await publish_index(pair)).index, pair.provider.usage_indexer
+        monkeypatch.setattr(builder, "TIME_SLICE_S", 0)
+        await exchange_about(pair, ADA)
+        while await usage.poll() is None:
+            await exchange_about(pair, ADA)
+        with usage._stores.open(usage._stores.list_ids("registry")[0]) as store:
+            assert has_staged(store.get)
+        with usage.publisher.open_searchable(index.period) as published:
+            assert not has_staged(published.get)
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)

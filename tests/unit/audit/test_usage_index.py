@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from support.factories import START_MS, InMemoryConsortium
+from support.index_store import Store, index_batch, merge_step
 from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset, grant_request
 
 from audit import usage_index
@@ -23,7 +24,7 @@ from audit.usage_index import (
     find_omitted_access,
     get_index_entry,
     get_index_summary,
-    index_batch,
+    has_staged,
     iter_pending_batches,
     parse_tag_keys,
     prove_access_list,
@@ -32,6 +33,7 @@ from audit.usage_index import (
     read_for_peer,
     read_receipt,
     read_terms,
+    stage_batch,
     verify_opened_tags,
 )
 from contracts import exchanges
@@ -63,8 +65,6 @@ CITY = InMemoryConsortium(("health", "housing"), voter_count=1, settings=SETTING
 
 UNTIL_MS = START_MS + 12_000
 """The index's cutoff. All receipts from `Registry.answer` are earlier."""
-
-Store = dict[bytes, bytes]
 
 
 def token(*parts: object) -> bytes:
@@ -157,7 +157,7 @@ class Registry:
         for batch in self.due(store, until_ms, period):
             kept = [each for each in batch.receipts if each.receipt.exchange_id != without]
             indexed = replace(batch, receipts=kept)
-            store.update(index_batch(store.get, indexed, self.open_tags(indexed)))
+            index_batch(store, indexed, self.open_tags(indexed))
         return store
 
 
@@ -291,7 +291,7 @@ def test_fabricated_accesses_do_not_mask_omission(registry: Registry) -> None:
     [line] = registry.due({})
     shown = registry.open_tags(line)
     invented = replace(line, receipts=[each._replace(access=bytes(34)) for each in line.receipts])
-    theirs.update(index_batch(theirs.get, invented, shown))
+    index_batch(theirs, invented, shown)
     found = find_omitted_access(
         registry.index({}).get, theirs.get, get_index_summary(theirs.get)[0]
     )
@@ -311,7 +311,7 @@ def test_recount_proves_that_index_misstates_an_access(registry: Registry, chang
         pending = pending._replace(time_ms=pending.time_ms - 1)
     else:
         pending = pending._replace(terms=msgspec.structs.replace(pending.terms, mode="search"))
-    theirs = index_batch({}.get, replace(line, receipts=[pending]), [shown])
+    theirs = index_batch({}, replace(line, receipts=[pending]), [shown])
     root, unopened = get_index_summary(theirs.get)
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.write("health", ("subjects.index", SubjectsIndex(PERIOD, UNTIL_MS, root, unopened)))
@@ -393,7 +393,7 @@ def test_receipts_with_many_subjects_are_indexed_in_batches(
     assert parts == [4, 4, 4, 4, 4, 4, 1]
     line = next(registry.due(store))
     shown = registry.open_tags(line)
-    store.update(index_batch(store.get, line, shown))
+    index_batch(store, line, shown)
     assert len(list(registry.due(store))) == 6, "it goes on where it stopped"
     assert get_index_summary(registry.index(store).get) == whole
 
@@ -601,3 +601,20 @@ def test_receipt_belongs_to_the_period_of_its_block(registry: Registry) -> None:
         opened = registry.opened[read_receipt(ledger.get, found.access).exchange_id]
         with pytest.raises(Unprovable, match="another period"):
             registry.prover().omission("health", period, until_ms, found, opened)
+
+
+def test_staging_during_an_unfinished_merge_gives_the_same_store(
+    registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    registry.answer(registry.grant(), range(300), people=40)
+    expected = registry.index({})
+    monkeypatch.setattr(usage_index, "RECEIPTS_MAX", 50)
+    monkeypatch.setattr(usage_index, "MERGE_ITEMS_MAX", 7)
+    store: Store = {}
+    for batch in registry.due(store):
+        store.update(stage_batch(store.get, batch, registry.open_tags(batch)))
+        merge_step(store)
+        assert has_staged(store.get)
+    while has_staged(store.get):
+        merge_step(store)
+    assert store == expected

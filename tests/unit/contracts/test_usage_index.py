@@ -1,16 +1,25 @@
 """Tests for publishing usage indexes and selecting the departments that recount them."""
 
 from contracts.catalogue import ACCESS_LOG_DATASET
-from contracts.periods import period_end_ms
+from contracts.limits import Limits
+from contracts.periods import (
+    ReceiptCounts,
+    get_cutoff_ms,
+    get_next_cutoff_ms,
+    get_period,
+    get_receipt_counts,
+    period_end_ms,
+)
 from contracts.usage_index import (
     RecountDraw,
+    SubjectsIndex,
     get_index,
     get_latest_index,
     get_recounters,
     is_recount_settled,
     must_recount,
 )
-from unit.contracts.builders import add_access, index_record, recount_record
+from unit.contracts.builders import add_access, calendar_adoption, index_record, recount_record
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import (
     CONSUMER,
@@ -200,3 +209,31 @@ def test_dispute_of_a_confirmed_closed_index_stands_only_if_it_is_repeated() -> 
     assert governance.codes(index_record(governance)) == ["invalid-index"]
     with_suspended(governance, THIRD_PARTY)
     governance.accept(index_record(governance))
+
+
+def test_daily_cutoff_is_midnight_in_the_consortium_calendar() -> None:
+    governance = GovernanceScenario()
+    publication, adoption = calendar_adoption(governance)  # UTC+08:00
+    governance.accept(publication)
+    governance.pass_proposal(adoption)
+    period = add_access(governance)
+    cutoff_ms = get_cutoff_ms(governance.state, governance.time_ms)
+    assert cutoff_ms % DAY_MS == 16 * 3_600_000
+    retained = get_period(governance.state, PROVIDER, period)
+    assert retained is not None and get_next_cutoff_ms(governance.state, retained) == cutoff_ms
+    assert governance.codes(index_record(governance)) == ["invalid-index"], "midnight in UTC"
+    body = SubjectsIndex(period, cutoff_ms, bytes(32), 0)
+    governance.accept(governance.sign(PROVIDER, "subjects.index", body))
+
+
+def test_receipts_are_counted_in_hundreds_up_to_each_index(scenario: Scenario) -> None:
+    scenario.grant_id = scenario.add_grant(
+        limits=Limits(), valid_until_ms=scenario.time_ms + 9 * DAY_MS
+    )
+    scenario.accept(scenario.receipts(70), scenario.receipts(160))
+    period = add_access(scenario)
+    scenario.accept(index_record(scenario), scenario.receipts(69))
+    assert get_receipt_counts(scenario.state, PROVIDER, period) == ReceiptCounts(300, 200, 0)
+    add_access(scenario)
+    scenario.accept(index_record(scenario))
+    assert get_receipt_counts(scenario.state, PROVIDER, period) == ReceiptCounts(300, 300, 200)
