@@ -1,6 +1,7 @@
 """`concordat audit prove`: create stand-alone proof files."""
 
 import re
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -43,6 +44,9 @@ KINDS = {
     "consistency": (("OLD_SIZE", "NEW_SIZE"), "one tree is a prefix of the other"),
 }
 """Arguments and description of each proof kind, named after its `Prover` method."""
+
+ACKNOWLEDGEMENT_WAIT_S = 3.0
+"""A consumer's node collects acknowledgements for two seconds, and then needs a block."""
 
 
 @click.command(
@@ -98,7 +102,8 @@ def prove(
     other transparency-log tools.
 
     A bundle discloses no personal data unless you pass --openings-from, with an auditor token of
-    that node. The node logs the disclosure on the ledger.
+    that node. The node logs the disclosure on the ledger. For a bundle from a running node, the
+    command first waits three seconds, in case the exchange has yet to be acknowledged.
 
     \b
     concordat audit prove bundle 5b88423e… audit-mirror -o bundle.json
@@ -115,6 +120,8 @@ def prove(
     check_path_is_free(path)
     self_test()
     genesis = None if genesis_path is None else read_genesis(genesis_path)
+    if kind == "bundle" and is_live(target):
+        time.sleep(ACKNOWLEDGEMENT_WAIT_S)
     with open_target(target, token, genesis) as source:
         if genesis is None and isinstance(source, MirrorSource):
             genesis = read_mirror_genesis(Path(target), read_status(Path(target)).ledger_id)

@@ -612,9 +612,8 @@ class Client:
     ) -> Path | None:
         """Save the evidence bundle of an exchange, for `concordat audit check` or `/verify`.
 
-        No node keeps the content, so call this while you have it. It waits a few seconds for the
-        acknowledgement. The file contains personal data. With a genesis file, its receipt is
-        verified; `concordat audit check` verifies all of it.
+        No node keeps the content, so call this while you have it. The file contains personal data.
+        With a genesis file, its receipt is verified; `concordat audit check` verifies all of it.
 
         Args:
             result: What `exchange`, `export` or `call` returned.
@@ -632,11 +631,7 @@ class Client:
             exchange_id = result.headers["Concordat-Exchange"]
         else:
             exchange_id = result.exchange_id
-        for _ in range(LAG_RETRIES_MAX):
-            bundle = self._fetch_bundle(f"/v1/exchanges/{exchange_id}/bundle", exchange_id)
-            if bundle["statement"]["acknowledgement"]:
-                break
-            sleep(LAG_DELAY_S)
+        bundle = self._fetch_bundle(f"/v1/exchanges/{exchange_id}/bundle", exchange_id)
         write = partial(write_bundle, Path(path), bundle, result if content else None)
         return write()
 

@@ -1,7 +1,8 @@
 """Batches receipts, acknowledgements, voids and denials into signed records.
 
 Items accumulate while the previous batch is in flight, and during an optional delay. A busier node
-therefore builds larger batches, which helps because a block has a fixed cost at every node.
+therefore builds larger batches, which helps because a block has a fixed cost at every node. A batch
+with many grants becomes several records, which are submitted together.
 
 Before it submits a batch, the node dry-runs the contract on each grant's items and omits those that
 the ledger would reject. So a batch has as many items as the grants' limits allow, and a revoked
@@ -43,6 +44,12 @@ ACTOR = "exchange gateway"
 ITEMS_MAX = 2_000
 """Maximum number of items in one batch."""
 
+GRANTS_MAX = 8 * LINES_MAX
+"""Maximum number of grants in one batch. Each `LINES_MAX` of them need a record of their own."""
+
+ACKNOWLEDGEMENT_DELAY_S = 2.0
+"""How long a consumer collects acknowledgements into one batch."""
+
 QUEUE_LENGTH_MAX = 20_000
 """Maximum queue length. Further items are rejected as `busy` (backpressure)."""
 
@@ -57,7 +64,7 @@ TRANSIENT_REJECTIONS = (
     "quota-exceeded",
     "signing-unavailable",
 )
-"""Rejections after which a void or revocation is resubmitted, at the latest after a restart."""
+"""Rejections after which an item or a revocation is resubmitted, at the latest after a restart."""
 
 SIGNING_RETRY_S = 1.0
 """Delay before a batch that waits for the record key is signed again."""
@@ -119,7 +126,7 @@ class Batcher:
     """A queue that submits items of one record kind to the ledger in batches.
 
     Only one batch is in flight at a time, however long an outage lasts; the next one grows
-    meanwhile. Invariant: while an item is queued, `_flush` is scheduled or a batch is in flight.
+    meanwhile. Invariant: while an item is queued, `flush` is scheduled or a batch is in flight.
 
     Args:
         delay_s: Returns how long to collect items after the first. `add` can shorten this.
@@ -191,19 +198,25 @@ class Batcher:
             if self._flush_timer is not None:
                 self._flush_timer.cancel()
             due_s = self._deadline_s if delay_s is None else loop.time() + delay_s
-            self._flush_timer = loop.call_at(min(due_s, self._deadline_s), self._flush)
+            self._flush_timer = loop.call_at(min(due_s, self._deadline_s), self.flush)
         return done
 
     async def stop(self) -> None:
         """Submit the queued items and wait for their outcomes."""
         self._waits_for_key = False
         while self._queue or self._task is not None:
-            self._flush()
+            self.flush()
             assert self._task is not None, "an item is queued or a batch is in flight"
             await asyncio.wait([self._task])
 
-    def _flush(self) -> None:
-        """Submit the next batch, unless one is in flight."""
+    def cancel(self) -> None:
+        """Abandon all items without an outcome. The ledger may still accept those in flight."""
+        self._queue.clear()
+        if self._task is not None:
+            self._task.cancel()
+
+    def flush(self) -> None:
+        """Submit the next batch now, or as soon as the one in flight has ended."""
         if self._flush_timer is not None:
             self._flush_timer.cancel()
             self._flush_timer = None
@@ -214,10 +227,10 @@ class Batcher:
     def _on_batch_done(self, _: asyncio.Task[None]) -> None:
         self._task = None
         if self._flush_timer is None:
-            self._flush()
+            self.flush()
 
     def _dequeue_batch(self) -> list[_Item]:
-        """Dequeue at most `ITEMS_MAX` items of at most `LINES_MAX` grants, in order.
+        """Dequeue at most `ITEMS_MAX` items of at most `GRANTS_MAX` grants, in order.
 
         Within a batch, all items of one grant have the same terms and access mode.
         """
@@ -228,7 +241,7 @@ class Batcher:
             if item.grant_id in terms_by_grant:
                 fits = terms_by_grant[item.grant_id] == item.terms
             else:
-                fits = len(terms_by_grant) < LINES_MAX
+                fits = len(terms_by_grant) < GRANTS_MAX
             if fits and len(batch) < ITEMS_MAX:
                 terms_by_grant[item.grant_id] = item.terms
                 batch.append(item)
@@ -243,7 +256,7 @@ class Batcher:
                 await self._persist(
                     [item.vault_entry for item in items if item.vault_entry is not None]
                 )
-            await self._submit(items)
+            await asyncio.gather(*map(self._submit, _split_into_records(items)))
         except Unavailable as error:
             log.error(
                 "cannot persist batch", kind=self._kind, error=str(error), remedy=error.remedy
@@ -269,7 +282,7 @@ class Batcher:
     async def _sign_and_submit(self, items: Sequence[_Item], attempts: int) -> None:
         """Submit the items that pass their checks. After a rejection, retry grant by grant."""
         candidates = []
-        for item in sorted(items, key=_grant_of):
+        for item in items:
             if item.done.done():
                 continue  # the caller has cancelled, or an earlier attempt has rejected it
             rejection = None if item.precheck is None else item.precheck()
@@ -370,6 +383,17 @@ def predict_rejections(
 
 def _grant_of(item: _Item) -> bytes:
     return item.grant_id
+
+
+def _split_into_records(items: Sequence[_Item]) -> list[list[_Item]]:
+    """Divide a batch into parts of at most `LINES_MAX` grants, keeping each grant's order."""
+    records: list[list[_Item]] = []
+    groups = itertools.groupby(sorted(items, key=_grant_of), key=_grant_of)
+    for number, (_, group) in enumerate(groups):
+        if number % LINES_MAX == 0:
+            records.append([])
+        records[-1].extend(group)
+    return records
 
 
 def _resolve(items: Sequence[_Item], outcome: Outcome) -> None:

@@ -112,14 +112,25 @@ def _lines_with_items(
             yield line, data
 
 
-def find_item_record(
-    reader: ports.StoreReader, item: Item, *, grant_id: bytes, department: str, since_height: int
-) -> bytes | None:
-    """Return the id of the department's record with this item after a height, or None. Blocking."""
-    for record, candidate in _items_since(reader, since_height, {item.exchange_id: grant_id}):
-        if candidate == item and record.header.department == department:
-            return record.record_id
-    return None
+def find_unrecorded(
+    reader: ports.StoreReader, grant_ids: Mapping[Acknowledgement, bytes]
+) -> set[Acknowledgement]:
+    """Return the acknowledgements that the ledger lacks, although it has their receipts. Blocking.
+
+    Args:
+        grant_ids: The grant of each acknowledgement to search for.
+    """
+    locations = {item: find_record(reader.get, item.receipt_record) for item in grant_ids}
+    heights = {item: found.height for item, found in locations.items() if found is not None}
+    if not heights:
+        return set()
+    grant_by_exchange = {item.exchange_id: grant_ids[item] for item in heights}
+    for record, item in _items_since(reader, min(heights.values()), grant_by_exchange):
+        if record.header.kind == "exchange.acknowledgements" and isinstance(item, Acknowledgement):
+            heights.pop(item, None)
+        if not heights:
+            break
+    return set(heights)
 
 
 def is_voided(

@@ -113,6 +113,7 @@ def set_up_consumer(
     writes = WriteSender(node, consumer, idempotent_exchanges, vault)
     export_jobs = ExportJobs(node, consumer)
     lifecycle.add_rpc_handlers({BODY_METHOD: consumer.serve_body}, department=signer.department)
+    lifecycle.add_worker(consumer.acknowledger.recover)
     lifecycle.on_shutdown(export_jobs.stop)
     lifecycle.on_shutdown(consumer.stop)
     return ConsumerComponents(consumer, idempotent_exchanges, writes, export_jobs)

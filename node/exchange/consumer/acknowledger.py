@@ -1,91 +1,164 @@
-"""Records a consumer's acknowledgements, which prove delivery, at most once per exchange."""
+"""Records a consumer's acknowledgements, which prove delivery, at most once per exchange.
+
+No application waits for an acknowledgement, so they are collected for two seconds and share a
+block. A stopping node submits them at once. What the ledger does not certify in time is saved in
+the vault, and submitted after the next start. A crash or a fatal error loses the pending ones.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
 
 from cachetools import LRUCache
+from msgspec import msgpack
 
-from contracts.exchanges import (
-    Acknowledgement,
-    Receipt,
-)
+from contracts.exchanges import Acknowledgement, Receipt
 from contracts.grants import Grant
 from ledger.codec import encode
 from node.credentials.record_signer import RecordSigner
-from node.exchange.batcher import Batcher
-from node.exchange.receipt_lookup import find_item_record, read_items
+from node.exchange.batcher import (
+    ACKNOWLEDGEMENT_DELAY_S,
+    QUEUE_LENGTH_MAX,
+    TIMEOUT_S,
+    TRANSIENT_REJECTIONS,
+    Batcher,
+    CertifiedItem,
+    Outcome,
+)
+from node.exchange.receipt_lookup import find_unrecorded, read_items
 from node.exchange.task_set import TaskSet
+from node.exchange.vault import Progress, Vault
+from node.replica.ports import Rejected
 from node.runtime.node import Node
 from node.system.threads import in_thread
 
-BATCH_DELAY_S = 0.2
-"""How long acknowledgements are collected into one record."""
-
 ACKNOWLEDGED_MAX = 20_000
 """Maximum number of acknowledged exchange ids that are kept in memory."""
+
+FLUSH_TIMEOUT_S = 5.0
+"""How long `flush` waits for the ledger."""
+
+STOP_TIMEOUT_S = 1.0
+"""How long a stopping node waits for the ledger, whose voters may be stopping too."""
+
+RETRY_S = 1.0
+
+_JOB = b"acknowledgements"
+_SAVED = msgpack.Decoder(tuple[bytes, Acknowledgement])
+
+
+class _Pending(NamedTuple):
+    grant_id: bytes
+    item: Acknowledgement
+    done: asyncio.Event
 
 
 class Acknowledger:
     """Puts acknowledgements on the ledger in the background."""
 
-    def __init__(self, *, node: Node, author: RecordSigner) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault) -> None:
         self._node = node
-        self._department = author.department
+        self._vault = vault
         self._batcher = Batcher(
             "exchange.acknowledgements",
             node=node,
             author=author,
-            delay_s=lambda: BATCH_DELAY_S,
+            delay_s=lambda: ACKNOWLEDGEMENT_DELAY_S,
             waits_for_key=True,
         )
         self._acknowledged: LRUCache[bytes, bool] = LRUCache(ACKNOWLEDGED_MAX)
+        self._pending: dict[bytes, _Pending] = {}  # by exchange id; bounded by the batcher's queue
         self._tasks = TaskSet()
+        saved = vault.get_progress(_JOB).unfinished
+        self._saved = [self._register(*_SAVED.decode(each)) for each in saved]
 
     def acknowledge(self, grant_id: bytes, receipt_record: bytes, receipt: Receipt) -> None:
         """Acknowledge a new exchange. `receipt_record` is the id of the record with its receipt."""
-        self._acknowledged[receipt.exchange_id] = True
-        self._batcher.add(grant_id, encode(_acknowledgement(receipt_record, receipt)))
+        self._enqueue(self._register(grant_id, _acknowledgement(receipt_record, receipt)))
 
     def acknowledge_once(
-        self,
-        grant: Grant,
-        exchange_id: bytes,
-        receipt_record: bytes,
-        *,
-        height: int,
-        leaf_index: int,
+        self, grant: Grant, exchange_id: bytes, receipt_record: bytes, *, leaf_index: int
     ) -> None:
         """Acknowledge a receipt on the ledger, unless that was done, perhaps before a restart.
 
         Args:
-            height: Height of the block with the receipt's record.
-            leaf_index: Position of that record in the ledger.
+            leaf_index: Position of the receipt's record in the ledger.
         """
-        if self._acknowledged.get(exchange_id):
+        if self._acknowledged.get(exchange_id) or exchange_id in self._pending:
             return
         for line, item in read_items(
             self._node, leaf_index, kind="exchange.receipts", department=grant.request.provider
         ):
             matches = line.grant_id == grant.grant_id and item.exchange_id == exchange_id
             if matches and isinstance(item, Receipt):
-                self._acknowledged[exchange_id] = True
-                acknowledgement = _acknowledgement(receipt_record, item)
-                self._tasks.spawn(self._submit_if_missing(grant.grant_id, acknowledgement, height))
+                pending = self._register(grant.grant_id, _acknowledgement(receipt_record, item))
+                self._tasks.spawn(self._submit_unrecorded([pending]))
                 return
 
-    async def stop(self) -> None:
-        """Submit the queued acknowledgements and wait for the outcome."""
-        await self._batcher.stop()
-        await self._tasks.join()
+    async def flush(self, exchange_id: bytes) -> None:
+        """If an exchange's acknowledgement is pending, submit it and wait for `FLUSH_TIMEOUT_S`."""
+        if (pending := self._pending.get(exchange_id)) is not None:
+            self._batcher.flush()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(pending.done.wait(), FLUSH_TIMEOUT_S)
 
-    async def _submit_if_missing(self, grant_id: bytes, item: Acknowledgement, height: int) -> None:
-        existing = await in_thread(
-            find_item_record,
-            self._node.store,
-            item,
-            grant_id=grant_id,
-            department=self._department,
-            since_height=height,
-        )
-        if existing is None:
-            await self._batcher.add(grant_id, encode(item))
+    async def recover(self) -> None:
+        """Submit the acknowledgements that the last stop saved, once this node has caught up."""
+        if not self._saved:
+            return
+        await self._node.wait_for_backfill()
+        while await self._node.read_barrier(timeout_s=TIMEOUT_S) is None:
+            await asyncio.sleep(RETRY_S)
+        await self._submit_unrecorded(self._saved)
+        self._batcher.flush()
+        while self._saved:
+            await self._saved.pop().done.wait()
+        await in_thread(self._vault.put_progress, _JOB, Progress())
+
+    async def stop(self) -> None:
+        """Submit the pending acknowledgements, and save those that are not certified in time."""
+        self._tasks.request_stop()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(STOP_TIMEOUT_S):
+                await self._tasks.join()
+                await self._batcher.stop()
+        self._batcher.cancel()
+        left = tuple(msgpack.encode((each.grant_id, each.item)) for each in self._pending.values())
+        await in_thread(self._vault.put_progress, _JOB, Progress(unfinished=left))
+
+    def _register(self, grant_id: bytes, item: Acknowledgement) -> _Pending:
+        self._acknowledged[item.exchange_id] = True
+        pending = self._pending[item.exchange_id] = _Pending(grant_id, item, asyncio.Event())
+        return pending
+
+    def _enqueue(self, pending: _Pending) -> None:
+        outcome = self._batcher.add(pending.grant_id, encode(pending.item))
+        outcome.add_done_callback(partial(self._on_outcome, pending))
+
+    def _on_outcome(self, pending: _Pending, future: asyncio.Future[Outcome]) -> None:
+        outcome = future.result()
+        if self._tasks.is_stopping and not isinstance(outcome, CertifiedItem):
+            return  # `stop` saves it
+        is_transient = isinstance(outcome, Rejected) and outcome.code in TRANSIENT_REJECTIONS
+        if is_transient and len(self._pending) <= QUEUE_LENGTH_MAX:
+            self._enqueue(pending)
+        else:
+            self._finish(pending)
+
+    def _finish(self, pending: _Pending) -> None:
+        self._pending.pop(pending.item.exchange_id, None)
+        pending.done.set()
+
+    async def _submit_unrecorded(self, candidates: Sequence[_Pending]) -> None:
+        grant_ids = {each.item: each.grant_id for each in candidates}
+        unrecorded = await in_thread(find_unrecorded, self._node.store, grant_ids)
+        for pending in candidates:
+            if pending.item in unrecorded:
+                self._enqueue(pending)
+            else:
+                self._finish(pending)
 
 
 def _acknowledgement(receipt_record: bytes, receipt: Receipt) -> Acknowledgement:

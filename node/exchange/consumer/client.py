@@ -208,7 +208,7 @@ class Consumer:
         self.balancer = LoadBalancer(node)
         self._fetcher = ReleaseFetcher(node=node, author=author)
         self._verifier = ReceiptVerifier(node)
-        self.acknowledger = Acknowledger(node=node, author=author)
+        self.acknowledger = Acknowledger(node=node, author=author, vault=vault)
         self._retained: dict[bytes, _RetainedResponse] = {}
         self._slots: FairQuota[str] = FairQuota(node.config.limits.exchanges_in_flight_max)
 
@@ -227,7 +227,7 @@ class Consumer:
         self._verifier.tags.clear_cache()
 
     async def stop(self) -> None:
-        """Discard the retained responses, and wait until the acknowledgements are recorded."""
+        """Discard the retained responses, and record or save the acknowledgements."""
         for exchange_id in list(self._retained):
             self.drop(exchange_id)
         await self.acknowledger.stop()
@@ -412,11 +412,7 @@ class Consumer:
             raise ExchangeRefused("receipt-missing", "the receipt is not certified at this node")
         exchange_id = derive_second_exchange_id(attempt.request.exchange_id)
         self.acknowledger.acknowledge_once(
-            kind.grant,
-            exchange_id,
-            record_id,
-            height=location.height,
-            leaf_index=location.leaf_index,
+            kind.grant, exchange_id, record_id, leaf_index=location.leaf_index
         )
 
     def _store_entry(

@@ -142,11 +142,7 @@ class IdempotentExchanges:
             log.warning("cannot read stored response", error=str(error), remedy=error.remedy)
             return None
         self._consumer.acknowledger.acknowledge_once(
-            grant,
-            entry.exchange_id,
-            entry.receipt_record,
-            height=entry.height,
-            leaf_index=entry.leaf_index,
+            grant, entry.exchange_id, entry.receipt_record, leaf_index=entry.leaf_index
         )
         return DataResponse(
             entry.exchange_id,

@@ -3,7 +3,12 @@
 from contracts.exchanges import Void
 from ledger.codec import encode
 from node.credentials.record_signer import VALID_MS, RecordSigner
-from node.exchange.batcher import TRANSIENT_REJECTIONS, Batcher, CertifiedItem
+from node.exchange.batcher import (
+    ACKNOWLEDGEMENT_DELAY_S,
+    TRANSIENT_REJECTIONS,
+    Batcher,
+    CertifiedItem,
+)
 from node.exchange.provider.authorizer import CATCH_UP_S
 from node.exchange.receipt_lookup import plan_recovery
 from node.exchange.task_set import TaskSet
@@ -69,6 +74,8 @@ class VoidRecorder:
             await self._tasks.sleep(RETRY_S)
             if self._tasks.is_stopping:
                 return
+        # A consumer may still be collecting some, or waiting for their block.
+        await self._tasks.sleep(ACKNOWLEDGEMENT_DELAY_S + RETRY_S)
         while unfinished and not self._tasks.is_stopping:
             height = self._node.events.height
             expired = self._node.tip().time_ms > expiry_ms

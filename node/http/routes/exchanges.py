@@ -110,7 +110,7 @@ async def get_bundle(
     """Get the evidence bundle of an exchange that this node requested, without the content.
 
     It has the openings of request, case and official, so access is limited and logged as for the
-    exchange itself. The acknowledgement follows an exchange within seconds.
+    exchange itself. A pending acknowledgement is recorded first, unless the ledger is unavailable.
     """
     summary = await exchange_history.get_exchange(department, token, exchange_id, reason)
     exchange = bytes.fromhex(exchange_id)

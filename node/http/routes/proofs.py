@@ -101,6 +101,7 @@ async def build_bundle_response(
     def build(prover: Prover) -> bytes:
         return prover.bundle(exchange_id, receipt_record, openings, leaves_max=BUNDLE_LEAVES_MAX)
 
+    await department.consumer.acknowledger.flush(exchange_id)
     await wait_until_certified(department.node)
     return await _proof_response(request, lambda: prove_from_state(department, build))
 

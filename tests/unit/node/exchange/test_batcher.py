@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from support import event_loop
 
-from contracts.exchanges import Void
+from contracts.exchanges import LINES_MAX, Void
 from ledger.codec import encode
 from node.exchange.batcher import Batcher, CertifiedItem
 from node.replica.ports import Accepted, Rejected
@@ -60,5 +60,32 @@ def test_items_are_resubmitted_in_new_record_after_outage(monkeypatch: pytest.Mo
         given_up.cancel()
         assert isinstance(await waits, CertifiedItem)
         assert [len(draft.items) for draft in built] == [1, 1]
+
+    event_loop.run(scenario())
+
+
+def test_records_of_many_grants_are_in_flight_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    line_counts: list[int] = []
+
+    def build(draft: Any) -> Any:
+        line_counts.append(len(draft.body.lines))
+        return SimpleNamespace(to_bytes=lambda: b"")
+
+    async def scenario() -> None:
+        all_submitted = asyncio.Barrier(3)
+
+        async def submit(*_: Any, **__: Any) -> Any:
+            await all_submitted.wait()
+            return Accepted(1, 0)  # type: ignore[arg-type]
+
+        node: Any = SimpleNamespace(submit=submit)
+        author: Any = SimpleNamespace(build=build, identity=AsyncMock())
+        batcher = Batcher("exchange.voids", node=node, author=author)
+        monkeypatch.setattr(batcher, "_filter_admissible", list)
+        grant_ids = [bytes([number]) * 32 for number in range(2 * LINES_MAX + 1)]
+        async with asyncio.timeout(30):
+            outcomes = await asyncio.gather(*(batcher.add(each, b"") for each in 2 * grant_ids))
+        assert all(isinstance(outcome, CertifiedItem) for outcome in outcomes)
+        assert line_counts == [LINES_MAX, LINES_MAX, 1]
 
     event_loop.run(scenario())
