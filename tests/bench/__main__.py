@@ -22,25 +22,31 @@ from bench import (
     availability,
     baselines,
     bulk,
+    city_traffic,
     exchanges,
     exports,
     growth,
+    large_stores,
     ledgers,
     lookups,
     members,
     personal_data,
     reads,
     records,
+    scale_out,
     services,
 )
 from bench.ageing.workload import ROWS, ageing
 from bench.machine import Primitives, measure_primitives
-from bench.report import Comparison, Report, Result, Situation
+from bench.report import Comparison, Figures, Report, Result, Situation
 from bench.settings import QUICK, Settings
 
-Workload = Callable[[Path, Settings, Primitives], Iterable[Result | Comparison | Situation]]
+Workload = Callable[
+    [Path, Settings, Primitives], Iterable[Result | Comparison | Situation | Figures]
+]
 
 WORKLOADS: dict[str, Workload] = {
+    "city-traffic": city_traffic.city_traffic,
     "latency": records.latency,
     "throughput": records.throughput,
     "receipts": bulk.receipts,
@@ -62,9 +68,11 @@ WORKLOADS: dict[str, Workload] = {
     "lookups": lookups.lookups,
     "ageing": ageing,
     "availability": availability.availability,
+    "scale-out": scale_out.scale_out,
+    "large-stores": large_stores.large_stores,
 }
 
-ONLY_BY_NAME = ("availability",)
+ONLY_BY_NAME = ("availability", "scale-out", "large-stores")
 """Workloads that need root, and so are not part of a full run."""
 
 

@@ -2,7 +2,8 @@
 
 A machine's speed drifts, so the two versions run in alternation, and each ratio is the median over
 the rounds. Formats differ between versions, so each one runs its own benchmarks in its own
-environment. A run is one `python -m bench --quick --workload NAME`.
+environment. A run is one `python -m bench --quick --workload NAME`. The exception is
+`city-traffic`: both versions run the working tree's copy, so that older commits can be compared.
 """
 
 import json
@@ -18,16 +19,15 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from bench import city_traffic
 from bench.__main__ import WORKLOADS
+from bench.report import Figures, format_figure
 
 ROOT = Path(__file__).resolve().parents[2]
 CHECKOUTS = ROOT / ".venv" / "bench-commits"
 """Holds each compared commit with its environment, about 700 MB, until `make clean`."""
 
-DEFAULT_WORKLOADS = ("exchanges", "personal-data", "throughput")
-
-Rates = dict[str, float]
-"""Operations per second in one run, by the name of the setting."""
+DEFAULT_WORKLOADS = ("city-traffic", "exchanges", "personal-data", "throughput")
 
 
 _LIST_WORKLOADS = """
@@ -50,10 +50,11 @@ print(json.dumps({function.__name__: name for name, function in WORKLOADS.items(
 @click.option("--rounds", type=click.IntRange(1), default=5, help="Runs of each version.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
 def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path | None) -> None:
-    """Run the working tree and COMMIT in alternation, and print the ratios of their rates."""
+    """Run the working tree and COMMIT in alternation, and print the ratios of their figures."""
     other = check_out(commit)
     other_names = json.loads(_run_python(other, "-c", _LIST_WORKLOADS))
-    runs: dict[str, dict[str, list[Rates]]] = {}
+    other_names["city_traffic"] = "city-traffic"
+    runs: dict[str, dict[str, list[Figures]]] = {}
     for workload in workloads:
         contenders = {"working tree": (ROOT, workload)}
         if other_name := other_names.get(WORKLOADS[workload].__name__):
@@ -69,7 +70,7 @@ def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path |
         runs[workload] = _alternate(contenders, rounds)
         if json_path is not None:
             json_path.write_text(json.dumps(runs, indent=2) + "\n", encoding="utf-8")
-    Console(width=120).print(tabulate(runs))
+    Console(width=150).print(tabulate(runs))
 
 
 def check_out(commit: str) -> Path:
@@ -108,9 +109,9 @@ def _run_python(tree: Path, *arguments: str) -> str:
     return process.stdout
 
 
-def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[str, list[Rates]]:
+def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[str, list[Figures]]:
     """Run each contender once per round. Every other round reverses their order."""
-    runs: dict[str, list[Rates]] = {name: [] for name in contenders}
+    runs: dict[str, list[Figures]] = {name: [] for name in contenders}
     order = list(contenders)
     for number in range(1, rounds + 1):
         for name in order:
@@ -121,27 +122,31 @@ def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[
     return runs
 
 
-def _measure(tree: Path, workload: str) -> Rates:
+def _measure(tree: Path, workload: str) -> Figures:
     with tempfile.NamedTemporaryFile(suffix=".json") as output:
+        if workload == "city-traffic":
+            _run_python(tree, "-P", city_traffic.__file__, output.name)
+            return json.load(output)
         _run_python(tree, "-m", "bench", "--quick", "--workload", workload, "--json", output.name)
-        results = json.loads(Path(output.name).read_bytes())["results"]
-    rates = {result["setting"]: statistics.median(result["rates"]) for result in results}
-    if not any(rates.values()):
-        raise click.ClickException(
-            f"workload {workload} reports no rates, so it cannot be compared"
-        )
-    return {setting: rate for setting, rate in rates.items() if rate}
+        report = json.load(output)
+    figures = report.get("figures", {})
+    for result in report["results"]:
+        if rate := statistics.median(result["rates"]):
+            figures[f"{result['setting']}, op/s"] = rate
+    if not figures:
+        raise click.ClickException(f"workload {workload} reports nothing that can be compared")
+    return figures
 
 
-def tabulate(runs: Mapping[str, Mapping[str, Sequence[Rates]]]) -> Table:
+def tabulate(runs: Mapping[str, Mapping[str, Sequence[Figures]]]) -> Table:
     """Build the table of ratios, from the runs by workload and contender.
 
-    The first contender is the working tree. A ratio above 1 means that it is faster.
+    The first contender is the working tree. Each ratio is its figure divided by the other one.
     """
     table = Table(
-        "workload", "setting", title="medians over the rounds, the range of ratios in brackets"
+        "workload", "figure", title="medians over the rounds, the range of ratios in brackets"
     )
-    for name in ("op/s", "compared with", "its op/s", "ratio"):
+    for name in ("value", "compared with", "its value", "ratio"):
         table.add_column(name, justify="right")
     for workload, by_contender in runs.items():
         (_, own_runs), *others = by_contender.items()
@@ -153,15 +158,15 @@ def tabulate(runs: Mapping[str, Mapping[str, Sequence[Rates]]]) -> Table:
                 if setting in other_runs[0]
             ]
             for comparison in comparisons or [()]:
-                table.add_row(workload, setting, f"{statistics.median(own):,.0f}", *comparison)
+                table.add_row(workload, setting, format_figure(statistics.median(own)), *comparison)
     return table
 
 
 def _compare(own: Sequence[float], other: Sequence[float]) -> tuple[str, str]:
-    """Return the other contender's median rate, and the ratio, as table cells."""
-    ratios = [own_rate / other_rate for own_rate, other_rate in zip(own, other, strict=True)]
+    """Return the other contender's median, and the ratio, as table cells."""
+    ratios = [ours / theirs for ours, theirs in zip(own, other, strict=True)]
     ratio = f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
-    return f"{statistics.median(other):,.0f}", ratio
+    return format_figure(statistics.median(other)), ratio
 
 
 if __name__ == "__main__":

@@ -15,6 +15,9 @@ from rich.table import Table
 from bench.driver import Run
 from bench.machine import Primitives
 
+Figures = dict[str, float]
+"""Measured values by label. A label ends with its unit."""
+
 
 @dataclass(frozen=True, slots=True)
 class Result:
@@ -54,11 +57,11 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """One figure of workload `ageing`, measured at the two ages in `quarters`."""
+    """One figure of a young and an old consortium. `sizes` is such as "3 and 12 quarters"."""
 
     row: str
     figure: str
-    quarters: tuple[int, int]
+    sizes: str
     young: float
     old: float
 
@@ -102,14 +105,17 @@ class Report:
     results: list[Result] = field(default_factory=list)
     comparisons: list[Comparison] = field(default_factory=list)
     situations: list[Situation] = field(default_factory=list)
+    figures: Figures = field(default_factory=dict)
     failures: dict[str, str] = field(default_factory=dict)
 
-    def add(self, result: Result | Comparison | Situation) -> None:
+    def add(self, result: Result | Comparison | Situation | Figures) -> None:
         """Add a row to the table that it belongs to."""
         if isinstance(result, Comparison):
             self.comparisons.append(result)
         elif isinstance(result, Situation):
             self.situations.append(result)
+        elif isinstance(result, dict):
+            self.figures |= result
         else:
             self.results.append(result)
 
@@ -154,6 +160,8 @@ class Report:
             console.print(_tabulate_comparisons(self.comparisons))
         if self.situations:
             console.print(_tabulate_situations(self.situations))
+        if self.figures:
+            console.print(_tabulate_figures(self.figures))
         for result in self.results:
             if result.notes:
                 console.print(f"{result.workload}, {result.setting}: {result.notes}")
@@ -175,6 +183,7 @@ class Report:
             "results": [asdict(result) for result in self.results],
             "comparisons": [asdict(each) | {"ratio": each.ratio} for each in self.comparisons],
             "situations": [asdict(each) for each in self.situations],
+            "figures": self.figures,
             "failures": self.failures,
         }
         path.write_text(json.dumps(content, indent=2) + "\n", encoding="utf-8")
@@ -212,13 +221,12 @@ def merge_results(results: Sequence[Result]) -> Result:
 
 def _tabulate_comparisons(comparisons: Sequence[Comparison]) -> Table:
     table = Table("row", "figure", title="ageing")
-    for name in ("quarters", "young", "old", "ratio"):
+    for name in ("sizes", "young", "old", "ratio"):
         table.add_column(name, justify="right")
     for each in comparisons:
-        ages = " and ".join(map(str, each.quarters))
         spec = ",.0f" if each.young >= 100 else ",.3f"
         values = (format(each.young, spec), format(each.old, spec))
-        table.add_row(each.row, each.figure, ages, *values, _format_cell(each.ratio, ".2f"))
+        table.add_row(each.row, each.figure, each.sizes, *values, _format_cell(each.ratio, ".2f"))
     return table
 
 
@@ -239,6 +247,19 @@ def _tabulate_situations(situations: Sequence[Situation]) -> Table:
             each.notes,
         )
     return table
+
+
+def _tabulate_figures(figures: Figures) -> Table:
+    table = Table("figure")
+    table.add_column("value", justify="right")
+    for label, value in figures.items():
+        table.add_row(label, format_figure(value))
+    return table
+
+
+def format_figure(value: float) -> str:
+    """Format a value with two decimals if it is small."""
+    return format(value, ",.0f" if value >= 100 else ".2f")
 
 
 def _format_cell(value: float | None, spec: str) -> str:

@@ -329,7 +329,7 @@ def time_phases(disk: Disk) -> dict[str, float]:
     replay = Replay(bench_consortium().genesis_file, derive=False)
     state_machine._execute_records = timed("contracts", state_machine._execute_records)
     StateTree.update = timed("state tree", StateTree.update)
-    segments = _read_segments(disk, 0, signatures=False, attachments=True)
+    segments = _read_segments(disk, 0, None, signatures=False, attachments=True)
     read = timed("reading leaves and what is attached", partial(next, segments, None))
     check = timed("canonical bytes, hashes, attachments", verify_segment)
     decode = timed("decoding again", lambda *args: list(parse_verified_leaves(*args)))

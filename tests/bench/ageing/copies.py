@@ -14,9 +14,10 @@ from support.cluster import Department, build_command, run
 from support.proposals import admit_department, init_new_department
 
 from bench.ageing.manual_jobs import TIMEOUT_S
-from bench.ageing.meter import Figures, Meter, get_pid, time_ms
+from bench.ageing.meter import Meter, get_pid, time_ms
 from bench.ageing.storage import measure_directory_bytes
 from bench.machine import process_cpu_s, usage
+from bench.report import Figures
 from bench.settings import AgeingSizes
 from cli.output import CommandError
 

@@ -12,11 +12,12 @@ from support.aged_consortium import AgedConsortium
 from support.aged_history import CONSUMER, PROVIDER, RECOUNTER, open_history, open_node_vault
 
 from bench.ageing.manual_jobs import poll
-from bench.ageing.meter import Cost, Figures, LookupClient, Meter, get_pid, time_ms
+from bench.ageing.meter import Cost, LookupClient, Meter, get_pid, time_ms
+from bench.report import Figures
 from bench.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 from ledger.store_keys import leaf_key
-from node.exchange.consumer.acknowledger import BATCH_DELAY_S
+from node.exchange.batcher import ACKNOWLEDGEMENT_DELAY_S
 from node.exchange.vault import Scope
 from node.handlers.pagination import encode_cursor
 
@@ -57,11 +58,11 @@ def measure_indexing(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
 
         def exchange() -> None:
             client.look_up()
-            time.sleep(1.5 * BATCH_DELAY_S)  # so that it gets its own acknowledgement record
+            time.sleep(ACKNOWLEDGEMENT_DELAY_S + 0.3)  # so that it gets its own record
 
         _poll(aged, COMPARISON)
         jobs = (ACCESS_TABLE, INDEXING, RECOUNT)
-        costs = {job: _measure_job(aged, job, client, meter) for job in jobs}
+        costs = {job: measure_job(aged, job, client, meter) for job in jobs}
         single = meter.measure_median(exchange, runs=5)
         load = meter.measure(partial(client.look_up_concurrently, LOAD_LOOKUPS, LOAD_CLIENTS))
         figures = {"exchange under load, wall ms": load.wall_ms / LOAD_LOOKUPS}
@@ -102,7 +103,7 @@ def _measure_expiry_jobs(aged: AgedConsortium, jobs: Sequence[Job]) -> Figures:
         _poll(aged, SCHEDULING)
         meter = Meter(aged)
         for job in jobs:
-            cost = _measure_job(aged, job, client, meter)
+            cost = measure_job(aged, job, client, meter)
             figures[f"{job.label}, CPU ms"] = cost.total_cpu_ms
             figures[f"{job.label}, wall ms"] = cost.wall_ms
             figures[f"{job.label}, peak MB"] = cost.peak_mb[job.department]
@@ -167,7 +168,8 @@ def _poll(aged: AgedConsortium, job: Job) -> None:
     poll(get_pid(aged.cluster[job.department]), job.component)
 
 
-def _measure_job(aged: AgedConsortium, job: Job, client: LookupClient, meter: Meter) -> Cost:
+def measure_job(aged: AgedConsortium, job: Job, client: LookupClient, meter: Meter) -> Cost:
+    """Have a node do one job, and return its cost."""
     with _expect_record(aged, job, client):
         return meter.measure(partial(_poll, aged, job))
 
@@ -176,7 +178,7 @@ def _measure_job(aged: AgedConsortium, job: Job, client: LookupClient, meter: Me
 def _expect_record(aged: AgedConsortium, job: Job, client: LookupClient) -> Iterator[None]:
     """Make a job due, and raise RuntimeError unless the block completes it."""
     client.look_up()  # each job waits for a certified block after the previous job's record
-    time.sleep(1.5 * BATCH_DELAY_S)
+    time.sleep(ACKNOWLEDGEMENT_DELAY_S + 0.3)
     auditor = aged.cluster[job.department].client("auditor")
     tree_size = int(auditor.request("GET", "/v1/checkpoint").text.splitlines()[1])
     yield

@@ -14,9 +14,6 @@ from support.cluster import Department
 
 from bench.machine import process_cpu_s, usage
 
-Figures = dict[str, float]
-"""Measured values by label. A label ends with its unit."""
-
 IDLE_SAMPLE_S = 0.2
 MEMORY_SAMPLE_S = 0.02
 

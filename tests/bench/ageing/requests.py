@@ -9,8 +9,9 @@ from support.aged_history import ADA, CONSUMER, PROVIDER, open_history, quarter_
 
 from bench.ageing.fixtures import preserve_directory
 from bench.ageing.manual_jobs import TIMEOUT_S
-from bench.ageing.meter import Figures, Meter
+from bench.ageing.meter import Meter
 from bench.ageing.usage_stats import write_daily_usage
+from bench.report import Figures
 from bench.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 

@@ -11,9 +11,8 @@ from support.aged_history import Plan
 
 from bench.ageing import copies, jobs, requests, storage
 from bench.ageing.fixtures import plan_deep, plan_overview, plan_wide, use_copy
-from bench.ageing.meter import Figures
 from bench.machine import Primitives
-from bench.report import Comparison
+from bench.report import Comparison, Figures
 from bench.settings import Settings
 
 ROWS = {
@@ -53,10 +52,10 @@ def ageing(directory: Path, settings: Settings, _primitives: Primitives) -> Iter
             errors.append(error)
             continue
         young, old = figures
-        quarters = (plans[0].quarters, plans[1].quarters)
+        sizes = f"{plans[0].quarters} and {plans[1].quarters} quarters"
         for figure in young:
             click.echo(f"    {figure}: {young[figure]:.3f} and {old[figure]:.3f}")
-            yield Comparison(row, figure, quarters, young[figure], old[figure])
+            yield Comparison(row, figure, sizes, young[figure], old[figure])
     if errors:
         raise ExceptionGroup("some rows failed", errors)
 
