@@ -352,7 +352,8 @@ def remove_issuer(writer: Writer, issuer: str, reason: str) -> None:
 def publish_document(writer: Writer, kind: str, file: Any) -> None:
     """Publish a calendar or vocabulary for a vote.
 
-    FILE contains it in JSON. It takes effect after the vote.
+    FILE contains it in JSON. The command prints the digest for `propose adopt-document`. The
+    document takes effect after the vote.
     """
     try:
         content = json.load(file)
@@ -360,7 +361,9 @@ def publish_document(writer: Writer, kind: str, file: Any) -> None:
         raise CommandError(
             f"{file.name} is not JSON: {error}", "See docs/reference/http-api.md."
         ) from None
-    writer.post(f"/v1/documents/{kind}", content)
+    if (result := writer.post(f"/v1/documents/{kind}", content)) is not None:
+        record = writer.client.get(f"/v1/records/{result['record_id']}")
+        click.echo(f"digest: {record['attached']['digest']}")
 
 
 @click.command()

@@ -173,6 +173,16 @@ def test_rules_upgrade_needs_a_voter_that_supports_it(cluster: Cluster) -> None:
     assert "no voter supports rules version 2" in error
 
 
+def test_delegate_proposes_calendar(cluster: Cluster) -> None:
+    *publish, adopt = page_section("Adopt a calendar", guide="governance.md")
+    steward = delegate_terminal(cluster["housing"])
+    token = steward.run("concordat-node token add calendars --role steward").strip()
+    steward.variables["CONCORDAT_TOKEN"] = token
+    [digest] = re.findall(r"digest: (\w+)", steward.run(publish))
+    proposal_id = propose(cluster, adopt.replace("DIGEST", digest))
+    assert get_proposal(cluster, proposal_id)["status"] == "open"
+
+
 def test_delegate_proposes_identity_provider(cluster: Cluster) -> None:
     issuer = issuer_json(portal="housing")
     (cluster["housing"].folder / "issuer.json").write_text(json.dumps(issuer))
@@ -236,11 +246,6 @@ def test_readme_exchange_is_proven_to_an_auditor(dev: DevConsortium, terminal: T
     response = terminal.run(request)
     assert_shows(shown_response, response)
     terminal.variables["EXCHANGE"] = json.loads(response)["exchange_id"]
-    status = 'curl -s $URL/v1/status -H "Authorization: Bearer $TOKEN"'
-    with Client(dev.url, dev.token, genesis=dev.genesis) as client:
-        wait_for(lambda: client.get_grant(dev.grant_id)["acknowledged"], "the acknowledgement")
-        height = json.loads(terminal.run(status))["height"]
-        wait_for(lambda: client.get_checkpoint().height >= height, "its certificate")
     checked = terminal.run(audit)
     assert_shows(shown_check, checked)
     evidence = checked + (terminal.directory / "bundle.json").read_text()
