@@ -1,8 +1,11 @@
-"""Records a consumer's acknowledgements, which prove delivery, at most once per exchange.
+"""Records a consumer's acknowledgements, which prove delivery.
 
 No application waits for an acknowledgement, so they are collected for two seconds and share a
 block. A stopping node submits them at once. What the ledger does not certify in time is saved in
 the vault, and submitted after the next start. A crash or a fatal error loses the pending ones.
+
+Each exchange is acknowledged once. The exception is a saved acknowledgement whose first record is
+still in the leader's queue after the restart: it may be recorded twice.
 """
 
 import asyncio
@@ -98,7 +101,7 @@ class Acknowledger:
                 return
 
     async def flush(self, exchange_id: bytes) -> None:
-        """If an exchange's acknowledgement is pending, submit it and wait for `FLUSH_TIMEOUT_S`."""
+        """Submit an exchange's pending acknowledgement, and wait at most `FLUSH_TIMEOUT_S`."""
         if (pending := self._pending.get(exchange_id)) is not None:
             self._batcher.flush()
             with suppress(TimeoutError):
