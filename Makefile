@@ -5,6 +5,7 @@ SHELL := /bin/bash
 
 VENV := .venv
 STAMP := $(VENV)/.ready
+DEMO_STAMP := $(VENV)/.demo-ready
 BENCH_STAMP := $(VENV)/.bench-ready
 API_TOOLS := $(VENV)/api-tools
 REAL_SERVERS := $(VENV)/real-servers
@@ -31,15 +32,18 @@ setup: $(STAMP) ## Create .venv from requirements.lock
 $(STAMP): requirements.lock pyproject.toml client/pyproject.toml
 	@python="$$(bash scripts/find_python.sh)" && "$$python" scripts/create_venv.py
 
+$(DEMO_STAMP): examples/requirements.lock pyproject.toml client/pyproject.toml
+	@python="$$(bash scripts/find_python.sh)" && "$$python" scripts/create_venv.py --demo
+
 # Recreate the environment if its interpreter is missing or its directory was moved.
 ifeq ($(shell [ -x $(BIN)/python ] && grep -F "$$(pwd -P)/$(VENV)" $(VENV)/pyvenv.cfg),)
-.PHONY: $(STAMP)
+.PHONY: $(STAMP) $(DEMO_STAMP)
 endif
 
-demo: $(STAMP) ## Run a demo in which five departments share data and an auditor verifies it (KEEP=1 leaves the nodes running)
+demo: $(DEMO_STAMP) ## Run a demo in which five departments share data and an auditor verifies it (KEEP=1 leaves the nodes running)
 	@PYTHONPATH=examples $(BIN)/python -m demo $(if $(KEEP),--keep)
 
-city: $(STAMP) ## Run a simulated city until Ctrl-C (PEOPLE=3000, DEPARTMENTS=12, MINUTES=10 per simulated day, LOCALE=en|zh)
+city: $(DEMO_STAMP) ## Run a simulated city until Ctrl-C (PEOPLE=3000, DEPARTMENTS=12, MINUTES=10 per simulated day, LOCALE=en|zh)
 	@PYTHONPATH=examples $(BIN)/python -m city.town $(if $(PEOPLE),--people $(PEOPLE)) $(if $(DEPARTMENTS),--departments $(DEPARTMENTS)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(LOCALE),--locale $(LOCALE)) $(if $(PORTAL_HOST),--host $(PORTAL_HOST))
 
 style: $(STAMP)

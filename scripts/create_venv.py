@@ -1,6 +1,9 @@
 """Create .venv from requirements.lock (`make setup`).
 
-`.venv/.ready` is written last, so an environment without it is incomplete and is rebuilt. If the
+With `--demo`, a new environment gets only the packages in examples/requirements.lock. A later run
+without that option adds the development tools to it.
+
+The stamp files are written last, so an environment without one is incomplete and is rebuilt. If the
 installation fails, the previous environment is restored, because a node may depend on it.
 Concurrent invocations are serialized by a file lock.
 """
@@ -17,8 +20,10 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 READY = VENV / ".ready"
+DEMO_READY = VENV / ".demo-ready"
 PREVIOUS = ROOT / ".venv.previous"
 LOCK = ROOT / "requirements.lock"
+DEMO_LOCK = ROOT / "examples" / "requirements.lock"
 FREE_SPACE_MIN_MB = 1000
 """The environment takes about 615 MB, plus 200 MB of downloads during installation."""
 
@@ -37,7 +42,7 @@ ERROR_HINTS = (
     ),
     (
         r"No matching distribution|DO NOT MATCH THE HASHES",
-        "The package index lacks a file pinned in requirements.lock.\n"
+        "The package index lacks a file pinned in the lock file.\n"
         "`pip config list` shows whether this machine uses a custom index.",
     ),
 )
@@ -79,7 +84,7 @@ def run(*command: str | Path) -> None:
         raise SetupError("".join(output[-30:]))
 
 
-def create_venv() -> None:
+def create_venv(lock: Path) -> None:
     """Create the environment from scratch. Raises SetupError or OSError."""
     if VENV.exists():
         shutil.rmtree(VENV)
@@ -90,25 +95,32 @@ def create_venv() -> None:
     print("This happens once and takes one to three minutes.", flush=True)
     VENV.mkdir()
     run(sys.executable, "-m", "venv", VENV)
+    install_packages(lock)
+
+
+def install_packages(lock: Path) -> None:
+    """Install the packages of a lock file and the project itself. Raises SetupError."""
     pip = (VENV / "bin" / "python", "-m", "pip", "--disable-pip-version-check", "--no-input")
-    print("Downloading the packages in requirements.lock:", flush=True)
-    run(*pip, "install", "--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", LOCK)
+    print(f"Downloading the packages in {lock.relative_to(ROOT)}:", flush=True)
+    run(*pip, "install", "--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", lock)
     print("Installing Concordat and its client.", flush=True)
     editable = ("-e", ROOT, "-e", ROOT / "client")
     run(*pip, "install", "--no-deps", "--no-build-isolation", "--no-index", *editable)
     run(*pip, "check")
-    READY.touch()
+    DEMO_READY.touch()
+    if lock == LOCK:
+        READY.touch()
     print(".venv is ready.", flush=True)
 
 
-def replace_venv() -> None:
+def replace_venv(lock: Path) -> None:
     """Recreate the environment, restoring the previous one on failure."""
-    if READY.exists():
+    if READY.exists() or DEMO_READY.exists():
         if PREVIOUS.exists():
             shutil.rmtree(PREVIOUS)
         VENV.rename(PREVIOUS)
     try:
-        create_venv()
+        create_venv(lock)
     except BaseException:
         if PREVIOUS.exists():
             shutil.rmtree(VENV, ignore_errors=True)
@@ -117,7 +129,15 @@ def replace_venv() -> None:
     shutil.rmtree(PREVIOUS, ignore_errors=True)
 
 
-def main() -> None:
+def lacks_only_development_tools() -> bool:
+    """Return True if `--demo` created the environment, and it is current and has not been moved."""
+    if READY.exists() or not DEMO_READY.exists() or not (VENV / "bin" / "python").exists():
+        return False
+    is_current = DEMO_READY.stat().st_mtime >= DEMO_LOCK.stat().st_mtime
+    return is_current and str(VENV) in (VENV / "pyvenv.cfg").read_text(encoding="utf-8")
+
+
+def main(*, is_demo: bool = False) -> None:
     """Set up the environment, unless a concurrent invocation has just done so."""
     started_at = time.time()
     os.umask(0o022)  # the service account must be able to read an environment created by root
@@ -127,19 +147,26 @@ def main() -> None:
         except BlockingIOError:
             print("Another command is setting up .venv; waiting for it.", flush=True)
             fcntl.flock(file, fcntl.LOCK_EX)
-        if not (READY.exists() and READY.stat().st_mtime > started_at):
-            replace_venv()
+        stamp = DEMO_READY if is_demo else READY
+        if stamp.exists() and stamp.stat().st_mtime > started_at:
+            return
+        if is_demo and not READY.exists():  # a developer's environment keeps its tools
+            replace_venv(DEMO_LOCK)
+        elif lacks_only_development_tools():  # in place, because the demo may still be running
+            install_packages(LOCK)
+        else:
+            replace_venv(LOCK)
 
 
 if __name__ == "__main__":
     try:
-        main()
+        main(is_demo="--demo" in sys.argv)
     except KeyboardInterrupt:
-        sys.exit("Interrupted. Run `make setup` to start again.")
+        sys.exit("Interrupted. Run the same command to start again.")
     except PermissionError as error:
         sys.exit(
             f"{error.filename} cannot be written. If another user owns it, e.g. after "
             f'`sudo make`:\n    sudo chown -R "$(id -un)" "{ROOT}"'
         )
     except (SetupError, OSError) as error:
-        sys.exit(f"{error}\nThen run `make setup` again.")
+        sys.exit(f"{error}\nThen run the same command again.")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Regenerates requirements.lock and those in docker/ and scripts/ from pyproject.toml, then checks that
-# every package has a wheel for each supported platform and Python version.
+# Regenerates requirements.lock and those in docker/, examples/ and scripts/ from pyproject.toml, then
+# checks that every package has a wheel for each supported platform and Python version.
 # Pinned versions are kept where pyproject.toml allows; UPGRADE=1 selects the latest ones.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -17,6 +17,7 @@ shipped_extras=(--extra mariadb --extra otel --extra pkcs11) # in the Debian pac
 
 lock --group dev pyproject.toml -o requirements.lock
 lock -c requirements.lock "${shipped_extras[@]}" pyproject.toml -o docker/requirements.lock
+lock -c requirements.lock --no-annotate --group examples pyproject.toml -o examples/requirements.lock
 lock -c requirements.lock --no-annotate --group release -o scripts/release.lock
 echo hatchling | lock --no-annotate -c requirements.lock - -o docker/build.lock
 

@@ -2,6 +2,7 @@
 
 import importlib.util
 import os
+import re
 import shutil
 import stat
 import subprocess
@@ -46,7 +47,18 @@ def test_service_user_can_access_environment_created_by_root(
     made = tmp_path / ".venv"
     monkeypatch.setattr(setup, "LOCK", tmp_path / "requirements.lock")
     monkeypatch.setattr(setup, "READY", made / ".ready")
-    monkeypatch.setattr(setup, "replace_venv", made.mkdir)
+    monkeypatch.setattr(setup, "replace_venv", lambda lock: made.mkdir())
+    monkeypatch.setattr(setup, "DEMO_READY", made / ".demo-ready")
     os.umask(0o077)
     setup.main()
     assert stat.S_IMODE(made.stat().st_mode) == 0o755
+
+
+def test_demo_installs_the_tested_versions_without_development_tools() -> None:
+    def read_pins(name: str) -> set[tuple[str, str]]:
+        text = (SETUP.parents[1] / name).read_text()
+        return set(re.findall(r"^(\S+)==(\S+)", text, re.MULTILINE))
+
+    demo = read_pins("examples/requirements.lock")
+    assert demo < read_pins("requirements.lock")
+    assert not dict(demo).keys() & {"distributed", "mypy", "playwright", "pytest", "ruff"}
