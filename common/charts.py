@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from math import ceil, log10
-from typing import Any, Literal
+from typing import Any
 from unicodedata import east_asian_width
 from xml.sax.saxutils import escape
 
@@ -52,7 +52,6 @@ def render_time_series(
     series: Sequence[Sequence[float | None]],
     *,
     title: str,
-    kind: Literal["bars", "line"] = "bars",
     format_value: Callable[[float], str] = "{:,.0f}".format,
     size_px: tuple[int, int] = (400, 150),
 ) -> str:
@@ -70,7 +69,7 @@ def render_time_series(
     every = ceil(len(labels) / max(1, (width - 60) // (label_px + 24)))
     highest = max(sum(value or 0 for value in values) for values in zip(*series, strict=True))
     ticks = _choose_ticks(highest)
-    chart = (pygal.StackedBar if kind == "bars" else pygal.Line)(
+    chart = pygal.StackedBar(
         width=width,
         height=height,
         margin=6,
@@ -82,8 +81,6 @@ def render_time_series(
         y_labels=ticks,
         range=(0, ticks[-1]),
         value_formatter=format_value,
-        allow_interruptions=True,
-        dots_size=2,
         style=Style(label_font_size=12, major_label_font_size=12),
     )
     return _render(chart, series, {"class": "chart", "role": "img", "aria-label": title})

@@ -2,7 +2,7 @@
 
 A request is *denied* if it should not have been served: a rule, a limit or a missing consent
 forbids it, or the request itself is wrong. Otherwise it has *failed*. That includes unknown codes,
-so that a provider cannot improve its success rate by inventing one.
+so that a provider cannot hide a failure by inventing one.
 """
 
 from contracts.refusals import REFUSALS

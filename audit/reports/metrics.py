@@ -2,6 +2,9 @@
 
 Each figure is a function of `Totals`. A node aggregates the totals from certified blocks
 (`audit.reports.request_counter`), and an auditor recomputes them with the query `totals`.
+
+There is no success rate or latency: only providers record failures, and one that is down records
+nothing. The consumer's node measures both (`node.runtime.metrics`).
 """
 
 from collections.abc import Callable
@@ -11,17 +14,7 @@ from typing import Literal
 from common.i18n import N_
 from contracts.calendars import DAY_MS
 
-Quality = Literal["exact", "estimate", "no-data"]
-"""How far a value can be trusted. `no-data`: there is no value, as nothing was measured."""
-
-QUALITY_LABELS = {
-    "exact": N_("exact"),
-    "estimate": N_("estimate"),
-    "no-data": N_("no data"),
-}
-
-Unit = Literal["count", "ratio", "ms", "days"]
-"""The unit of a value. A `ratio` is between 0 and 1."""
+Unit = Literal["count", "days"]
 
 
 @dataclass(slots=True)
@@ -34,9 +27,7 @@ class Totals:
         served: Requests with a receipt that was not voided, except writes that did not complete.
         denied: Requests that were correctly refused or need consent (`audit.reports.denial_codes`),
             and writes that the service rejected.
-        failed: Requests that the provider could not serve or deliver.
-        timed: Acknowledged requests that the nodes delivered.
-        response_ms: Their total time from the creation of the receipt to the acknowledgement.
+        failed: Requests that the provider reported it could not serve or deliver.
         decisions: Requests for new grants that were approved or refused.
         decision_ms: Their total time from request to decision.
     """
@@ -44,8 +35,6 @@ class Totals:
     served: int = 0
     denied: int = 0
     failed: int = 0
-    timed: int = 0
-    response_ms: int = 0
     decisions: int = 0
     decision_ms: int = 0
 
@@ -69,7 +58,6 @@ class Metric:
     Attributes:
         definition: One sentence on what is counted.
         caveat: What the ledger cannot tell about it, or what is left out.
-        quality: The quality of every value.
         compute: Returns the value, or None if nothing was measured.
     """
 
@@ -78,7 +66,6 @@ class Metric:
     definition: str
     caveat: str
     unit: Unit
-    quality: Quality
     compute: Callable[[Totals], float | None]
 
 
@@ -87,14 +74,13 @@ class Figure:
     """A metric's value in a period.
 
     Attributes:
-        value: None if and only if `quality` is `no-data`.
+        value: None if nothing was measured.
         previous: The value in the period before, or None if there is nothing to compare with.
     """
 
     metric: Metric
     value: float | None
     previous: float | None
-    quality: Quality
 
 
 def _divide(total: float, count: int) -> float | None:
@@ -110,32 +96,18 @@ METRICS = {
             N_("Requests for data and service calls that were answered, and completed writes."),
             N_("Voided receipts and residents’ visits to My data do not count."),
             "count",
-            "exact",
             lambda totals: totals.served,
         ),
         Metric(
-            "success_rate",
-            N_("Success rate"),
-            N_("The requests that were served, as a share of those that were served or failed."),
+            "failed",
+            N_("Failures reported by providers"),
+            N_("Requests that a provider received, but could not serve or deliver."),
             N_(
-                "Correct denials and requests for consent do not count. A request that never "
-                "reached its provider is known only to the consumer."
+                "A node that is down or unreachable reports nothing, so more requests may have "
+                "failed. Correct denials do not count."
             ),
-            "ratio",
-            "exact",
-            lambda totals: _divide(totals.served, totals.served + totals.failed),
-        ),
-        Metric(
-            "response_time",
-            N_("Response time"),
-            N_("The mean time from the provider's receipt to the consumer's acknowledgement."),
-            N_(
-                "It omits the time that the source takes, and includes the time to record the "
-                "acknowledgement."
-            ),
-            "ms",
-            "estimate",
-            lambda totals: _divide(totals.response_ms, totals.timed),
+            "count",
+            lambda totals: totals.failed,
         ),
         Metric(
             "decision_days",
@@ -143,7 +115,6 @@ METRICS = {
             N_("The mean calendar days from the request for a new grant to approval or refusal."),
             N_("Pending requests, emergencies and My data do not count."),
             "days",
-            "exact",
             lambda totals: _divide(totals.decision_ms / DAY_MS, totals.decisions),
         ),
     )
@@ -157,6 +128,5 @@ def compute_figures(totals: Totals, previous: Totals | None = None) -> dict[str,
     for name, metric in METRICS.items():
         value = metric.compute(totals)
         before = None if previous is None else metric.compute(previous)
-        quality = "no-data" if value is None else metric.quality
-        figures[name] = Figure(metric, value, before, quality)
+        figures[name] = Figure(metric, value, before)
     return figures

@@ -367,7 +367,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         "last row is the sum.",
         f"""WITH settled AS (
               SELECT grant_id, exchange_id, arg_min(o.kind, leaf_index) AS settled_by,
-                     arg_min(code, leaf_index) AS reason, min(o.time_ms) AS settled_ms,
+                     arg_min(code, leaf_index) AS reason,
                      arg_min(delivered_bytes, leaf_index) AS delivered_bytes
               FROM {PERIOD_OUTCOMES} o GROUP BY ALL),
             receipted AS NOT MATERIALIZED (FROM receipts WHERE {IN_PERIOD}),
@@ -380,9 +380,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
             requests AS (
               SELECT *, settled_by IS NOT DISTINCT FROM 'void' AS voided,
                      NOT voided AND coalesce(outcome, 'completed') = 'completed' AS served,
-                     served AND settled_by IS NOT NULL AS delivered,
                      voided AND (reason IN {INTERRUPTIONS} OR delivered_bytes > 0) AS interrupted
-              FROM receipted JOIN (FROM records WHERE {IN_PERIOD}) USING (record_id, time_ms)
+              FROM receipted
               LEFT JOIN settled USING (grant_id, exchange_id)
               LEFT JOIN written USING (grant_id, exchange_id)
               ANTI JOIN responses USING (grant_id, exchange_id)),
@@ -391,8 +390,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                      if(voided, interrupted AND reason IN {_DENIED_CODES},
                         outcome = 'rejected')::INT AS denied,
                      if(voided, interrupted AND reason NOT IN {_DENIED_CODES},
-                        outcome = 'unknown')::INT AS failed,
-                     if(delivered, greatest(0, settled_ms - created_ms), NULL) AS response_ms
+                        outcome = 'unknown')::INT AS failed
               FROM requests
               UNION ALL BY NAME
               SELECT grant_id, o.time_ms,
@@ -410,15 +408,13 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                      OR grant_id IN (SELECT grant_id FROM decisions WHERE decision = 'withdrawn'))
               GROUP BY grant_id),
             attributed AS (
-              SELECT e.*, consumer, reported,
+              SELECT e.*, consumer,
                      coalesce(named, if(',' IN applications, '', applications), '') AS application,
                      NOT emergency AS routine
               FROM events e JOIN grants USING (grant_id)
               WHERE time_ms >= $from_ms AND time_ms < $to_ms AND NOT my_data)
             SELECT consumer, application, coalesce(sum(served), 0) AS served,
                    coalesce(sum(denied), 0) AS denied, coalesce(sum(failed), 0) AS failed,
-                   count(response_ms) FILTER (NOT reported) AS timed,
-                   coalesce(sum(response_ms) FILTER (NOT reported), 0) AS response_ms,
                    count(decision_ms) FILTER (routine) AS decisions,
                    coalesce(sum(decision_ms) FILTER (routine), 0) AS decision_ms
             FROM attributed GROUP BY GROUPING SETS ((consumer, application), ())

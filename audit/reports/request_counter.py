@@ -97,7 +97,6 @@ class RequestCounts:
 @dataclass(slots=True)
 class _Request:
     key: RequestKey
-    created_ms: int
     receipt_ms: int
     is_served: bool = True
     is_settled: bool = False
@@ -149,7 +148,7 @@ class RequestCounter:
             return
         if isinstance(line, ReceiptLine):
             self.counts.health.append(HealthEvent(names.dataset, time_ms, receipts=line.count))
-            for request in self._cache_receipts(time_ms, record, line, items):
+            for request in self._cache_receipts(time_ms, line, items):
                 self.counts.totals[request.key].served += 1
         for item in items:
             match kind, item:
@@ -166,7 +165,7 @@ class RequestCounter:
                     self._settle(time_ms, line.grant_id, names.dataset, item)
 
     def _cache_receipts(
-        self, time_ms: int, record: Record, line: ReceiptLine, items: Sequence[Item | None]
+        self, time_ms: int, line: ReceiptLine, items: Sequence[Item | None]
     ) -> Iterator[_Request]:
         """Cache the receipts of a line, and yield those that were not cached yet."""
         for receipt in items:
@@ -175,7 +174,7 @@ class RequestCounter:
             if (line.grant_id, receipt.exchange_id) in self._requests:
                 continue
             key = RequestKey(time_ms // MINUTE_MS, line.grant_id, receipt.application or "")
-            request = _Request(key, record.header.created_ms, time_ms)
+            request = _Request(key, time_ms)
             self._requests[line.grant_id, receipt.exchange_id] = request
             yield request
 
@@ -183,22 +182,18 @@ class RequestCounter:
         self, time_ms: int, grant_id: bytes, dataset: str, item: Acknowledgement | Void
     ) -> None:
         """Count a receipt's first acknowledgement or void."""
-        # An acknowledgement only adds a sample, which is not worth reading a whole record for.
+        # An acknowledgement changes no count, so it is not worth reading a whole record for.
         if isinstance(item, Void) and (grant_id, item.exchange_id) not in self._requests:
             self._reload_receipts(item.receipt_record, time_ms)
         request = self._requests.get((grant_id, item.exchange_id))
         if request is None or request.is_settled:
             return
         request.is_settled = True
-        totals = self.counts.totals[request.key]
         if isinstance(item, Void):
             self._uncount(request)
             self.counts.health.append(HealthEvent(dataset, request.receipt_ms, receipts=-1))
             if item.reason in INTERRUPTIONS or item.delivered_bytes:
                 self._count_unserved(request.key, item.reason in DENIED_CODES, 1)
-        elif request.is_served:
-            totals.timed += 1
-            totals.response_ms += max(0, time_ms - request.created_ms)
 
     def _reload_receipts(self, record_id: bytes, now_ms: int) -> None:
         """Read the receipts of an earlier record back into the cache."""
@@ -206,7 +201,7 @@ class RequestCounter:
         self._reloaded_records.add(record_id)
         if found is not None and found[0] < now_ms and found[1].header.kind == "exchange.receipts":
             for line, items in iter_lines(found[1]):
-                list(self._cache_receipts(*found, line, items))
+                list(self._cache_receipts(found[0], line, items))
 
     def _count_write(self, time_ms: int, body: WriteRequest | WriteOutcome) -> None:
         write = body.request if isinstance(body, WriteOutcome) else body
@@ -216,7 +211,7 @@ class RequestCounter:
         if request is None:
             return
         if not isinstance(body, WriteOutcome):
-            second = _Request(key, time_ms, time_ms, is_served=False, is_settled=True)
+            second = _Request(key, time_ms, is_served=False, is_settled=True)
             self._requests[write.grant_id, derive_second_exchange_id(write.exchange_id)] = second
         elif body.outcome != "completed":
             self._uncount(request)

@@ -58,7 +58,7 @@ OTHER_CODE = "other"
 """Replaces a denial's code once there are too many (`node.statistics.writer.CODES_MAX`)."""
 
 BLOCK_TIME_CACHE_SIZE = 20_000
-"""Size of the LRU cache of receipt block times, which are used to time acknowledgements."""
+"""Size of the LRU cache of receipt block times, at which acknowledgements and voids are counted."""
 
 
 @dataclass(slots=True)
@@ -69,10 +69,6 @@ class Usage:
         exchanges: Number of receipts.
         rows: Rows released. Like `size_bytes` and `people`, rounded up in each receipt.
         violations: Correct denials other than requests for consent. Many of them raise an alert.
-        receipt_ms: Total latency from the creation of each receipt to its block. The ledger does
-            not record when the consumer sent the request.
-        timed: Number of acknowledgements whose receipt was found.
-        acknowledge_ms: Their total latency from the receipt's block to their own.
         people_max: The most data subjects in a single exchange.
         fields: The number of granted fields, summed over all exchanges.
         settled: Receipts from this period that have since been acknowledged or voided.
@@ -86,9 +82,6 @@ class Usage:
     acknowledged: int = 0
     voided: int = 0
     violations: int = 0
-    receipt_ms: int = 0
-    timed: int = 0
-    acknowledge_ms: int = 0
     people_max: int = 0
     fields: int = 0
     settled: int = 0
@@ -110,16 +103,6 @@ class Usage:
     def is_failing(self) -> bool:
         """True if requests failed and none was served. Correct denials are not failures."""
         return self.served == 0 and self.failed > 0
-
-    @property
-    def mean_receipt_ms(self) -> int | None:
-        """The mean latency until a receipt is certified, or None without receipts."""
-        return self.receipt_ms // self.exchanges if self.exchanges else None
-
-    @property
-    def mean_acknowledge_ms(self) -> int | None:
-        """The mean latency from receipt to acknowledgement, or None without samples."""
-        return self.acknowledge_ms // self.timed if self.timed else None
 
 
 COUNTER_NAMES = tuple(counter.name for counter in fields(Usage))
@@ -261,7 +244,8 @@ class UsageCounter:
                 case Receipts():
                     self._count_receipts(block, record, line, line_items)
                 case Acknowledgements():
-                    self._count_acknowledgements(block, line.grant_id, line.count, line_items)
+                    usage = self._get_bucket(block.time_ms, self._get_names(line.grant_id))
+                    usage.acknowledged += line.count
                     self._count_settled(block, line, line_items)
                 case Voids():
                     self._get_bucket(
@@ -290,7 +274,6 @@ class UsageCounter:
         people = [min(item.subjects, NUMBER_MAX) for item in items if isinstance(item, Receipt)]
         usage.people += sum(people)
         usage.people_max = max(usage.people_max, *people, 0)
-        usage.receipt_ms += line.count * max(0, block.time_ms - record.header.created_ms)
         self._block_times[record.record_id] = block.time_ms
         fields = self._get_fields(line.grant_id, line.version)
         usage.fields += line.count * len(fields)
@@ -298,19 +281,6 @@ class UsageCounter:
         key = (names, line.version, line.purpose, line.legal_basis, ",".join(fields))
         first_ms, _ = self._pending.purposes.get(key, (block.time_ms, 0))
         self._pending.purposes[key] = (first_ms, block.time_ms)
-
-    def _count_acknowledgements(
-        self, block: BlockHeader, grant_id: bytes, count: int, items: Sequence[Item | None]
-    ) -> None:
-        usage = self._get_bucket(block.time_ms, self._get_names(grant_id))
-        usage.acknowledged += count
-        for item in items:
-            if isinstance(item, Acknowledgement):
-                receipt_ms = self._cached_block_time(item.receipt_record)
-                if receipt_ms is not None:
-                    usage.timed += 1
-                    # An acknowledgement can reference any record, even a later one.
-                    usage.acknowledge_ms += max(0, block.time_ms - receipt_ms)
 
     def _count_settled(
         self, block: BlockHeader, line: SummaryLine, items: Sequence[Item | None]

@@ -108,6 +108,26 @@ groups:
           summary: "{{ $labels.instance }} sheds requests for {{ $labels.dataset }}"
           description: "Its source cannot serve them in time. Run `concordat-node doctor` there: the `source-load` check gives the remedy."
 
+      # Measured by the consumer, so these also cover a provider that is down.
+      - alert: ConcordatProviderFailing
+        expr: |
+          (sum by (instance, provider) (increase(concordat_consumer_requests_total{outcome="failed"}[10m])) >= 3)
+            / sum by (instance, provider) (increase(concordat_consumer_requests_total{outcome!="denied"}[10m]))
+            > 0.05
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests from {{ $labels.instance }} to {{ $labels.provider }} failed in the last ten minutes"
+          description: "Run `concordat-node doctor` there. If this node is healthy, contact the provider's operator."
+
+      - alert: ConcordatProviderSlow
+        expr: histogram_quantile(0.95, sum by (instance, provider, le) (rate(concordat_consumer_request_seconds_bucket[10m]))) > 2.5
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "One in 20 requests from {{ $labels.instance }} to {{ $labels.provider }} takes over {{ $value | humanizeDuration }}"
+          description: "If all providers are slow, run `concordat-node doctor` there. Otherwise ask the provider's operator to check its sources."
+
       - alert: ConcordatProviderNodeEjected
         # The series exists only during an ejection, which lasts seconds and is renewed.
         expr: max_over_time(concordat_provider_node_ejected[5m]) == 1

@@ -22,7 +22,7 @@ from support.openapi import APP
 import cli.main
 import node.admin.commands
 from audit.reports.anomalies import RULES
-from audit.reports.metrics import METRICS, QUALITY_LABELS
+from audit.reports.metrics import METRICS
 from audit.reports.reconciliation import DISCREPANCIES
 from audit.reports.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
@@ -74,11 +74,8 @@ def alerts_table() -> str:
 
 def metrics_table() -> str:
     """Return the table of key figures."""
-    rows = (
-        (metric.title, metric.definition, QUALITY_LABELS[metric.quality], metric.caveat)
-        for metric in METRICS.values()
-    )
-    return table(("Figure", "Definition", "Quality", "Limits"), rows)
+    rows = ((metric.title, metric.definition, metric.caveat) for metric in METRICS.values())
+    return table(("Figure", "Definition", "Limits"), rows)
 
 
 # Commands.

@@ -6,7 +6,7 @@ but `get_status` raise `StatsNotReady` while the statistics are unavailable.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Literal
 
@@ -238,16 +238,12 @@ def get_breakdowns(
     if _has_previous(ctx, period):
         previous = query(before.since_ms, before.until_ms)
     return [
-        _compare_groups(
-            selection, dimensions, current[index], previous[index] if previous else None
-        )
-        for index, dimensions in enumerate(groupings)
+        _compare_groups(groups, previous[index] if previous else None)
+        for index, groups in enumerate(current)
     ]
 
 
 def _compare_groups(
-    selection: Selection,
-    dimensions: Sequence[Dimension],
     current: dict[tuple[str, ...], Totals],
     previous: dict[tuple[str, ...], Totals] | None,
 ) -> list[BreakdownRow]:
@@ -255,12 +251,7 @@ def _compare_groups(
     for key in dict.fromkeys([*current, *(previous or ())]):
         totals = current.get(key, Totals())
         earlier = None if previous is None else previous.get(key, Totals())
-        figures = compute_figures(totals, earlier)
-        is_by_application = selection.application or "application" in dimensions
-        if is_by_application and figures["success_rate"].value is not None:
-            # Recorded failures do not name their application.
-            figures["success_rate"] = replace(figures["success_rate"], quality="estimate")
-        rows.append(BreakdownRow(key, totals, figures))
+        rows.append(BreakdownRow(key, totals, compute_figures(totals, earlier)))
     return sorted(rows, key=lambda row: (-row.totals.served, row.key))
 
 

@@ -1,10 +1,14 @@
 """Prometheus counters and latency histograms of one node.
 
 An observation takes a microsecond or two, so the event loop can record every request. Labels have
-low cardinality: request kinds, status code classes, and the datasets with a local source.
+low cardinality: request kinds, status code classes, providers and the datasets with a local source.
 """
 
+from typing import Literal, get_args
+
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, disable_created_metrics
+
+RequestOutcome = Literal["served", "denied", "failed"]
 
 LATENCY_BUCKETS_S = (
     0.001,
@@ -86,6 +90,17 @@ class Metrics:
             ("dataset",),
             registry=self.registry,
         )
+        self.consumer_latency = latency_histogram(
+            "consumer_request",
+            "Duration of the queries and calls that a provider served, over all attempts",
+            "provider",
+        )
+        self._consumer_requests = Counter(
+            "concordat_consumer_requests",
+            "Requests to a provider, by their outcome after all attempts",
+            ("provider", "outcome"),
+            registry=self.registry,
+        )
         self._request_histograms: dict[tuple[str, str], Histogram] = {}
 
     def observe_request(self, kind: str, code: str, seconds: float) -> None:
@@ -95,3 +110,9 @@ class Metrics:
         if histogram is None:  # cached, because the label lookup costs more than the observation
             histogram = self._request_histograms[key] = self.requests.labels(kind, code)
         histogram.observe(seconds)
+
+    def count_consumer_request(self, provider: str, outcome: RequestOutcome) -> None:
+        """Count a request that this node made for an application."""
+        # All series start together, because `rate` does not see the first sample of a new one.
+        for each in get_args(RequestOutcome):
+            self._consumer_requests.labels(provider, each).inc(int(each == outcome))

@@ -26,7 +26,7 @@ from audit.reports.usage_stats import (
 )
 from contracts.calendars import DAY_MS, MINUTE_MS
 
-SCHEMA_VERSION = 12
+SCHEMA_VERSION = 13
 """The schema version. A database with another version is rebuilt."""
 
 MINUTELY_RETENTION_MINUTES = 2 * 1_440

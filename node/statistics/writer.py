@@ -8,7 +8,7 @@ its position in one transaction, so a restart resumes at the right block.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import astuple, replace
+from dataclasses import astuple
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -93,16 +93,15 @@ _ADD_DAILY_COUNTS = f"INSERT INTO daily_counts {_UPSERT_COUNTS}"
 _UPDATE_REQUESTS = """
     ON CONFLICT DO UPDATE SET
         served = served + excluded.served, denied = denied + excluded.denied,
-        failed = failed + excluded.failed, timed = timed + excluded.timed,
-        response_ms = response_ms + excluded.response_ms"""
+        failed = failed + excluded.failed"""
 _ADD_REQUESTS = f"""
-    INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+    INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)
     {_UPDATE_REQUESTS}"""  # noqa: S608 - only constants
 _ADD_DAILY_REQUESTS = f"""
-    INSERT INTO daily_requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+    INSERT INTO daily_requests VALUES (?, ?, ?, ?, ?, ?, ?, ?)
     {_UPDATE_REQUESTS}"""  # noqa: S608 - only constants
 _SELECT_GRANT = """
-    SELECT consumer, provider, dataset, has_external_delivery FROM grants
+    SELECT consumer, provider, dataset FROM grants
     WHERE grant_id = ? AND NOT is_my_data"""
 _SELECT_MY_DATA_GRANTS = "SELECT grant_id FROM grants WHERE is_my_data"
 _ADD_FAULT = """
@@ -206,9 +205,8 @@ class UsageStatsWriter:
             grant = self._db.execute(_SELECT_GRANT, (grant_id.hex(),)).fetchone()
             if grant is None:
                 continue
-            consumer, provider, dataset, has_external_delivery = grant
-            counted = replace(totals, timed=0, response_ms=0) if has_external_delivery else totals
-            values = [min(value, COUNT_MAX) for value in astuple(counted)]
+            consumer, provider, dataset = grant
+            values = [min(value, COUNT_MAX) for value in astuple(totals)]
             for bucket in self._buckets(minute, newest_minute):
                 self._db.execute(_ADD_REQUESTS, (*bucket, grant_id.hex(), application, *values))
             day = day_of(minute, self._offset_ms)

@@ -40,7 +40,7 @@ def test_dashboard_is_complete_without_scrolling(page: "Page") -> None:
         "#status",
         "#key-figures",
         "#chart-served",
-        "#chart-response_time",
+        "#chart-failed",
         "#flows",
         "#tables",
     ):

@@ -5,7 +5,6 @@ from datetime import datetime, tzinfo
 from pathlib import Path
 
 from babel.dates import format_skeleton
-from babel.units import format_unit
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from audit.mirror import Mirror
@@ -14,7 +13,7 @@ from audit.reports.council.formatter import Formatter
 from audit.reports.council.highlights import select_highlights
 from audit.reports.council.sections import MARKS, SECTIONS
 from audit.reports.council.sheets import tabulate_sections
-from audit.reports.metrics import QUALITY_LABELS, Unit, compute_figures
+from audit.reports.metrics import compute_figures
 from audit.reports.queries import NAMED_QUERIES
 from audit.reports.time_zones import is_day_start, to_local
 from common.charts import Cell, render_heatmap, render_time_series
@@ -220,18 +219,10 @@ class CouncilReport:
         _ = self._translations.gettext
         rows = []
         for figure in compute_figures(self._content.totals).values():
-            metric, text = figure.metric, _(QUALITY_LABELS[figure.quality])
-            if figure.value is not None:
-                text = f"{self._format_value(figure.value, metric.unit)} ({text})"
+            metric = figure.metric
+            text = _("no data") if figure.value is None else f"{round(figure.value, 1):,}"
             rows.append((_(metric.title), text, f"{_(metric.definition)} {_(metric.caveat)}"))
         return rows
-
-    def _format_value(self, value: float, unit: Unit) -> str:
-        if unit == "ratio":  # rounded down, so that 100% means no exception
-            return f"{int(round(value * 1_000, 6)) / 10}%"
-        if unit == "ms":
-            return format_unit(round(value), "millisecond", "short", locale=LOCALES[self._language])
-        return f"{round(value, 1):,}"
 
     def _list_attention(self) -> list[tuple[str, str, Value]]:
         """Return the section, label and count of each matter for attention."""

@@ -80,8 +80,8 @@ SECTIONS = {
     "refused": Section(
         title=N_("Denials"),
         introduction=N_(
-            "A request is denied if it breaks a rule or lacks a consent. Only requests that fail "
-            "lower the success rate."
+            "A request is denied if it breaks a rule or lacks a consent. Failures are listed "
+            "only if the provider reported them."
         ),
         empty=N_("The ledger records no denied exchange and no refused grant in this period."),
     ),

@@ -122,15 +122,15 @@ def _tabulate(
     _, widgets = ctx.translator, Widgets(ctx.translator)
     rows = []
     for group in groups:
-        served, success_rate = group.figures["served"], group.figures["success_rate"]
+        served = group.figures["served"]
         if group.totals.requests or served.previous:
             figures = [
                 widgets.build_cell(served.value, "count"),
                 widgets.build_cell(served.previous, "count"),
-                widgets.build_cell(success_rate.value, "ratio"),
+                widgets.build_cell(group.totals.failed, "count"),
             ]
             rows.append(describe(*group.key) + figures)
-    columns = [*headings, _("Requests served"), _("Previous period"), _("Success rate")]
+    columns = [*headings, _("Requests served"), _("Previous period"), _("Reported failures")]
     table = Table(name, caption, columns, rows, is_incomplete=len(groups) >= ROWS_MAX)
     return table.without_empty_column(_("Previous period"))
 

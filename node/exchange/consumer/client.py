@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import structlog
 from msgspec.structs import replace
 
+from audit.reports.denial_codes import DENIED_CODES
 from contracts.catalogue import Dataset, Query, QueryRefused, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
 from contracts.consortium import may_act_for
@@ -305,6 +306,30 @@ class Consumer:
         caller: DataRequest | CallRequest,
         kind: ExchangeKind,
         progress: Progress | None = None,
+    ) -> DataResponse:
+        """Send a request, and record its outcome and latency, which the ledger cannot know."""
+        metrics, provider = self._node.metrics, kind.grant.request.provider
+        start_s = self._now()
+        try:
+            response = await self._try_nodes(caller, kind, progress)
+        except asyncio.CancelledError:
+            if not isinstance(kind, Export):  # the caller stopped waiting for the provider
+                metrics.count_consumer_request(provider, "failed")
+            raise
+        except Exception as error:
+            is_denied = isinstance(error, ExchangeRefused) and error.code in DENIED_CODES
+            metrics.count_consumer_request(provider, "denied" if is_denied else "failed")
+            raise
+        if response.head is not None and response.head.status >= 500:
+            metrics.count_consumer_request(provider, "failed")
+            return response
+        metrics.count_consumer_request(provider, "served")
+        if not isinstance(kind, Export | AccessLogQuery):  # their duration depends on their size
+            metrics.consumer_latency.labels(provider).observe(self._now() - start_s)
+        return response
+
+    async def _try_nodes(
+        self, caller: DataRequest | CallRequest, kind: ExchangeKind, progress: Progress | None
     ) -> DataResponse:
         """Try the provider's nodes in a concurrency slot, until one serves or none is left."""
         if not self._slots.acquire(caller.actor):

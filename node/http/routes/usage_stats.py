@@ -5,7 +5,6 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from pydantic import BaseModel
 
-from audit.reports.metrics import METRICS, Totals
 from audit.reports.queries import ALL_TIME
 from audit.reports.usage_stats import GrantUsage, Usage, UsageBucket
 from node.errors import StatsNotReady
@@ -34,23 +33,19 @@ class UsageCounts(BaseModel):
     Attributes:
         served: Requests that were answered, as on the overview and in the council's report.
         denied: Requests that were correctly refused, or that need the person's consent.
-        failed: Requests that should have been served, but were not.
-        success_rate: `served / (served + failed)`; null if both are 0.
+        failed: Failures that the provider reported. A node that is down reports nothing, so this
+            is no basis for a success rate.
         exchanges: Number of receipts. Unlike `served`, it includes the voided ones, such as those
             for a missing consent, and both receipts of a write.
         rows_at_most, size_bytes_at_most, subjects_at_most: Sums of the rounded amounts in the
             receipts. A person who appears in two receipts counts twice.
         subjects_max: The most data subjects in one exchange, rounded up.
         fields: The number of granted fields, summed over all exchanges.
-        mean_receipt_ms: Mean time from the creation of a receipt to its block.
-        mean_acknowledge_ms: Mean time from that block to the acknowledgement; null if there is
-            none.
     """
 
     served: int
     denied: int
     failed: int
-    success_rate: float | None
     exchanges: int
     rows_at_most: int
     size_bytes_at_most: int
@@ -59,8 +54,6 @@ class UsageCounts(BaseModel):
     acknowledged: int
     voided: int
     fields: int
-    mean_receipt_ms: int | None
-    mean_acknowledge_ms: int | None
 
 
 class PurposeView(BaseModel):
@@ -182,7 +175,6 @@ def _counts_view(usage: Usage) -> UsageCounts:
         served=usage.served,
         denied=usage.denied,
         failed=usage.failed,
-        success_rate=METRICS["success_rate"].compute(Totals(usage.served, failed=usage.failed)),
         exchanges=usage.exchanges,
         rows_at_most=usage.rows,
         size_bytes_at_most=usage.size_bytes,
@@ -191,6 +183,4 @@ def _counts_view(usage: Usage) -> UsageCounts:
         acknowledged=usage.acknowledged,
         voided=usage.voided,
         fields=usage.fields,
-        mean_receipt_ms=usage.mean_receipt_ms,
-        mean_acknowledge_ms=usage.mean_acknowledge_ms,
     )

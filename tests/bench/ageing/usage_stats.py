@@ -27,7 +27,7 @@ _RETENTIONS_MS = {
     HOURS: database.HOURLY_RETENTION_MINUTES * MINUTE_MS,
 }
 
-_COUNTED = ("served", "timed", "response_ms", "exchanges", "acknowledged", "rows")
+_COUNTED = ("served", "exchanges", "acknowledged", "rows")
 """The columns to which a lookup adds one."""
 
 

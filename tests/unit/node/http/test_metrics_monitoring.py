@@ -23,6 +23,9 @@ from node.server.wiring import run_node
 MONITORING = Path(__file__).resolve().parents[4] / "docker" / "monitoring"
 NAME = re.compile(r"\b(?:concordat|process)_\w+")
 
+REQUESTS = 'concordat_consumer_requests_total{provider="health",outcome="%s"}'
+LATENCY = 'concordat_consumer_request_seconds_bucket{provider="health",le="%s"}'
+
 FIRING = {
     "ConcordatDown": ('up{job="concordat"}', "0"),
     "ConcordatNotReady": ("concordat_ready", "0"),
@@ -37,6 +40,8 @@ FIRING = {
     "ConcordatFrequentElections": ("concordat_leader_changes_total", "0+10"),
     "ConcordatSourceDown": ('concordat_source_up{dataset="flats"}', "0"),
     "ConcordatSourceOverloaded": ('concordat_source_shed_total{dataset="flats"}', "0+10"),
+    "ConcordatProviderFailing": (REQUESTS % "failed", "0+10"),
+    "ConcordatProviderSlow": (LATENCY % "1", "0+50"),
     "ConcordatProviderNodeEjected": ('concordat_provider_node_ejected{provider="health"}', "1"),
     "ConcordatDepartmentUnreachable": ('concordat_peers_connected{department="health"}', "0"),
     "ConcordatDiskFillingUp": ('concordat_disk_free_bytes{directory="data"}', "9000000-5000"),
@@ -76,6 +81,12 @@ QUIET = {
     'concordat_recount_delay_seconds{department="hosted"}': "0",
     'concordat_destruction_delay_seconds{department="a"}': "80000",
     'concordat_destruction_delay_seconds{department="hosted"}': "0",
+    REQUESTS % "served": "0+100",
+    REQUESTS % "denied": "0+500",
+    REQUESTS % "failed": "0+2",
+    LATENCY % "1": "0+99",
+    LATENCY % "10": "0+100",
+    LATENCY % "+Inf": "0+100",
     QUICK: "0+60",
     'concordat_certification_seconds_bucket{le="+Inf"}': "0+60",
 }
