@@ -272,14 +272,16 @@ def _format_access(entry: _Facts) -> str:
     when = format_time(entry["time_ms"]) + (f" ({count} times that day)" if count > 1 else "")
     if entry["dataset"] == ACCESS_LOG_DATASET:
         return f"{when}: the log of {entry['provider']} was viewed through {entry['consumer']}."
-    mode = (
-        f"service call ({entry['mode']})" if entry["mode"] in ("read", "write") else entry["mode"]
-    )
-    return (
-        f"{when}: {mode} by {entry['consumer']} in {entry['provider']}/{entry['dataset']} "
-        f"for {entry['description'] or term_title(entry['purpose'])}. "
-        f"Fields: {', '.join(entry['fields']) or 'none'}."
-    )
+    dataset = f"{entry['provider']}/{entry['dataset']}"
+    purpose = entry["description"] or term_title(entry["purpose"])
+    fields = ", ".join(entry["fields"]) or "none"
+    if entry["mode"] == "write":
+        return (
+            f"{when}: {entry['consumer']} sent data to {dataset} for {purpose}. "
+            f"The request or its response named this person. Operation: {fields}."
+        )
+    mode = "service call (read)" if entry["mode"] == "read" else entry["mode"]
+    return f"{when}: {mode} by {entry['consumer']} in {dataset} for {purpose}. Fields: {fields}."
 
 
 def _format_notice(notice: _Facts) -> str:

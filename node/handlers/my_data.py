@@ -125,7 +125,8 @@ async def get_access_log(
     period = _select_period(department, periods, payload)
     results = await _query_period(department, person, periods, period.number)
     log = await in_thread(_build_entries, department, results, payload, executor=REQUEST_POOL)
-    await _add_consumer_details(department, payload.id_token, log.named)
+    named = [entry for entry in log.entries if entry.named_in_request]
+    await _add_consumer_details(department, payload.id_token, named)
     logs = {each.provider: [each.response] for each in results if each.response is not None}
     proven = await _prove_access_log(department, period.number, logs)
     by_provider = {result.provider: result for result in results}
@@ -133,8 +134,11 @@ async def get_access_log(
         by_provider.get(name, _ProviderResult(name)).to_view(department)
         for name in await in_thread(_list_providers, department, executor=REQUEST_POOL)
     ]
+    until_ms = min((each.index.until_ms for each in providers if each.index), default=None)
+    has_gaps = any(each.missing or (each.index and each.index.disputed_by) for each in providers)
     return AccessLogView(
-        is_incomplete=any(x.missing or (x.index and x.index.disputed_by) for x in providers),
+        is_incomplete=until_ms is None or has_gaps,
+        until_ms=until_ms,
         person=PersonView(
             identifiers=list(subject.identifiers), represented_until_ms=subject.represents_until_ms
         ),
@@ -360,7 +364,7 @@ async def _query_period(
     _check_rate_limit(department, person.subject, number)
     required = periods.get_required(number)
     if _is_too_new(department, required.values()):
-        return []
+        return [_ProviderResult(name, missing=_index_pending(name)) for name in required]
     semaphore = asyncio.Semaphore(CONCURRENT_PROVIDERS_MAX)
 
     async def query(provider: str) -> _ProviderResult:
@@ -478,9 +482,7 @@ def _find_gap(
         since = format_time(period.indexed_until_ms)
         return _index_late(f"{provider} has not published a usage index since {since}")
     if not period.is_covered_by(until_ms, department.usage_indexer.settled_ms()):
-        detail = f"the usage index of {provider} awaits an update, which may add accesses"
-        remedy = "Try again after the next index cutoff, usually tomorrow."
-        return MissingView(code="index-pending", detail=detail, remedy=remedy)
+        return _index_pending(provider)
     return None
 
 
@@ -488,6 +490,12 @@ def _failed_result(provider: str, code: str, detail: str) -> _ProviderResult:
     explanation = FAILURES.get(code) or REFUSALS.get(code)
     remedy = "Try again later." if explanation is None else explanation.remedy
     return _ProviderResult(provider, missing=MissingView(code=code, detail=detail, remedy=remedy))
+
+
+def _index_pending(provider: str) -> MissingView:
+    detail = f"the next usage index of {provider} may add accesses"
+    remedy = "Try again after the next index cutoff, usually tomorrow."
+    return MissingView(code="index-pending", detail=detail, remedy=remedy)
 
 
 def _index_late(detail: str) -> MissingView:
@@ -551,10 +559,9 @@ def _check_not_superseded(view: View, provider: str, log: VerifiableAccessLog, n
 
 @dataclass(slots=True)
 class _Entries:
-    """The entries of an access log. `named` are those whose query identified the person."""
+    """The entries of an access log."""
 
     entries: list[AccessLogEntry] = field(default_factory=list)
-    named: list[AccessLogEntry] = field(default_factory=list)
     has_more: bool = False
 
 
@@ -580,20 +587,19 @@ def _build_entries(
             if number >= ACCESSES_READ_MAX or len(log.entries) >= ENTRIES_MAX:
                 log.has_more = True
                 break
-            entry = _build_entry(view, access)
+            entry = _build_entry(view, access, is_named=access.indexed.access in named)
             # Merging would hide on which side of a withdrawal each access lies.
             if access.grant.request.disclosure == "folded" and entry.consent is None:
                 source = (entry.consumer, entry.provider, entry.dataset)
                 day = (entry.time_ms // DAY_MS, *source, entry.purpose, entry.mode)
                 if day in days:
                     days[day].count += 1
+                    days[day].named_in_request &= entry.named_in_request
                     days[day].fields = sorted({*days[day].fields, *entry.fields})
                     days[day].receipts += entry.receipts
                     continue
                 days[day] = entry
             log.entries.append(entry)
-            if access.indexed.access in named:
-                log.named.append(entry)
     return log
 
 
@@ -661,7 +667,7 @@ def _name_parties(view: StateView, grant: Grant) -> dict[str, Any]:
     }
 
 
-def _build_entry(view: StateView, access: _Access) -> AccessLogEntry:
+def _build_entry(view: StateView, access: _Access, *, is_named: bool) -> AccessLogEntry:
     grant, indexed, receipt = access
     request = grant.request
     terms = indexed.terms
@@ -676,6 +682,7 @@ def _build_entry(view: StateView, access: _Access) -> AccessLogEntry:
         kind="lookup" if request.dataset == ACCESS_LOG_DATASET else "exchange",
         **_name_parties(view, grant),
         mode=terms.mode,
+        named_in_request=is_named,
         reported=dataset is not None and dataset.offer.delivery == "external",
         fields=list(terms.fields),
         purpose=terms.purpose,

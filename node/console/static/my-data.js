@@ -51,7 +51,8 @@ async function check() {
     if (!matchesPage(facts)) return showState("invalid");
     // The portal also knows of departments that are late with their index, which no proof shows.
     const isPartial = "partial" in status.dataset;
-    document.getElementById("complete").hidden = !facts.has_all_lookups || isPartial;
+    const complete = document.getElementById("complete");
+    complete.hidden = !facts.has_all_lookups || isPartial || Number(complete.dataset.until) !== facts.until_ms;
     const unopenedCount = facts.providers.reduce((sum, provider) => sum + provider.unopened, 0);
     const unopened = document.getElementById("unopened");
     unopened.hidden = !unopenedCount;

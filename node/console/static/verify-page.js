@@ -147,8 +147,7 @@ function listAccessLog({ accesses, notices }) {
     created.append(item(notice, applies, { searches, exports, calls, day: formatDate(notice.exported_ms), rows: list(rows) }));
   }
   for (const access of accesses) {
-    const kind = ["read", "write"].includes(access.mode) ? "call" : access.mode;
-    const mode = access.fields.length ? kind : "refused";
+    const mode = access.fields.length ? access.mode : "refused";
     const [name, count] = [access.dataset === "access-log" ? "view" : mode, access.records.length];
     const time = (count > 1 ? formatDate : formatDateTime)(access.time_ms);
     created.append(item(access, { [`access-${name}`]: true, "access-folded": count > 1 }, { time, count }));

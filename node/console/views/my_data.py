@@ -3,7 +3,7 @@
 import re
 import zlib
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import NamedTuple
 
 from contracts.calendars import DAY_MS, MINUTE_MS
@@ -37,16 +37,12 @@ class AccessRow(NamedTuple):
         number: Index in the period's entries.
         fields: Descriptions of the fields that were read.
         emergency: Set if the access was made under an emergency grant.
-        shows_seconds, shows_fields, shows_case: Whether that tells it from a similar row.
     """
 
     number: int
     access: AccessLogEntry
     fields: list[str]
     emergency: Emergency | None
-    shows_seconds: bool = False
-    shows_fields: bool = False
-    shows_case: bool = False
 
 
 class NoticeRow(NamedTuple):
@@ -77,7 +73,10 @@ def _render_access_log(
     """Render one period of the access log. Blocks."""
     access_log = stored.to_view()
     rows = _describe_fields(ctx, access_log.entries)
-    indexes = [item.index for item in access_log.providers if item.index is not None]
+    missing = [item for item in access_log.providers if item.missing and not item.index]
+    codes = {item.missing.code for item in missing if item.missing}
+    awaits_first_index = access_log.until_ms is None and codes <= {"index-pending"}
+    violations = consents.find_violations(access_log.entries)
     own_views = [item for item in access_log.entries if item.kind == "lookup"]
     # Every provider logs a view, so keep each day's largest entry.
     by_count = sorted(own_views, key=lambda item: item.count)
@@ -90,13 +89,14 @@ def _render_access_log(
         periods=access_log.periods,
         consents=consents.entries,
         consent_gaps=consents.gaps,
-        violations=consents.find_violations(access_log.entries),
+        violations=violations,
         declined_grant=consents.find_declined(ctx.query.get("declined", "")),
-        rows=_mark_differences([row for row in rows if row.access.kind == "exchange"]),
+        groups=group_accesses([row for row in rows if row.access.kind == "exchange"], violations),
         notices=_describe_notices(ctx, access_log.notices),
         providers=access_log.providers,
-        is_incomplete=access_log.is_incomplete,
-        missing=[item for item in access_log.providers if item.missing and not item.index],
+        awaits_first_index=awaits_first_index,
+        is_incomplete=access_log.is_incomplete and not awaits_first_index,
+        missing=missing,
         late=[item for item in access_log.providers if item.missing and item.index],
         disputed=[item for item in access_log.providers if item.index and item.index.disputed_by],
         has_more=access_log.has_more,
@@ -106,7 +106,7 @@ def _render_access_log(
         ),
         from_ms=access_log.from_ms,
         holds=access_log.holds,
-        complete_ms=min((item.until_ms for item in indexes), default=None),
+        complete_ms=access_log.until_ms,
     )
 
 
@@ -134,24 +134,27 @@ def _describe_fields(ctx: PageContext, accesses: Sequence[AccessLogEntry]) -> li
     return rows
 
 
-def _mark_differences(rows: Sequence[AccessRow]) -> list[AccessRow]:
-    """Mark what differs between one consumer's accesses to one dataset within the same minute."""
+def group_accesses(rows: Sequence[AccessRow], violations: Container[int]) -> list[list[AccessRow]]:
+    """Group accesses by consumer, purpose and minute, and keep their order.
+
+    A group's warning applies to all of its accesses, so those with different warnings stay apart.
+
+    Args:
+        violations: The numbers of the accesses that followed the withdrawal of a consent.
+    """
     groups: dict[tuple[object, ...], list[AccessRow]] = defaultdict(list)
     for row in rows:
-        access = row.access
+        access, emergency = row.access, row.emergency
+        review = emergency.review if emergency else None
+        warnings = (
+            access.consent == "missing",
+            row.number in violations,
+            emergency is not None,
+            review is not None and review.verdict == "unjustified",
+        )
         minute = access.time_ms // MINUTE_MS
-        groups[minute, access.consumer, access.provider, access.dataset].append(row)
-    marked: list[AccessRow] = []
-    for group in groups.values():
-        shows_fields = len({tuple(row.fields) for row in group}) > 1
-        shows_case = len({row.access.case for row in group}) > 1
-        for row in group:
-            marked.append(
-                row._replace(
-                    shows_seconds=len(group) > 1, shows_fields=shows_fields, shows_case=shows_case
-                )
-            )
-    return sorted(marked, key=lambda row: row.number)
+        groups[minute, access.consumer, access.purpose, access.description, warnings].append(row)
+    return list(groups.values())
 
 
 def _describe_notices(ctx: PageContext, notices: Sequence[GrantNotice]) -> list[NoticeRow]:

@@ -113,9 +113,11 @@ class AccessLogEntry(BaseModel):
     Attributes:
         time_ms: Time of the last access.
         kind: `lookup` if the person or a representative viewed the access log.
-        consumer: The department that used the data.
+        consumer: The department that made the request. In a write, it sent data to the provider.
         mode: `lookup` if the request named people, or `search` if it selected rows by conditions.
             `read` or `write` for a call of a service in which a locator found the person.
+        named_in_request: The provider states that the request identified the person. If false,
+            she may appear only in the response. This is not proven.
         reported: The provider's own gateway carried out the exchange and reported it. The time is
             that of the report, and the ledger cannot show that every such exchange was reported.
         fields: The requested fields that are about the person, sorted. For folded accesses, all
@@ -138,6 +140,7 @@ class AccessLogEntry(BaseModel):
     dataset: str
     dataset_title: str
     mode: ReceiptMode
+    named_in_request: bool
     reported: bool
     fields: list[str]
     purpose: str
@@ -150,6 +153,11 @@ class AccessLogEntry(BaseModel):
     outcome: Literal["received", "failed"] | None
     grant_id: str
     receipts: list[ReceiptView]
+
+    @property
+    def dataset_name(self) -> str:
+        """The dataset as "publisher/name"."""
+        return f"{self.provider}/{self.dataset}"
 
 
 class GrantNotice(BaseModel):
@@ -216,16 +224,19 @@ class AccessLogView(BaseModel):
     """One period of a person's access log, newest entry first.
 
     Attributes:
-        is_incomplete: Accesses may be missing, for the reasons in `providers`. Show this first, and
-            do not present an empty list as "no accesses". Entries for services are never complete:
-            see `calls` in `notices`.
+        is_incomplete: There is no usage index yet, or accesses before `until_ms` may be missing,
+            for the reasons in `providers`. Show this first, and do not present an empty list as
+            "no accesses". Entries for services are never complete: see `calls` in `notices`.
+        until_ms: The earliest cutoff of the providers' usage indexes, or null if there is none.
+            Later accesses may be missing from any log, so always show this time.
         periods: All periods with unexpired accesses to anybody's data, newest first.
         from_ms: Accesses before this time may have expired. 0 if none has.
-        has_more: The period has further entries; request them with `until_ms`.
+        has_more: The period has further entries; request them with an earlier `until_ms`.
         proof: The whole period as a proof file. Null if none could be built in time.
     """
 
     is_incomplete: bool
+    until_ms: int | None
     person: PersonView
     period: PeriodView
     periods: list[PeriodView]

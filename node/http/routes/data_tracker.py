@@ -39,8 +39,9 @@ class DataTrackerUsage(BaseModel):
     """One access to the person's data.
 
     Attributes:
-        action: The purpose. For an export, it is preceded by what was copied.
-        receiverCode, receiverName, receiverSystem: The department that used the data.
+        action: The purpose. For an export, it is preceded by what was copied, and for a write, by
+            who sent data to whom.
+        receiverCode, receiverName, receiverSystem: The department that made the request.
     """
 
     logtime: datetime
@@ -95,8 +96,7 @@ async def find_usage(
     work = my_data.list_accesses(department, signed_in, since_ms, until_ms)
     access_log = await cancel_on_disconnect(request, work)
     usages = [
-        _build_usage(entry, entry.time_ms, entry.description or term_title(entry.purpose))
-        for entry in access_log.entries
+        _build_usage(entry, entry.time_ms, _describe_access(entry)) for entry in access_log.entries
     ]
     usages += [
         _build_usage(notice, time_ms, _describe_export(notice))
@@ -123,6 +123,13 @@ def _build_usage(
         receiverName=source.consumer_title,
         receiverSystem=source.consumer_title,
     )
+
+
+def _describe_access(entry: AccessLogEntry) -> str:
+    purpose = entry.description or term_title(entry.purpose)
+    if entry.mode == "write":
+        return f"{entry.consumer_title} sent data to {entry.provider_title}: {purpose}"
+    return purpose
 
 
 def _describe_export(notice: GrantNotice) -> str:
