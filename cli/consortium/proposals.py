@@ -454,7 +454,9 @@ def status(
         return
     consortium = client.get("/v1/consortium")
     proposals = list(client.pages("/v1/proposals", status=None if include_closed else "open"))
-    proposals.sort(key=lambda entry: (entry["opened_height"], entry["proposal_id"]))
+    proposals.sort(
+        key=lambda entry: (entry["status"] != "open", entry["opened_height"], entry["proposal_id"])
+    )
     output.result(
         {"consortium": consortium, "proposals": proposals},
         lambda: _print_status(consortium, proposals, include_closed=include_closed),

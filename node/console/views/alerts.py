@@ -34,9 +34,6 @@ from node.storage.leveldb import StateView
 GROUPS_MAX, OTHERS_MAX = 20, 10
 """Maximum number of departments with alerts on the page, and of secondary alerts for each."""
 
-ANOMALY_ROLES = ("auditor", "steward")
-"""The roles that see anomalies, as in the HTTP API."""
-
 KINDS = {
     "emergencies": N_("Emergencies"),
     "verdicts": N_("Review verdicts"),
@@ -67,20 +64,15 @@ class AlertGroupRow(NamedTuple):
 
 
 def _render_alerts(ctx: PageContext) -> PageResponse:
-    kinds = {
-        kind: label
-        for kind, label in KINDS.items()
-        if kind != "anomalies" or ctx.token.role in ANOMALY_ROLES
-    }
     kind, department = ctx.query.get("kind", ""), ctx.query.get("department", "")
     selected = AlertFilter(kind, department, get_period_choice(ctx, default="year"))
     now_ms = ctx.department.node.ledger_clock.now_ms()
-    shown = [kind] if kind else list(kinds)
+    shown = [kind] if kind else list(KINDS)
     lists: dict[str, Any] = {}
     with open_snapshot(ctx.department) as view:
         members = get_active_departments(view)
         is_member = department.isascii() and get_member(view, department) is not None
-        if kind not in ("", *kinds) or (department and not is_member):
+        if kind not in ("", *KINDS) or (department and not is_member):
             raise Problem("invalid-request", LocalizedText("a filter has an unknown value"))
         if "emergencies" in shown or "verdicts" in shown:
             lists["emergencies"], lists["emergency_table"] = list_emergencies(
@@ -98,7 +90,7 @@ def _render_alerts(ctx: PageContext) -> PageResponse:
         "alerts.html",
         **lists,
         selected=selected,
-        kinds=kinds,
+        kinds=KINDS,
         members=sorted({*members, department} - {""}),
         lacks_statistics=lacks_statistics,
         is_behind=ctx.is_halted or ctx.department.health.not_ready_reason() is not None,

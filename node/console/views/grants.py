@@ -6,7 +6,14 @@ from urllib.parse import urlencode
 
 from common.i18n import N_
 from contracts.consortium import get_active_departments
-from contracts.grants import Grant, find_grant_usability_refusal, get_grant, has_ended
+from contracts.grants import (
+    Grant,
+    find_grant_usability_refusal,
+    get_grant,
+    get_grant_dataset,
+    has_ended,
+    serves_my_data,
+)
 from node.console import dashboard
 from node.console.cells import CellBuilder, grant_url
 from node.console.page_context import PageContext, PageResponse, WebPage
@@ -22,7 +29,14 @@ from node.storage.leveldb import StateView
 
 PAGE_SIZE = 50
 
-FILTERS = ("status", "consumer", "provider", "dataset", "application", "q")
+SCOPES = {
+    "own": N_("My department’s"),
+    "all": N_("All departments"),
+    "my-data": N_("Internal (My data)"),
+}
+"""Which grants are listed. The nodes create those for My data themselves, so they are kept apart."""
+
+FILTERS = ("scope", "status", "consumer", "provider", "dataset", "application", "q")
 
 STATUSES = {
     "requested": N_("Awaiting a decision"),
@@ -71,7 +85,11 @@ def _show_grants(ctx: PageContext) -> PageResponse:
     """List the matching grants, newest first. A page searches at most `PAGE_ROWS_MAX` grants."""
     filters = {name: ctx.query.get(name, "").strip()[:200] for name in FILTERS}
     after = ctx.query.get("after", "")
-    if filters["status"] not in ("", *STATUSES) or not re.fullmatch("([0-9a-f]{64})?", after):
+    if not filters["scope"]:
+        is_unfiltered = not any(filters.values())
+        filters["scope"] = "own" if ctx.token.role == "steward" and is_unfiltered else "all"
+    are_choices_valid = filters["scope"] in SCOPES and filters["status"] in ("", *STATUSES)
+    if not are_choices_valid or not re.fullmatch("([0-9a-f]{64})?", after):
         raise Problem("invalid-request", LocalizedText("a filter has an unknown value"))
     now_ms = ctx.department.node.ledger_clock.now_ms()
     grant_ids = dashboard.get_usage_stats(ctx).newest_grants(after, limit=PAGE_ROWS_MAX)
@@ -97,11 +115,21 @@ def _show_grants(ctx: PageContext) -> PageResponse:
         table=Table("grants", _("Grants"), headings, rows, is_incomplete=is_incomplete),
         is_lagging=is_lagging(ctx),
         filters=filters,
+        scopes=SCOPES,
         statuses=STATUSES,
         members=members,
         first_url=after and f"?{urlencode(filters)}",
         next_url=cursor and f"?{urlencode(filters | {'after': cursor})}",
     )
+
+
+def _is_in_scope(view: StateView, grant: Grant, scope: str, department: str) -> bool:
+    if serves_my_data(grant.request):
+        return scope == "my-data"
+    if scope == "own":
+        co_approvers = get_grant_dataset(view, grant).offer.co_approvers
+        return department in (grant.consumer, grant.request.provider, *co_approvers)
+    return scope == "all"
 
 
 def _matches(
@@ -115,6 +143,7 @@ def _matches(
     request, status = grant.request, filters["status"]
     if not (
         ctx.token.covers(request.dataset_name)
+        and _is_in_scope(view, grant, filters["scope"], ctx.department.name)
         and filters["consumer"] in ("", grant.consumer)
         and filters["provider"] in ("", request.provider)
         and (

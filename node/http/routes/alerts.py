@@ -6,14 +6,14 @@ from audit.reports.anomalies import Alert
 from node.handlers.alerts import find_alerts
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.schemas.alerts import AlertView
-from node.http.authorization import Auditor, DepartmentDep
+from node.http.authorization import DepartmentDep, Reader
 from node.http.routing import StrictRoute
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
 
 @router.get("/alerts")
-def list_alerts(department: DepartmentDep, token: Auditor) -> list[AlertView]:
+def list_alerts(department: DepartmentDep, token: Reader) -> list[AlertView]:
     """List the anomalies of the last seven days, newest first.
 
     The rule `new-field` covers only the exchanges that this node served. The others cover all.
