@@ -83,7 +83,10 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @file_options
 @click.option("--field", "fields", multiple=True, help="A field to publish; repeatable.")
 @click.option("--type", "types", multiple=True, metavar="FIELD=TYPE", help="Correct a type.")
-@click.option("--subject-field", help="The field that identifies the person whom a row is about.")
+@click.option(
+    "--subject-field",
+    help="The field that identifies the person whom a row is about, or its column heading.",
+)
 @click.option(
     "--about", multiple=True, metavar="FIELD=SUBJECT", help="A field about a further person."
 )
@@ -199,7 +202,7 @@ def _complete_offer(
     offer = dict(plan.draft.offer)
     if prompter.takes_defaults and not terms["fields"]:
         _check_no_column_is_left_out(plan)
-    fields = _choose_fields(offer["fields"], terms, prompter)
+    fields = _choose_fields(plan, terms, prompter)
     _check_whole_file(plan, fields)
     offer["fields"] = list(fields.values())
     fill_common_terms(offer, terms, prompter)
@@ -212,6 +215,7 @@ def _complete_offer(
             choices=[name for name, field in fields.items() if field["type"] in SUBJECT_TYPES],
         )
     if subject:
+        subject = plan.resolve_field_name(subject)
         offer["subject_field"] = subject
         offer["normalization"] = list(terms["normalize"]) or _choose_normalization(
             plan, SourceField(subject, _get_field(fields, subject)["type"], True), prompter
@@ -230,27 +234,30 @@ def _check_no_column_is_left_out(plan: "FileSourcePlan") -> None:
 
 
 def _choose_fields(
-    drafted: Sequence[dict[str, Any]], terms: dict[str, Any], prompter: Prompter
+    plan: "FileSourcePlan", terms: dict[str, Any], prompter: Prompter
 ) -> dict[str, dict[str, Any]]:
     """Return the selected fields by name. A mistyped answer is asked for again."""
-    available = {field["name"]: dict(field) for field in drafted}
+    available = {field["name"]: dict(field) for field in plan.draft.offer["fields"]}
+    resolve = plan.resolve_field_name
     while True:
         names = terms["fields"] or _ask_list(prompter, "Fields to publish (Enter for all)")
         types = terms["types"] or _ask_list(prompter, "Types to correct, as FIELD=TYPE (or Enter)")
         try:
-            fields = {name: dict(_get_field(available, name)) for name in names or available}
+            fields = {
+                name: dict(_get_field(available, name)) for name in map(resolve, names or available)
+            }
             for name, _, kind in (pair.partition("=") for pair in types):
                 if kind not in get_args(FieldType):
                     remedy = f"Write {name}=TYPE, with one of: {' '.join(get_args(FieldType))}"
                     raise CommandError(f"there is no type {kind!r}", remedy)
-                _get_field(fields, name)["type"] = kind
+                _get_field(fields, resolve(name))["type"] = kind
             break
         except CommandError as error:
             if prompter.takes_defaults or terms["fields"] or terms["types"]:
                 raise
             error.show()
     for name, _, subject in (pair.partition("=") for pair in terms["about"]):
-        _get_field(fields, name)["about"] = _get_field(fields, subject)["name"]
+        _get_field(fields, resolve(name))["about"] = _get_field(fields, resolve(subject))["name"]
     return fields
 
 

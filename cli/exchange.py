@@ -44,7 +44,7 @@ def exchange() -> None:
 @exchange.command("get")
 @node_options
 @click.argument("grant_id", type=normalize_id)
-@click.option("--purpose", required=True, help="The grant's purpose, as `grant list` shows it.")
+@click.option("--purpose", help="The purpose, as `grant list` shows it. Defaults to the grant's.")
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
@@ -65,7 +65,7 @@ def exchange_get(
     url: str,
     token: str | None,
     grant_id: str,
-    purpose: str,
+    purpose: str | None,
     case: str,
     actor: str | None,
     where: tuple[str, ...],
@@ -78,10 +78,9 @@ def exchange_get(
     """Request data under a grant, with a certified receipt.
 
     \b
-    concordat exchange get $GRANT --purpose "Requested service provision" \\
-        --case A-17 --where id_number=SYN-000100
-    concordat exchange get $GRANT --purpose "Provide official statistics" \\
-        --case S-3 --query '{"where": {"age": {">=": 18}}, "limit": 10}'
+    concordat exchange get $GRANT --case A-17 --where id_number=SYN-000100
+    concordat exchange get $GRANT --case S-3 \\
+        --query '{"where": {"age": {">=": 18}}, "limit": 10}'
     """
     client = connect(url, token)
     query_body = _build_query(where, query, all_rows=all_rows)
@@ -89,7 +88,7 @@ def exchange_get(
         query_body = {"where": _convert_conditions(client, grant_id, query_body["where"])}
     body = {
         "grant_id": grant_id,
-        "purpose": resolve_exchange_purpose(client, grant_id, purpose),
+        "purpose": resolve_exchange_purpose(client, grant_id, purpose) if purpose else None,
         "case": case,
         "query": query_body,
         "fields": list(names) or None,

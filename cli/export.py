@@ -115,7 +115,7 @@ def export(
         result = client.export(
             grant_id,
             path,
-            purpose=purpose or client.get_grant(grant_id)["purpose"],
+            purpose=purpose or None,
             case=case,
             fields=list(names) or None,
             format=file_format,

@@ -141,6 +141,11 @@ class FileSourcePlan(SourcePlan):
     draft: DatasetDraft
     source: Source
 
+    def resolve_field_name(self, text: str) -> str:
+        """Return the name of the field with this name or column heading, or else `text`."""
+        names = {heading.strip(): name for name, heading in self.draft.headings.items()}
+        return text if text in self.draft.headings else names.get(text.strip(), text)
+
     def find_errors(self, fields: Sequence[SourceField]) -> dict[str, str]:
         """Read the whole file, and return the first error of each field that has one."""
         with command_errors():

@@ -28,6 +28,7 @@ from cli.output import (
     Output,
     TimestampType,
     console,
+    error_console,
     output_options,
     print_summary,
     print_table,
@@ -121,7 +122,7 @@ def request_options(
             help="An application that may use the grant; repeatable. Default: none, so that only "
             "stewards can, or unchanged in an amendment.",
         ),
-        click.option("--no-applications", is_flag=True, help="Remove all applications."),
+        click.option("--no-applications", is_flag=True, help="Let only stewards use the grant."),
         click.option("--legal-reference", default="", help="The law and its section."),
         click.option(
             "--days",
@@ -207,8 +208,7 @@ def _describe_use(client: Client, details: dict[str, Any]) -> str:
         return f"gets data through the gateway of {details['provider']}"
     if dataset["service"]:
         return f"calls the service at /v1/services/{name} on its own node"
-    purpose = term_title(details["purpose"])
-    command = f'concordat exchange get {details["grant_id"][:16]} --purpose "{purpose}"'
+    command = f"concordat exchange get {details['grant_id'][:16]}"
     query = "--all" if details["modes"] == ["export"] else "--where FIELD=VALUE"
     return f"gets data: {command} --case CASE {query}"
 
@@ -325,6 +325,12 @@ def grant_request(
     """
     body = _build_request_body(writer.client, dataset_name, options)
     _submit(writer, "/v1/grants", body)
+    if not options["applications"] and not options["no_applications"]:
+        error_console.print(
+            "warning: the request names no application, so only stewards can use the grant. "
+            "To name one, retract it and request again with --application NAME, or use "
+            "`concordat grant amend` once it is approved."
+        )
 
 
 @grant.command("amend")

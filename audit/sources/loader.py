@@ -5,6 +5,7 @@ or a file from an auditor's `TrustedCheckpointStore`.
 """
 
 import json
+import tomllib
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
@@ -55,7 +56,7 @@ def open_ledger(
     on_demand: bool = False,
     check_files: bool = True,
 ) -> Iterator[LedgerSource]:
-    """Open the ledger in a data directory, a ledger export, a mirror or a running node.
+    """Open the ledger in a node's directory or data directory, an export, a mirror or a node.
 
     Args:
         token: An auditor token, or `@file`. Required for a running node.
@@ -101,7 +102,23 @@ def _open_directory(target: str, *, check_files: bool) -> AbstractContextManager
         return open_mirror_source(path)
     if (path / "checkpoint").is_file():
         return ExportSource(path)
+    if (path / "node.toml").is_file() and not (path / "CURRENT").exists():
+        path = _find_data_directory(path)
     return DirectorySource(path, check=check_files)
+
+
+def _find_data_directory(node_directory: Path) -> Path:
+    """Return the directory in the setting `node.data`. Raises SourceUnreadable."""
+    config, remedy = node_directory / "node.toml", "Specify the data directory itself."
+    try:
+        settings = tomllib.loads(config.read_text(encoding="utf-8-sig"))
+        data = Path(node_directory, settings.get("node", {}).get("data", "data"))
+        is_inside = data.resolve().is_relative_to(node_directory.resolve())
+    except (OSError, ValueError, TypeError, AttributeError, RuntimeError) as error:
+        raise SourceUnreadable(f"{config} cannot be read: {error}", remedy) from None
+    if not is_inside:  # in a copy, the path would lead to the original, or to another ledger
+        raise SourceUnreadable(f"{config} keeps the ledger elsewhere, in {str(data)!r}", remedy)
+    return data
 
 
 def _read_secret(target: str, token: str | None) -> str:

@@ -18,6 +18,7 @@ genesis. The audit continues after a finding unless later results would be meani
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain, pairwise
 from types import MappingProxyType
 from typing import Any, Literal, Protocol
@@ -52,17 +53,22 @@ from ledger.types import Height
 FINDINGS_MAX = 1_000
 """Number of findings at which an audit stops."""
 
-STEPS = (
-    "genesis",
-    "files",
-    "leaves",
-    "blocks",
-    "contracts",
-    "store",
-    "raft-log",
-    "certificates",
-    "consistency",
-)
+_CODES_BY_STEP = {
+    "genesis": ("genesis-invalid", "ledger-mismatch"),
+    "files": ("file-corrupt", "store-unreadable"),
+    "leaves": ("malformed-leaf", "bad-signature", "attachment-mismatch"),
+    "blocks": ("blocks-missing", "broken-link", "incomplete-block"),
+    "contracts": ("record-refused", "wrong-block"),
+    "store": ("key-missing", "value-mismatch", "key-unexpected", "metadata-invalid"),
+    "raft-log": ("entry-invalid",),
+    "certificates": ("certificate-invalid", "certificate-missing", "voter-change-uncertified"),
+    "consistency": ("ledger-superseded", "ledger-forked"),
+}
+
+STEPS = tuple(_CODES_BY_STEP)
+
+STEP_BY_CODE = {code: step for step, codes in _CODES_BY_STEP.items() for code in codes}
+"""The step that a finding normally belongs to. Steps 3 to 6 run together, block by block."""
 
 _HEIGHT_MAX = (1 << 63) - 1
 
@@ -139,7 +145,9 @@ class Report:
         certified: The checkpoint of the newest valid certificate.
         anchor: That checkpoint with its voters, for later audits to trust.
         signers: The departments whose nodes signed that certificate.
-        steps: A one-line summary of each completed step, by step name.
+        steps: A one-line summary of each step that passed, by step name.
+        failed_steps: The first finding of each step that has any.
+        is_finished: False if a finding stopped the audit early.
     """
 
     ledger_id: bytes
@@ -155,6 +163,8 @@ class Report:
     anchor: Anchor | None = None
     signers: tuple[str, ...] = ()
     steps: dict[str, str] = field(default_factory=dict)
+    failed_steps: dict[str, Finding] = field(default_factory=dict)
+    is_finished: bool = False
     findings: list[Finding] = field(default_factory=list)
 
     @property
@@ -256,6 +266,7 @@ class Verifier:
                 self._verify_raft_log()
             self._verify_certificates()
             self._verify_consistency()
+            self.report.is_finished = True
             if self._is_incremental and self.report.is_valid:
                 self._flush()
         except _Abort:
@@ -263,11 +274,16 @@ class Verifier:
         except SourceUnreadable as error:
             if self._is_incremental:
                 raise
-            self.report.findings.append(Finding("store-unreadable", "store", str(error)))
+            with suppress(_Abort):
+                self._add_finding("store-unreadable", "store", str(error))
+        for step in self.report.failed_steps:
+            self.report.steps.pop(step, None)
         return self.report
 
-    def _add_finding(self, code: str, location: str, detail: str) -> None:
-        self.report.findings.append(Finding(code, location, detail))
+    def _add_finding(self, code: str, location: str, detail: str, *, step: str = "") -> None:
+        finding = Finding(code, location, detail)
+        self.report.findings.append(finding)
+        self.report.failed_steps.setdefault(step or STEP_BY_CODE[code], finding)
         if len(self.report.findings) >= FINDINGS_MAX:
             raise _Abort
 
@@ -426,7 +442,10 @@ class Verifier:
         missing = f", {report.missing_attachments} missing" if report.missing_attachments else ""
         if self._level != "structure" and self._last_missing_attachment is not None:
             self._add_finding(
-                "key-missing", f"leaf {self._last_missing_attachment}", "its items are missing"
+                "key-missing",
+                f"leaf {self._last_missing_attachment}",
+                "its items are missing",
+                step="leaves",
             )
         report.steps["leaves"] = (
             f"{report.records} records, signatures not checked"
@@ -641,7 +660,7 @@ class Verifier:
             expected_config_changes=self._expected_config_changes,
             voters=self._voters,
             get_tree_head=self._get_tree_head,
-            add_finding=self._add_finding,
+            add_finding=partial(self._add_finding, step="raft-log"),
         )
         summary = log.verify()
         if summary is not None:

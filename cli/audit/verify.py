@@ -77,7 +77,7 @@ def verify(
     token: str | None,
     output: Output,
 ) -> None:
-    """Verify the ledger in TARGET: a node's URL, a stopped data directory, an export or a mirror.
+    """Verify the ledger in TARGET: a node's URL, a stopped node's directory, an export or a mirror.
 
     Exits with 0 if the ledger is valid, 1 if it is invalid, and 3 if it could not be read.
 
@@ -153,14 +153,19 @@ def _print_report(target: str, report: Report, level: Level) -> None:
     print_labelled("ledger      ", report.ledger_id.hex())
     print_labelled("fingerprint ", f"{report.fingerprint}  (compare it by telephone)")
     skip_reason = "not available from this source; requires a data directory"
-    if not report.is_valid:
-        skip_reason = "not reached"
+    if not report.is_finished:
+        skip_reason = "not completed"
     elif level != "full":
         skip_reason = "not checked at this level"
     for number, name in enumerate(STEPS, start=1):
-        summary = report.steps.get(name)
-        state = "ok  " if summary is not None and report.is_valid else "    "
-        print_labelled(f"{number}  {name:13} {state}", summary or skip_reason)
+        if name in report.failed_steps:
+            first = report.failed_steps[name]
+            state, summary = "FAILED", f"{first.code} at {first.location}"
+        elif name in report.steps:
+            state, summary = "ok", report.steps[name]
+        else:
+            state, summary = "", skip_reason
+        print_labelled(f"{number}  {name:13} {state:3} ", summary)
     for finding in report.findings:
         explanation = finding.explanation
         console.print(f"\nFOUND {finding.code} at {finding.location}", markup=False)
@@ -207,6 +212,7 @@ def _as_json(target: str, report: Report) -> dict[str, Any]:
         "certified_height": None if certified is None else certified.height,
         "signed_by": list(report.signers),
         "steps": report.steps,
+        "failed_steps": [name for name in STEPS if name in report.failed_steps],
         "findings": [
             {
                 "code": finding.code,

@@ -5,7 +5,6 @@
     with Client("http://127.0.0.1:8400", "cct_…", genesis="genesis.json") as client:
         result = client.exchange(
             "‹grant id›",
-            purpose="dpv:RequestedServiceProvision",
             case="A-17",
             query={"where": {"id_number": "SYN-000100"}},
         )

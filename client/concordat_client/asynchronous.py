@@ -223,8 +223,8 @@ class AsyncClient:
         self,
         grant_id: str,
         *,
-        purpose: str,
         case: str,
+        purpose: str | None = None,
         query: Mapping[str, Any] | None = None,
         fields: list[str] | None = None,
         actor: str | None = None,
@@ -235,7 +235,7 @@ class AsyncClient:
         With a genesis file, the rows and the receipt are verified before they are returned.
 
         Args:
-            purpose: The grant's purpose.
+            purpose: Defaults to the grant's. Any other is denied.
             case: The department's case number, by which the exchange can be looked up later.
             query: For example `{"where": {"id_number": "SYN-000100"}}`. See
                 docs/reference/http-api.md.
@@ -457,8 +457,8 @@ class AsyncClient:
         grant_id: str,
         path: str | Path,
         *,
-        purpose: str,
         case: str,
+        purpose: str | None = None,
         fields: list[str] | None = None,
         format: Literal["parquet", "csv"] | None = None,  # noqa: A002 - as in the HTTP API
         since: str | int | date | None = None,
@@ -474,7 +474,7 @@ class AsyncClient:
 
         Args:
             path: The file to create or replace.
-            purpose: The grant's purpose.
+            purpose: Defaults to the grant's. Any other is denied.
             case: The department's case number, by which the exchange can be looked up later.
             fields: The fields to export. Defaults to all granted fields.
             format: Defaults to the extension of `path`.

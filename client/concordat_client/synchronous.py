@@ -224,8 +224,8 @@ class Client:
         self,
         grant_id: str,
         *,
-        purpose: str,
         case: str,
+        purpose: str | None = None,
         query: Mapping[str, Any] | None = None,
         fields: list[str] | None = None,
         actor: str | None = None,
@@ -236,7 +236,7 @@ class Client:
         With a genesis file, the rows and the receipt are verified before they are returned.
 
         Args:
-            purpose: The grant's purpose.
+            purpose: Defaults to the grant's. Any other is denied.
             case: The department's case number, by which the exchange can be looked up later.
             query: For example `{"where": {"id_number": "SYN-000100"}}`. See
                 docs/reference/http-api.md.
@@ -458,8 +458,8 @@ class Client:
         grant_id: str,
         path: str | Path,
         *,
-        purpose: str,
         case: str,
+        purpose: str | None = None,
         fields: list[str] | None = None,
         format: Literal["parquet", "csv"] | None = None,  # noqa: A002 - as in the HTTP API
         since: str | int | date | None = None,
@@ -475,7 +475,7 @@ class Client:
 
         Args:
             path: The file to create or replace.
-            purpose: The grant's purpose.
+            purpose: Defaults to the grant's. Any other is denied.
             case: The department's case number, by which the exchange can be looked up later.
             fields: The fields to export. Defaults to all granted fields.
             format: Defaults to the extension of `path`.

@@ -70,7 +70,7 @@ class Sharing:
             raise NoGrant(f"{dataset}: {', '.join(sorted(missing))} not granted")
         with self._detect_ended_grant(dataset):
             return await self.node.exchange(
-                grant["grant_id"], purpose=grant["purpose"], case=case, query={"where": dict(where)}
+                grant["grant_id"], case=case, query={"where": dict(where)}
             )
 
     async def call(self, service: str, path: str, **options: Any) -> httpx2.Response:

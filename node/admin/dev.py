@@ -17,7 +17,6 @@ import sysconfig
 import tempfile
 import threading
 import time
-import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, closing, contextmanager, suppress
 from hashlib import sha256
@@ -121,10 +120,7 @@ async def run_dev(directory: Path | None, *, http_listen: str) -> None:
                 listener.listen()  # queues connections until the server starts
                 servers.append(HttpServer(department, listener))
             _print_instructions(
-                base.resolve(),
-                dict(zip(DEPARTMENTS, addresses, strict=True)),
-                api_address,
-                grant_id,
+                base.resolve(), dict(zip(DEPARTMENTS, addresses, strict=True)), grant_id
             )
             try:
                 await asyncio.gather(*(server.serve() for server in servers))
@@ -508,101 +504,28 @@ def write_tokens(directory: Path) -> None:
     write_atomically(directory / "tokens.json", json.dumps(entries).encode(), mode=0o600)
 
 
-def _print_instructions(
-    base: Path, addresses: dict[str, str], api_address: str, grant_id: str
-) -> None:
-    """Print the URLs, the tokens and example commands."""
+def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) -> None:
+    """Print the URLs and tokens, and one block of commands. It fits a terminal of 80 by 24."""
     urls = {name: f"http://{address}" for name, address in addresses.items()}
-    desk_url, app_token = urls["service-desk"], dev_token("service-desk", "app")
-    scripts = sysconfig.get_path("scripts")
-    program = shlex.quote(str(Path(scripts) / "concordat"))
-    genesis = shlex.quote(str(base / "service-desk" / "genesis.json"))
-    steward_token = dev_token("tax-office", "steward")
-    click.echo(f"open {urls['tax-office']}/console in a browser, and sign in with {steward_token}")
-    click.echo(f"ready {desk_url}")
-    click.echo(f"grant {grant_id} (the service desk may read registry/residents)")
-    click.echo("\nfor an application of the service desk (grants name it developer-app):")
-    click.echo(f"  export URL={desk_url} TOKEN={app_token}")
-    click.echo(f"  export GRANT={grant_id}")
-    click.echo(f"  export GENESIS={genesis}")
-    click.echo(f"\nyour own data: edit {base}/DEPARTMENT/node.toml, then: kill -HUP {os.getpid()}")
-    click.echo("\ndepartments and their tokens, which stay the same across restarts:")
-    for name, url in urls.items():
-        click.echo(f"  {name:13} {url}  {dev_token(name, 'steward')}")
-    other_roles = ", ".join(role for role in ROLES if role != "steward")
-    click.echo(f"  for another role, replace steward with one of: {other_roles}")
-    click.echo("\nfor short commands as the tax office's steward:")
-    click.echo(f'  export PATH={shlex.quote(scripts)}:"$PATH"')
-    click.echo(f"  export CONCORDAT_URL={urls['tax-office']} CONCORDAT_TOKEN={steward_token}")
-    _print_service_examples(f"http://{api_address}", desk_url, app_token)
-    _print_examples(program, urls, grant_id, genesis)
-
-
-def _print_service_examples(api_url: str, desk_url: str, app_token: str) -> None:
-    """Print a call of each of the sample API's operations."""
-    curl = (
-        f"curl -s -H 'Authorization: Bearer {app_token}' {desk_url}/v1/services/registry/residence"
-    )
-    move = json.dumps({"id_number": "SYN-0001", "address": "1 Sample Lane"})
-    examples = {
-        "look up a resident": f"{curl}/residents/SYN-0001",
-        "download her certificate": f"{curl}/residents/SYN-0001/certificate -o certificate.pdf",
-        "report a move: repeated with the same key, it is filed only once": f"{curl}/moves "
-        f"-H 'Idempotency-Key: {uuid.uuid4()}' -H 'Content-Type: application/json' -d '{move}'",
-    }
-    click.echo(f"\ncall the registry's own REST API ({api_url}/openapi.json) through the nodes:")
-    for title, line in examples.items():
-        click.echo(f"  # {title}\n  {line}")
-
-
-def _print_examples(program: str, urls: dict[str, str], grant_id: str, genesis: str) -> None:
-    """Print commands to try. `program` and `genesis` are paths, quoted for the shell."""
-    desk_url, app_token = urls["service-desk"], dev_token("service-desk", "app")
-    justification = "--purpose 'Research and development' --legal-basis 'Public interest'"
-
-    def command(arguments: str, department: str) -> str:
-        token = dev_token(department, "steward")
-        return f"{program} {arguments} --url {urls[department]} --token {token}"
-
-    body = {
-        "grant_id": grant_id,
-        "purpose": "dpv:ResearchAndDevelopment",
-        "case": "A-1",
-        "query": {"where": {"id_number": "SYN-0001"}},
-    }
-    examples = {
-        "get data under the grant": f"curl -s {desk_url}/v1/exchanges -H 'Authorization: Bearer "
-        f"{app_token}' \\\n    -H 'Content-Type: application/json' -d '{json.dumps(body)}'",
-        "verify the whole ledger, as an auditor": f"{program} audit verify {desk_url} --genesis "
-        f"{genesis} --token {dev_token('service-desk', 'auditor')}",
-        "use another purpose: denied, and logged on the ledger": command(
-            f"exchange get {grant_id[:16]} --purpose 'Scientific research' --case A-2 "
-            "--where id_number=SYN-0001",
-            "service-desk",
-        ),
-        "find an exchange by its case": command("exchange find A-1", "service-desk"),
-        "request up to 100 rows: the registry's policy approves": command(
-            f"grant request registry/residents --field name --rows-max 100 {justification}",
-            "tax-office",
-        ),
-        "request companies: the tax office has to decide": command(
-            f"grant request tax-office/companies --field name --field district {justification}",
-            "service-desk",
-        ),
-        "list the requests that await the tax office": command(
-            "grant list --awaiting me", "tax-office"
-        ),
-        "approve it, with the id from that list": command(
-            "grant approve LISTED_ID --version 1", "tax-office"
-        ),
-        "export the companies under that grant": command(
-            f"exchange export LISTED_ID -o companies.parquet --case A-3 --genesis {genesis}",
-            "service-desk",
-        ),
-        "revoke the first grant: no more data is released": command(
-            f"grant revoke {grant_id[:16]} --reason enough", "registry"
-        ),
-    }
-    click.echo("\ntry:")
-    for title, line in examples.items():
-        click.echo(f"  # {title}\n  {line}")
+    lines = [
+        f"ready {urls['service-desk']}",
+        "Consoles, and the tokens to sign in with:",
+        *(f"  {name:13} {url}/console  {dev_token(name, 'steward')}" for name, url in urls.items()),
+        "For another role, replace steward with app, auditor, delegate, dpo or operator.",
+        "",
+        "Paste this into a second terminal. The service desk's application,",
+        "developer-app, looks up a resident; `concordat` acts as the tax office.",
+        "",
+        f'  export PATH={shlex.quote(sysconfig.get_path("scripts"))}:"$PATH"',
+        f"  export URL={urls['service-desk']} TOKEN={dev_token('service-desk', 'app')}",
+        f"  export GRANT={grant_id}",
+        f"  export GENESIS={shlex.quote(str(base / 'service-desk' / 'genesis.json'))}",
+        f"  export CONCORDAT_URL={urls['tax-office']}",
+        f"  export CONCORDAT_TOKEN={dev_token('tax-office', 'steward')}",
+        "  concordat exchange get $GRANT --url $URL --token $TOKEN \\",
+        "    --case A-1 --where id_number=SYN-0001",
+        "",
+        f"After editing a node.toml in {base}, run: kill -HUP {os.getpid()}",
+        "Next: docs/guides/building-an-application.md. Press Ctrl-C to stop.",
+    ]
+    click.echo("\n".join(lines))

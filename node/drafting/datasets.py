@@ -56,11 +56,13 @@ class DatasetDraft(NamedTuple):
         offer: The body for `POST /v1/datasets`, with null where the steward must decide.
         columns: Column names by field name, to be added to the source's configuration.
         left_out: The columns that cannot be published, each with the reason.
+        headings: The column name of every field, by field name.
     """
 
     offer: dict[str, Any]
     columns: dict[str, str]
     left_out: list[str]
+    headings: dict[str, str]
 
 
 class _Candidate(NamedTuple):
@@ -133,7 +135,8 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
         "sharing": None,
     }
     renamed = {each.name: each.column.name for each in drafted if each.needs_mapping}
-    return DatasetDraft(offer, renamed, list(dict.fromkeys(left_out)))
+    headings = {each.name: each.column.name for each in drafted}
+    return DatasetDraft(offer, renamed, list(dict.fromkeys(left_out)), headings)
 
 
 def name_fields(described: Sequence[Column]) -> dict[str, Column]:

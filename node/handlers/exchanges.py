@@ -46,7 +46,7 @@ async def create_exchange(
             )
     request = DataRequest(
         grant_id=grant_state.grant_id,
-        purpose=payload.purpose,
+        purpose=payload.purpose or grant_state.request.purpose,
         case=payload.case,
         query=payload.query,
         fields=None if payload.fields is None else tuple(payload.fields),
@@ -181,7 +181,7 @@ def _dry_run(
         consumer=department.name,
         actor=bytes(32),
         grant_version=grant_state.version,
-        purpose=payload.purpose,
+        purpose=payload.purpose or grant_state.request.purpose,
         fields=tuple(payload.fields or grant_state.request.fields),
         query=encode_query(payload.query),
         request_blinding=bytes(32),

@@ -27,7 +27,7 @@ async def start_export(
     since = {} if payload.since is None else {"since": payload.since}
     request = DataRequest(
         grant_id=grant.grant_id,
-        purpose=payload.purpose,
+        purpose=payload.purpose or grant.request.purpose,
         case=payload.case,
         query={"all": True, "format": payload.format, **since},
         fields=tuple(payload.fields or grant.request.fields),

@@ -46,7 +46,7 @@ def run_dev_consortium(directory: Path) -> Iterator[DevConsortium]:
         return match[1] if match else ""
 
     try:
-        grant_id = r'"grant_id": "([0-9a-f]{64})"'
+        grant_id = r"GRANT=([0-9a-f]{64})"
         wait_for(
             lambda: search_log(grant_id) or process.poll() is not None, "the consortium to be up"
         )

@@ -200,7 +200,7 @@ class Town(Cluster):
             [grant] = client.list_grants()
             query = {"where": {"id_number": id_number}}
             case = f"W-{secrets.token_hex(4).upper()}"
-            client.exchange(grant["grant_id"], purpose=grant["purpose"], case=case, query=query)
+            client.exchange(grant["grant_id"], case=case, query=query)
 
     def prepare_audit(self) -> Path:
         """Write the files that the auditor's guide uses, and return their shell script."""

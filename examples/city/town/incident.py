@@ -33,7 +33,6 @@ def stage_incident(town: Town) -> None:
         def request(**where: object) -> None:
             client.exchange(
                 grant["grant_id"],
-                purpose=grant["purpose"],
                 case=CASE,
                 actor=OFFICIAL,
                 query={"where": where},

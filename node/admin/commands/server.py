@@ -113,7 +113,7 @@ def dev(directory: Path | None, http_listen: str) -> None:
     """Run three departments with sample data.
 
     This consortium is for development only. All three run in one process, each on its own port. The
-    command prints example commands to try. The tokens are fixed and easy to guess, so do not expose
+    command prints a first request to try. The tokens are fixed and easy to guess, so do not expose
     the ports beyond this machine. SIGHUP reloads all three, as with `run`.
     """
     import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms

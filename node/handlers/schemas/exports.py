@@ -22,13 +22,14 @@ class ExportRequestBody(RequestModel):
 
     Attributes:
         grant_id: The ID, or an unambiguous prefix.
+        purpose: Null means the grant's. If it is given, a grant for another purpose is denied.
         fields: Null means all granted fields.
         since: A value of the dataset's change column. Exports only the rows changed since then.
         actor: Pseudonym of the acting official or system. Null means the application itself.
     """
 
     grant_id: ShortId
-    purpose: TermName
+    purpose: TermName | None = None
     case: str = Field(min_length=1, max_length=200)
     format: Literal["parquet", "csv"]
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)

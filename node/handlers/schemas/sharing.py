@@ -444,13 +444,14 @@ class ExchangeRequestBody(RequestModel):
 
     Attributes:
         grant_id: The ID, or an unambiguous prefix.
+        purpose: Null means the grant's. If it is given, a grant for another purpose is denied.
         query: See docs/reference/http-api.md.
         fields: Null means all granted fields.
         actor: Pseudonym of the acting official or system. Null means the application itself.
     """
 
     grant_id: ShortId
-    purpose: TermName
+    purpose: TermName | None = None
     case: str = Field(min_length=1, max_length=200)
     query: dict[str, Any] = Field(default_factory=dict)
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)

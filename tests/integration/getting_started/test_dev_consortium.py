@@ -47,7 +47,7 @@ def test_dev_consortium_keeps_tokens_across_restarts(tmp_path: Path) -> None:
                 stderr=log,
             )
         try:
-            wait_for(lambda: "# revoke" in (tmp_path / "log").read_text(), "the last printed hint")
+            wait_for(lambda: "Ctrl-C" in (tmp_path / "log").read_text(), "the last printed hint")
             for department in ports:
                 for role in ROLES:
                     answer = ask(department, role, "GET", "status")
@@ -78,7 +78,7 @@ def test_dev_consortium_keeps_tokens_across_restarts(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_printed_commands_work_and_custom_source_can_be_added(tmp_path: Path) -> None:
-    """They also work after a restart that follows the last command, which revokes the grant."""
+    """They also work after a restart that follows the revocation of the grant."""
 
     def paste(line: str) -> str:
         bare = {name: value for name, value in os.environ.items() if name != "PATH"}
@@ -93,6 +93,11 @@ def test_printed_commands_work_and_custom_source_can_be_added(tmp_path: Path) ->
         assert not done.returncode, done.stderr
         return done.stdout
 
+    def read_block() -> str:
+        paragraphs = (tmp_path / "log").read_text().split("\n\n")
+        [block] = (each for each in paragraphs if "export " in each)
+        return block
+
     with run_dev_consortium(tmp_path) as first:
         log = (tmp_path / "log").read_text()
         exports = "; ".join(re.findall(r"^ +(export .*)$", log, re.MULTILINE))
@@ -100,29 +105,21 @@ def test_printed_commands_work_and_custom_source_can_be_added(tmp_path: Path) ->
             paste(f"{exports}; cat $GENESIS; echo $URL")
             == f"{first.genesis.read_text()}{first.url}\n"
         )
-        [get] = re.findall(r"^  (curl .*\\\n.*)$", log, re.MULTILINE)
-        assert "Ada Example" in paste(get)
-        lookup, download, move = re.findall(r"^  (curl .*/v1/services/.*)$", log, re.MULTILINE)
-        assert "1990-01-31" in paste(lookup)
-        paste(download)
-        assert (tmp_path / "certificate.pdf").read_bytes().startswith(b"%PDF-")
-        assert paste(move) == paste(move) == '{"reference":"M-0001"}'
+        assert len(log[log.index("ready ") :].splitlines()) < 24
+        assert "Ada Example" in paste(read_block())
         folder = tmp_path / "dev" / "tax-office"
         (folder / "trees.csv").write_text("number,species\n1,lime\n")
         with (folder / "node.toml").open("a") as file:
             file.write('\n[sources.trees]\nkind = "csv"\ndataset = "trees"\npath = "trees.csv"\n')
         [reload] = re.findall(r"kill -HUP \d+", log)
         paste(reload)
-        [listed] = re.findall(r"^  (.* grant list .*)$", log, re.MULTILINE)
-        propose = re.sub(" grant list .* --url", " dataset propose trees --url", listed)
+        propose = f"{exports}; concordat dataset propose trees"
         wait_for(lambda: "species" in paste(f"{propose} || true"), "the source to be there")
         assert "registry/residents" in paste(f"{exports}; concordat grant list")
-        [revoke] = re.findall(r"^  (.* grant revoke .*)$", log, re.MULTILINE)
-        paste(revoke)
+        [(url, token)] = re.findall(r"registry +(\S+)/console +(\S+)", log)
+        paste(f"{exports}; concordat grant revoke $GRANT --reason done --url {url} --token {token}")
     with run_dev_consortium(tmp_path) as second:
-        [get] = re.findall(r"^  (curl .*\\\n.*)$", (tmp_path / "log").read_text(), re.MULTILINE)
-        assert second.grant_id != first.grant_id and "Ada Example" in paste(get)
-        assert "1990-01-31" in paste(lookup.replace(first.url, second.url))
+        assert second.grant_id != first.grant_id and "Ada Example" in paste(read_block())
 
 
 @pytest.mark.slow
