@@ -31,11 +31,13 @@ const { URL: baseUrl, TOKEN: token, GRANT: grantId } = process.env;
 const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Sends a request, and retries with backoff after a network error or if the node is busy. */
-async function call<Result>(path: string, body?: object, idempotencyKey?: string): Promise<Result> {
-  const headers: Record<string, string> = { Authorization: `Bearer ${token}` };
-  if (body) headers["Content-Type"] = "application/json";
-  if (idempotencyKey) headers["Idempotency-Key"] = idempotencyKey;
-  const request = { method: body ? "POST" : "GET", headers, body: JSON.stringify(body) };
+async function call<Result>(path: string, body: object, idempotencyKey: string): Promise<Result> {
+  const headers = {
+    Authorization: `Bearer ${token}`,
+    "Content-Type": "application/json",
+    "Idempotency-Key": idempotencyKey,
+  };
+  const request = { method: "POST", headers, body: JSON.stringify(body) };
   for (let attempt = 1; ; attempt++) {
     const response = await fetch(`${baseUrl}/v1${path}`, request).catch((error: Error) => error);
     const failed = response instanceof Error;
@@ -53,10 +55,9 @@ async function call<Result>(path: string, body?: object, idempotencyKey?: string
 }
 
 /** Decides one application, and returns a line with the decision and its receipt. */
-async function decide(applicant: string, purpose: string): Promise<string> {
+async function decide(applicant: string): Promise<string> {
   const body = {
     grant_id: grantId,
-    purpose,
     case: `bus-pass-${applicant}`,
     query: { where: { id_number: applicant } },
     fields: ["registered"],
@@ -75,8 +76,7 @@ async function decide(applicant: string, purpose: string): Promise<string> {
 async function main(): Promise<void> {
   const missing = ["URL", "TOKEN", "GRANT"].filter((name) => !process.env[name]);
   if (missing.length) throw new Error(`Set ${missing}: \`concordat-node dev\` prints the values.`);
-  const { purpose } = await call<{ purpose: string }>(`/grants/${grantId}`);
-  for (const applicant of process.argv.slice(2)) console.log(await decide(applicant, purpose));
+  for (const applicant of process.argv.slice(2)) console.log(await decide(applicant));
 }
 
 main().catch((error: Error) => {

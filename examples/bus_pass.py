@@ -20,7 +20,6 @@ def decide(client: Client, grant_id: str, applicant: str) -> str:
     # would replay an earlier response, even after a correction.
     result = client.exchange(
         grant_id,
-        purpose=client.get_grant(grant_id)["purpose"],
         case=f"bus-pass-{applicant}",
         query={"where": {"id_number": applicant}},
         fields=["registered"],

@@ -4,7 +4,8 @@
     sharing.py      requests data from other departments under grants
     facts.py        reads an applicant's data, and reads it again before a decision
     services.py     the public services that residents apply for, and their eligibility rules
-    journeys.py     books one journey with several operators
+    journeys.py     plans one journey with several operators
+    bookings.py     books and cancels it, and keeps each operator's result when others fail
     health.py       the health code, which depends on emergency grants, and its verification
     auth.py         a stand-in for the city's real sign-in
     identity.py     an OpenID Connect provider for the node's "My data" page

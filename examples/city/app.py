@@ -13,6 +13,7 @@ the URL at which phones reach `/entrance`; DEFAULT_LANGUAGE; and SECRET and DESK
 describes.
 """
 
+import asyncio
 import json
 import os
 import secrets
@@ -33,12 +34,12 @@ from fastapi.responses import HTMLResponse, RedirectResponse, Response
 from fastapi.staticfiles import StaticFiles
 from fastapi.templating import Jinja2Templates
 
-from city import health, journeys, services
+from city import bookings, health, journeys, services
 from city.auth import OFFICIAL, create_session_cookie, read_session_cookie
 from city.facts import Fact, count_certificates, get_values, has_changed, read_facts
 from city.i18n import LANGUAGES, Translator, select_language
 from city.identity import issue_code
-from city.sharing import RETRY_PERIOD_S, NoGrant, Sharing
+from city.sharing import RETRY_PERIOD_S, NoGrant, Sharing, is_refusal
 from city.store import Store
 
 APP_DIR = Path(__file__).parent
@@ -62,8 +63,11 @@ async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
         # An application sees only the grants that name it. This token reads those on our dataset.
         app.state.journey_grants = await connect(os.environ["JOURNEYS_TOKEN"])
         http = httpx2.AsyncClient(trust_env=False, timeout=30)
-        app.state.http = await stack.enter_async_context(http)
+        await stack.enter_async_context(http)
         app.state.store = Store(os.environ["DATABASE"])
+        app.state.bookings = bookings.Bookings(
+            app.state.store, app.state.sharing[journeys.APPLICATION], http, os.environ["OPERATORS"]
+        )
         yield
         app.state.store.close()
 
@@ -102,6 +106,7 @@ def render(request: Request, template: str, status: int = 200, **context: Any) -
         "departments": services.DEPARTMENTS | journeys.OPERATORS,
         "services": services.SERVICES,
         "fields": services.FIELDS,
+        "money_fields": services.MONEY_FIELDS,
         "my_data": MY_DATA_URL,
     }
     return templates.TemplateResponse(request, template, common | context, status, HEADERS)
@@ -176,11 +181,10 @@ async def _handle_consent_required(request: Request, error: ConsentRequired) -> 
 
 
 @app.exception_handler(ConcordatError)
-@app.exception_handler(httpx2.HTTPError)
 async def _handle_upstream_error(request: Request, error: Exception) -> Response:
-    """Show an error page when a request to a department or an operator fails."""
+    """Show an error page when a request to a department fails."""
     problem = "A department is not responding. Your data is safe. Please try again in a minute."
-    if getattr(error, "status", None) in (400, 401, 403, 404, 409, 410, 422):
+    if is_refusal(error):
         problem = "A department refused the request for your data. Please ask at the counter."
     code = getattr(error, "code", "unreachable")
     return render(request, "problem.html", 503, problem=problem, code=code)
@@ -204,7 +208,10 @@ async def home(request: Request) -> Response:
     if person == OFFICIAL:
         return redirect("/desk")
     applications = store.find("applications", person=person)[:5]
-    recent_journeys = store.find("journeys", traveller=person)[:5]
+    recent_journeys = [
+        (journey, bookings.summarize(store.find("bookings", journey=journey["journey"])))
+        for journey in store.find("journeys", traveller=person)[:5]
+    ]
     return render(request, "home.html", applications=applications, journeys=recent_journeys)
 
 
@@ -499,13 +506,22 @@ async def plan_journey(
 
 
 async def render_journey(request: Request, journey: dict[str, Any], status: int = 200) -> Response:
-    """Render the itinerary, and which fields each operator can see."""
-    visible_fields = await journeys.get_visible_fields(request.app.state.journey_grants, DEPARTMENT)
+    """Render the itinerary with each operator's result, and the fields that each can see."""
+    state = request.app.state
+    try:
+        async with asyncio.timeout(2 * RETRY_PERIOD_S):
+            visible_fields = await journeys.get_visible_fields(state.journey_grants, DEPARTMENT)
+    except (ConcordatError, TimeoutError):  # she needs her results most when the node is down
+        visible_fields = {}
+    results = state.store.find("bookings", journey=journey["journey"])
     return render(
         request,
         "journey.html",
         status,
         journey=journey,
+        bookings={each["operator"]: each for each in results},
+        summary=bookings.summarize(results),
+        telephones=journeys.TELEPHONES,
         has_changed=status == 409,
         form_value=journeys.to_form_value(journey),
         prices=[journeys.total_price(journey, offer) for offer in journey["plan"]],
@@ -529,7 +545,7 @@ async def show_journey(request: Request, person: Person, number: str) -> Respons
 async def book_journey(
     request: Request, person: Person, number: str, seen: FormField = ""
 ) -> Response:
-    """Order the journey if its name and prices are unchanged, and book it with all operators."""
+    """Order a draft if its name and prices are unchanged, and send its unconfirmed bookings."""
     state = request.app.state
     store, sharing = state.store, state.sharing[journeys.APPLICATION]
     journey = get_journey(request, number, person)
@@ -538,15 +554,15 @@ async def book_journey(
         if journeys.to_form_value(quote) != seen or not quote["plan"]:
             return await render_journey(request, quote, 409)
         # The order is fixed first, so that every attempt to book sends the same details.
-        order = {"status": "ordered", "name": quote["name"], "plan": quote["plan"]}
-        store.update("journeys", number, if_status="draft", **order)
-        journey = get_journey(request, number, person)
-    if journey["status"] == "ordered":
-        details = {name: journey[name] for name in ("journey", *journeys.FIELDS)}
-        for operator in {offer["operator"] for offer in journey["plan"]} - {journeys.HOTEL}:
-            store.insert("bookings", operator=operator, **details)
-        booked = await journeys.book(sharing, state.http, os.environ["OPERATORS"], journey)
-        store.update("journeys", number, if_status="ordered", status="booked", plan=booked)
+        store.place_order(number, quote["name"], quote["plan"])
+    await state.bookings.book(get_journey(request, number, person))
+    return redirect(f"/journeys/{number}")
+
+
+@app.post("/journeys/{number}/cancel")
+async def cancel_journey(request: Request, person: Person, number: str) -> Response:
+    """Cancel a journey with all of its operators."""
+    await request.app.state.bookings.cancel(get_journey(request, number, person))
     return redirect(f"/journeys/{number}")
 
 

@@ -43,6 +43,10 @@ class Translator:
         """Format a Unix timestamp as the local time of day."""
         return time.strftime("%H:%M", time.localtime(time_ms // 1000))
 
+    def format_money(self, yuan: int) -> str:
+        """Format an amount with its currency."""
+        return self("CN¥{amount:,}", amount=yuan)
+
     def format_value(self, value: object) -> str:
         """Format a field's value for display."""
         if value is None:

@@ -1,4 +1,4 @@
-"""Plans and books a journey with several operators. Its number is the case of all its exchanges."""
+"""Plans a journey with several operators. Its number is the case of all its exchanges."""
 
 import asyncio
 from collections.abc import Iterable
@@ -6,8 +6,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
-import httpx2
-from concordat_client import AsyncClient, ConcordatError
+from concordat_client import AsyncClient
 
 from city.sharing import NoGrant, Sharing, first_row
 
@@ -25,6 +24,15 @@ OPERATORS = {
     "cloud-hotel": "Cloud Valley Hotel",
     "tea-shop": "Cloud Valley Tea Shop",
 }
+
+TELEPHONES = {
+    "mountain-bus": "555 0111",
+    "south-gate": "555 0112",
+    "scenic-park": "555 0113",
+    "cloud-hotel": "555 0114",
+    "tea-shop": "555 0115",
+}
+"""The fictional numbers at which a traveller can ask about a booking."""
 
 
 @dataclass(frozen=True)
@@ -114,55 +122,10 @@ def to_form_value(quote: dict[str, Any]) -> str:
 
 
 def total_price(journey: dict[str, Any], offer: dict[str, Any]) -> int:
-    """Return an offer's total price for the journey."""
+    """Return an offer's total price for the journey, in yuan."""
     part = PARTS[offer["part"]]
     quantity = journey["people"] if part.per_person else 1
     return int(offer["price"]) * quantity * (journey["nights"] if part.per_night else 1)
-
-
-async def reserve_room(sharing: Sharing, journey: dict[str, Any]) -> str:
-    """Write a reservation to the hotel's API through the nodes, and return its number.
-
-    The key was stored with the journey, so that a second attempt never reserves a second room.
-    """
-    try:
-        response = await sharing.call(
-            HOTEL_SERVICE,
-            "/reservations",
-            method="POST",
-            case=journey["journey"],
-            idempotency_key=journey["idempotency_key"],
-            json={name: journey[name] for name in HOTEL_FIELDS},
-        )
-    except ConcordatError as error:
-        if error.code != "write-completed":
-            raise
-        return str(journey["journey"])  # an earlier attempt succeeded, but its response is gone
-    return str(response.raise_for_status().json().get("booking", journey["journey"]))
-
-
-async def book(
-    sharing: Sharing, http: httpx2.AsyncClient, url: str, journey: dict[str, Any]
-) -> list[dict[str, Any]]:
-    """Book with each operator.
-
-    The hotel has an API for that. The others get only the journey's number, and then request the
-    fields that they need through their own nodes.
-    """
-
-    async def book_with(operator: str) -> tuple[str, str]:
-        if operator == HOTEL:
-            return operator, await reserve_room(sharing, journey)
-        body = {"journey": journey["journey"]}
-        response = await http.post(f"{url}/{operator}/bookings", json=body)
-        if response.status_code == httpx2.codes.FORBIDDEN:
-            raise NoGrant(f"{operator} may not read journeys")
-        response.raise_for_status()
-        return operator, response.json()["booking"]
-
-    operators = {offer["operator"] for offer in journey["plan"]}
-    booked = dict(await asyncio.gather(*map(book_with, sorted(operators))))
-    return [offer | {"booked": booked[offer["operator"]]} for offer in journey["plan"]]
 
 
 async def get_visible_fields(node: AsyncClient, department: str) -> dict[str, list[str]]:

@@ -89,7 +89,7 @@ SERVICES = {
         (
             RESIDENT,
             Rule("You rent your home", lambda facts: facts["rent"] is not None or None),
-            Rule("Your income is at most 40,000 a year", _is_low_income),
+            Rule("Your income is at most CN¥40,000 a year", _is_low_income),
         ),
     ),
     "student-card": Service(
@@ -106,7 +106,7 @@ SERVICES = {
         "Leisure pass",
         "Half price at pools and museums, if you agree to an income check",
         {"tax-office/incomes": "tax assessment"},
-        (Rule("Your income is at most 40,000 a year", _is_low_income),),
+        (Rule("Your income is at most CN¥40,000 a year", _is_low_income),),
     ),
 }
 """The public services, by the name of the application that their grants list."""
@@ -123,6 +123,9 @@ FIELDS = {
     "until": "Enrolled until",
 }
 """The label of each field on the form."""
+
+MONEY_FIELDS = ("rent", "income")
+"""The fields whose values are amounts in yuan."""
 
 DEPARTMENTS = {
     "civil-affairs": "Bureau of Civil Affairs",

@@ -94,6 +94,11 @@ class Sharing:
             raise NoGrant(f"{dataset}: {error.code}") from None
 
 
+def is_refusal(error: Exception) -> bool:
+    """Return True if a node has refused a request, so that repeating it will not help."""
+    return getattr(error, "status", None) in (400, 401, 403, 404, 409, 410, 422)
+
+
 def first_row(result: ExchangeResult) -> dict[str, Any]:
     """Return the first row of a result, or an empty dictionary if there is none."""
     return next((dict(row) for row in result), {})

@@ -1,14 +1,16 @@
 """SQLite storage for the portal's applications and journeys.
 
 An application is a `draft`, then possibly `pending`, and finally `granted` or `refused`. It holds
-no data from the registers. A journey is a `draft`, then `ordered`, and finally `booked`.
+no data from the registers. A journey is a `draft`, and then `ordered`.
 
-The `bookings` table has a copy of each booked journey for each operator that reads it. It is
-published as the dataset `journeys`, and a row filter limits each operator's grant to its own rows.
+The `bookings` table has a copy of each ordered journey for each of its operators, with that
+operator's result (`bookings.py`). The copies are published as the dataset `journeys`, and a row
+filter limits each operator's grant to its own rows.
 """
 
 import json
 import sqlite3
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -26,8 +28,8 @@ CREATE TABLE IF NOT EXISTS journeys (
     plan TEXT DEFAULT '[]');
 CREATE TABLE IF NOT EXISTS bookings (
     journey TEXT, operator TEXT, traveller TEXT, name TEXT, phone TEXT, day TEXT, nights INTEGER,
-    people INTEGER, children INTEGER, plate TEXT,
-    PRIMARY KEY (journey, operator) ON CONFLICT IGNORE);
+    people INTEGER, children INTEGER, plate TEXT, status TEXT DEFAULT 'unconfirmed', reference TEXT,
+    PRIMARY KEY (journey, operator));
 CREATE INDEX IF NOT EXISTS by_person ON applications (person);
 CREATE INDEX IF NOT EXISTS by_status ON applications (status);
 CREATE INDEX IF NOT EXISTS by_traveller ON journeys (traveller);
@@ -38,6 +40,19 @@ _OPEN_APPLICATION = """
 INSERT INTO applications (number, person, service, status) VALUES (?, ?, ?, 'draft')
 ON CONFLICT (person, service) WHERE status != 'refused' DO UPDATE SET status = status
 RETURNING number
+"""
+
+_CREATE_BOOKINGS = """
+INSERT OR IGNORE INTO bookings
+    (journey, operator, traveller, name, phone, day, nights, people, children, plate)
+SELECT journey, json_extract(offer.value, '$.operator'),
+    traveller, name, phone, day, nights, people, children, plate
+FROM journeys, json_each(journeys.plan) AS offer WHERE journey = ?
+"""
+
+_UPDATE_BOOKING = """
+UPDATE bookings SET status = ?, reference = coalesce(?, reference)
+WHERE journey = ? AND operator = ? AND status IN (SELECT value FROM json_each(?))
 """
 
 _SELECT_STATISTICS = """
@@ -104,6 +119,28 @@ class Store:
         condition = f"{_PRIMARY_KEYS[table]} = ? AND status = ?"
         statement = f"UPDATE {table} SET {names} WHERE {condition}"  # noqa: S608 - our names
         self._database.execute(statement, [*_serialize(values), key, if_status])
+
+    def place_order(self, number: str, name: str | None, plan: list[dict[str, Any]]) -> None:
+        """Fix a draft journey's details, and create an unconfirmed booking for each operator."""
+        with self._database:
+            self._database.execute("BEGIN")
+            self.update(
+                "journeys", number, if_status="draft", status="ordered", name=name, plan=plan
+            )
+            self._database.execute(_CREATE_BOOKINGS, (number,))
+
+    def update_booking(
+        self,
+        number: str,
+        operator: str,
+        status: str,
+        reference: str | None = None,
+        *,
+        if_statuses: Sequence[str],
+    ) -> None:
+        """Set the status of a journey's booking, provided that it has one of `if_statuses`."""
+        values = (status, reference, number, operator, json.dumps(if_statuses))
+        self._database.execute(_UPDATE_BOOKING, values)
 
     def find(self, table: str, **where: Any) -> list[dict[str, Any]]:
         """Return the 100 most recent rows that match all conditions."""

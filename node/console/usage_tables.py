@@ -35,7 +35,7 @@ def build_usage_table(
         (_("Requests served"), True),
         (_("Previous period"), has_previous),
         (_("Denied"), True),
-        (_("Failed"), True),
+        (_("Reported failures"), True),
     ]
     rows = []
     with open_snapshot(ctx.department) as view:

@@ -99,6 +99,12 @@ def _describe(
 ) -> tuple[str, ...]:
     request = grant.request
     is_current = terms.version == grant.version  # the state has no texts of earlier versions
+    if terms.mode == "write":
+        access = _("%(time)s: %(sender)s sent data to %(recipient)s") % {
+            "time": access,
+            "sender": get_department_title(view, grant.consumer, _),
+            "recipient": get_department_title(view, request.provider, _),
+        }
     return (
         get_department_title(view, grant.consumer, _),
         access,

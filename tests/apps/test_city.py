@@ -174,7 +174,7 @@ def test_key_figures_match_what_the_city_did(city: AuditedCity, auditor: Auditor
         """Return whether all requests are counted, except those of My data."""
         named = {name: each for name, each in totals.items() if not name.endswith("/")}
         codes = named.pop(health_code, Totals())
-        counts = {name: each.served for name, each in named.items() if each.timed}
+        counts = {name: each.served for name, each in named.items() if each.served}
         return counts == served and codes.served >= 2 * day.served["code"]
 
     with open_console(town, PORTAL) as read_page:
@@ -182,14 +182,14 @@ def test_key_figures_match_what_the_city_did(city: AuditedCity, auditor: Auditor
         totals = wait_for(lambda: read_totals(town), is_complete)
         page = f"/console/overview/applications/{PORTAL}/rent-allowance?period=week"
         shown, rents = read_page(page), 3 * city.count_reads("rent-allowance")
-        assert f"Requests served {rents} " in shown and "Success rate 100% " in shown
+        assert f"Requests served {rents} " in shown and "reported by providers 0 " in shown
     assert totals[health_code].served <= 2 * (day.served["code"] + day.served["no code"])
 
     total = reduce(Totals.plus, totals.values())
     figures = {name: figure.value or 0 for name, figure in compute_figures(total).items()}
     assert total.decisions == len(required_grants(set(town.departments))) + len(city.grants)
     age_ms = 1_000 * (time.time() - town.genesis.stat().st_mtime)
-    assert 0 < figures["decision_days"] * DAY_MS < age_ms and 0 < figures["response_time"] < age_ms
+    assert 0 < figures["decision_days"] * DAY_MS < age_ms
 
     recomputed = {
         f"{row['consumer']}/{row['application']}": row["served"]

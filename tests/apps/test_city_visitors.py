@@ -3,12 +3,10 @@
 import asyncio
 import html
 import re
-import shutil
-import tempfile
+import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
-from pathlib import Path
 from typing import Any, NoReturn
 
 import httpx2
@@ -17,13 +15,13 @@ from city.auth import create_session_cookie
 from city.health import EXPOSURES, TESTS
 from city.i18n import LANGUAGES, Translator
 from city.services import SERVICES
-from city.store import Store
 from city.town.__main__ import format_instructions
 from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.members import PORTAL
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay, list_seen
 from concordat_client import Client, ConcordatError
+from support.town import run_town
 
 from node.roles import READER_ROLES
 
@@ -56,15 +54,8 @@ def test_day_survives_any_error() -> None:
 
 @pytest.fixture(scope="module")
 def town() -> Iterator[Town]:
-    """A running Chinese city in a directory that the PostgreSQL user can access."""
-    folder = Path(tempfile.mkdtemp(prefix="city-test-"))
-    town = Town(folder, 12, language="zh-Hans")
-    try:
-        town.launch(RESIDENTS, print)
-        yield town
-    finally:
-        town.close()
-        shutil.rmtree(folder)
+    with run_town(12, language="zh-Hans") as running:
+        yield running
 
 
 @contextmanager
@@ -167,15 +158,13 @@ def test_operator_reads_only_its_own_customers(town: Town) -> None:
 def test_booking_again_reserves_no_second_room(town: Town) -> None:
     with (
         signed_in(town, VISITOR) as browser,
-        closing(Store(town[PORTAL].folder / "app.db")) as store,
+        closing(sqlite3.connect(town[PORTAL].folder / "app.db")) as database,
     ):
         plan = browser.post("/journeys", data=JOURNEY)
         path = plan.url.path
         [number] = re.findall(r"CV-\d+", submit(browser, plan).text)
-        [journey] = store.find("journeys", journey=path.rpartition("/")[2])
-        unbooked = [offer | {"booked": None} for offer in journey["plan"]]
-        crashed = {"status": "ordered", "plan": unbooked}
-        store.update("journeys", journey["journey"], if_status="booked", **crashed)
+        with database:  # as if the portal had crashed before it stored the result
+            database.execute("UPDATE bookings SET status = 'unconfirmed', reference = NULL")
         assert number not in browser.get(path).text
         assert number in browser.post(path).text
 
@@ -257,7 +246,7 @@ class TestRunningCity:
         with signed_in(town, VISITOR) as browser:
             browser.get("/language/en")
             plan = browser.post("/journeys", data=JOURNEY | {"parts": "bicycle"})
-            assert "has not granted access" in submit(browser, plan).text
+            assert "Nothing was booked." in submit(browser, plan).text
             plan = browser.post("/journeys", data=JOURNEY)
             revoke_grants(town, "cloud-hotel")
             assert "nothing was booked" in submit(browser, plan).text

@@ -1,16 +1,13 @@
 """A consortium, a city and a browser, which the tests of one file share."""
 
-import shutil
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 from city.town.bootstrap import Town
 from city.town.members import DEPARTMENTS_MIN
-from city.town.registers import generate_people
 from support.dev_consortium import DevConsortium, run_dev_consortium
+from support.town import run_town
 
 from browser.helpers import chromium, needs_browser
 
@@ -35,13 +32,7 @@ def browser() -> Iterator["Browser"]:
 
 @pytest.fixture(scope="module")
 def town() -> Iterator[Town]:
-    """The smallest city with an operator, in a directory that the PostgreSQL user can access."""
+    """The smallest city with an operator."""
     needs_browser()
-    folder = Path(tempfile.mkdtemp(prefix="city-test-"))
-    town = Town(folder, DEPARTMENTS_MIN + 1, index_interval_ms=10_000)
-    try:
-        town.launch(generate_people(100), print)
-        yield town
-    finally:
-        town.close()
-        shutil.rmtree(folder)
+    with run_town(DEPARTMENTS_MIN + 1, index_interval_ms=10_000) as running:
+        yield running

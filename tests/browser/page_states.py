@@ -270,7 +270,7 @@ def _open_about(page: "Page") -> None:
 
 def _open_first_entry(page: "Page") -> None:
     _sign_in(page)
-    page.locator(".accesses a").first.click()
+    page.goto(page.locator(".accesses a").first.get_attribute("href") or "")
     page.locator("a[href*='/my-data/contacts/']").wait_for()
 
 

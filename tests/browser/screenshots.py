@@ -143,7 +143,7 @@ def open_access_log(page: "Page", town: Town, accesses: int) -> None:
         page.get_by_text("See who used my data").click()
         page.locator("main a[href^='/my-data/sign-in']").click()
 
-    while page.locator(".accesses [data-receipts]").count() < accesses:
+    while page.locator(".accesses a").count() < accesses:
         sign_in_until_complete(page, sign_in)
 
 

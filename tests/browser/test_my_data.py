@@ -40,6 +40,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 NEIGHBOUR = generate_people()[101]
 WHY = "allocation of social housing"
 ROWS = ".accesses tbody tr"
+LINKS = ".accesses a"
+
+
+def open_newest_access(page: "Page") -> None:
+    """Open an access's page. Whether it is in a group depends on the minute in which it fell."""
+    for summary in page.locator(".accesses summary").all():
+        summary.click()
+    page.locator(LINKS).first.click()
 
 
 @dataclass
@@ -98,16 +106,17 @@ def ada(site: MyDataSite) -> None:
 def test_subject_verifies_access_and_finds_whom_to_contact(site: MyDataSite) -> None:
     page = site.open(viewport={"width": 390, "height": 844})
     sign_in_until_complete(page, lambda: sign_in(page, site.person))
-    expect(page.locator(ROWS)).to_contain_text([WHY, WHY])
+    expect(page.locator(ROWS).first).to_contain_text(WHY)
+    expect(page.locator(LINKS)).to_have_count(2)
     expect(page.locator(ROWS).last).to_be_in_viewport(ratio=1)
-    assert len(set(page.locator(ROWS).all_inner_texts())) == 2, "the rows show what differs"
+    expect(page.locator("#complete")).to_have_text(re.compile(r"Complete up to .*\d\d:\d\d"))
     assert not re.search(r"\b(block|entry) \d", page.content(), re.IGNORECASE)
     page.get_by_text("About this log").click()
     expect(page.locator("#anchor")).to_be_visible()
     expect(page.locator("#anchor")).not_to_contain_text("{time}")
     assert find_accessibility_violations(page) == []
 
-    page.get_by_role("link", name="Housing Bureau").first.click()
+    open_newest_access(page)
     expect(page.locator(".facts")).to_contain_text("full name")
     assert find_accessibility_violations(page) == []
     expect(page.locator(".facts")).to_contain_text("H-18")
@@ -199,6 +208,21 @@ def test_page_that_leaves_out_a_period_fails_verification(site: MyDataSite) -> N
     expect(page.locator("#check")).to_contain_text("This log failed verification")
 
 
+def test_page_cannot_claim_a_later_cutoff_than_its_proof(site: MyDataSite) -> None:
+    page = site.open()
+
+    def postdate(route: "Route") -> None:
+        response = route.fetch()
+        body = response.text().replace('data-until="', 'data-until="1')
+        route.fulfill(response=response, body=body)
+
+    sign_in_until_complete(page, lambda: sign_in(page, site.person))
+    page.route("**/my-data", postdate)
+    page.reload()
+    expect(page.locator("#anchor:not([hidden])")).to_be_attached()
+    expect(page.locator("#complete")).to_be_hidden()
+
+
 def test_whole_history_is_prepared_and_verifies(site: MyDataSite) -> None:
     page = site.open()
     sign_in(page, site.person)
@@ -250,7 +274,7 @@ def test_log_is_shown_as_unverified_without_javascript(site: MyDataSite) -> None
     sign_in(page, site.person)
     expect(page.locator("#check")).to_contain_text("has not verified")
     expect(page.locator("#complete")).to_be_hidden()
-    page.get_by_role("link", name="Housing Bureau").first.click()
+    open_newest_access(page)
     page.get_by_role("link", name="to correct or erase your data").click()
     expect(page.locator("h1")).to_have_text("Whom to contact")
 
@@ -258,7 +282,7 @@ def test_log_is_shown_as_unverified_without_javascript(site: MyDataSite) -> None
 def test_next_user_of_browser_sees_nothing_of_previous_user(site: MyDataSite) -> None:
     first = site.open()
     sign_in(first, site.person)
-    address = first.get_by_role("link", name="Housing Bureau").first.get_attribute("href")
+    address = first.locator(LINKS).first.get_attribute("href")
     listed = first.locator("#check").get_attribute("data-list")
     csrf_token = first.locator("[name=csrf_token]").first.get_attribute("value")
     assert address and listed and csrf_token
@@ -271,7 +295,7 @@ def test_next_user_of_browser_sees_nothing_of_previous_user(site: MyDataSite) ->
         answer = second.request.get(stale)
         assert answer.status in (401, 404)
         assert "H-1" not in answer.text()
-    first.get_by_role("link", name="Housing Bureau").first.click()
+    open_newest_access(first)
     expect(first.locator("main")).to_contain_text("Sign in")
     mine = second.locator("form[action^='/my-data/history']").get_attribute("action")
     assert mine
@@ -285,13 +309,13 @@ def test_next_user_of_browser_sees_nothing_of_previous_user(site: MyDataSite) ->
     expect(second.get_by_role("link", name="Sign in")).to_be_visible()
     assert site.person.signed_out
     second.go_back()
-    expect(second.get_by_role("link", name="Housing Bureau")).to_have_count(0)
+    expect(second.locator(LINKS)).to_have_count(0)
 
 
 def test_personal_pages_are_not_cacheable(site: MyDataSite) -> None:
     page = site.open()
     sign_in(page, site.person)
-    use = page.get_by_role("link", name="Housing Bureau").first.get_attribute("href")
+    use = page.locator(LINKS).first.get_attribute("href")
     listed = page.locator("#check").get_attribute("data-list")
     for address in (
         "/my-data",

@@ -38,7 +38,7 @@ from node.sources.base import SourceUnavailable
 pytestmark = pytest.mark.slow
 
 OUTCOMES = ("served", "denied", "failed")
-COLUMNS = ("Requests served", "Denied", "Failed")
+COLUMNS = ("Requests served", "Denied", "Reported failures")
 
 
 async def make_requests(pair: Pair) -> Counter[str]:
@@ -76,10 +76,6 @@ async def make_requests(pair: Pair) -> Counter[str]:
     return outcomes
 
 
-def compute_rate(expected: Counter[str]) -> float:
-    return expected["served"] / (expected["served"] + expected["failed"])
-
-
 def count_denials(pair: Pair) -> int:
     return sum(item.count for item in pair.items("exchange.denials") if isinstance(item, Denial))
 
@@ -93,8 +89,6 @@ def check_api(api: httpx2.Client, expected: Counter[str], height: int) -> None:
             counts = [each["counts"] for each in items]
             assert {name: sum(each[name] for each in counts) for name in OUTCOMES} == expected
             assert sum(each["exchanges"] - each["voided"] for each in counts) == expected["served"]
-        rates = [each["counts"]["success_rate"] for each in grants]
-        assert rates == [compute_rate(expected), None, None]
 
 
 def check_pages(url: str, token: str, expected: Counter[str]) -> None:
@@ -102,9 +96,9 @@ def check_pages(url: str, token: str, expected: Counter[str]) -> None:
         page = open_session(browser, url, token).new_page()
         for path in ("", "/departments/registry", "/datasets/registry/residents"):
             page.goto(f"/console/overview{path}")
-            served, rate, *_ = page.locator("#key-figures .value b").all_inner_texts()
+            served, failed, *_ = page.locator("#key-figures .value b").all_inner_texts()
             assert int(served) == expected["served"], path
-            assert float(rate.rstrip("%")) == pytest.approx(100 * compute_rate(expected), abs=0.1)
+            assert int(failed) == expected["failed"], path
             expect(page.locator("#status .normal")).to_be_visible()
         for path, table in (("overview", "over-time"), ("access-log", "access-log")):
             text = page.request.get(f"/console/{path}?download={table}").body().decode("utf-8-sig")
@@ -123,7 +117,7 @@ def check_report(mirror_path: Path, expected: Counter[str]) -> None:
         figures = compute_figures(fetch_totals(mirror, period))
         *_, total = mirror.database.query(NAMED_QUERIES["totals"].sql, period).rows
     assert figures["served"].value == expected["served"]
-    assert figures["success_rate"].value == compute_rate(expected)
+    assert figures["failed"].value == expected["failed"]
     assert dict(zip(OUTCOMES, total[2:5], strict=True)) == expected
 
 

@@ -65,7 +65,7 @@ def format_instructions(town: Town) -> str:
     lines = [
         "",
         _(
-            "Resident: {url}  sign in as {card}, or with another card number",
+            "Resident: {url}  sign in as {card}; the simulation plays all others",
             url=town.app,
             card=VISITOR,
         ),

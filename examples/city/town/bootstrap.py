@@ -476,9 +476,10 @@ class Town(Cluster):
         run_command("concordat", "dataset", "show", HOTEL_SERVICE, f"--save-offer={path}", *steward)
         offer = json.loads(path.read_text(encoding="utf-8"))
         offer["description_translations"] = _.get_translations(hotel.app.description)
-        [field], title = offer["fields"], hotel.OPERATION_TITLE
-        field |= {"title": _(title), "translations": _.get_translations(title)}
-        field |= {"meaning": _(title), "meaning_translations": _.get_translations(title)}
+        for field in offer["fields"]:
+            title = hotel.OPERATION_TITLES[field["name"]]
+            field |= {"title": _(title), "translations": _.get_translations(title)}
+            field |= {"meaning": _(title), "meaning_translations": _.get_translations(title)}
         member.client("steward").write("PUT", f"/v1/datasets/{offer['name']}", offer)
 
     def _create_grants(self) -> None:

@@ -5,18 +5,21 @@ import json
 from datetime import date
 from typing import Any
 
-from fastapi import FastAPI
+from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
 
 from city.i18n import Translator
 
 app = FastAPI(title="Room reservations", description="Rooms at the Cloud Valley Hotel.")
 _numbers = itertools.count(1)
+_rooms_by_journey: dict[str, list[str]] = {}
+_cancelled_journeys: set[str] = set()
 
 
 class Reservation(BaseModel):
     """A stay. `traveller` is the citizen card number, which the guest shows on arrival."""
 
+    journey: str
     traveller: str
     name: str | None
     phone: str
@@ -31,14 +34,38 @@ class Confirmation(BaseModel):
     booking: str
 
 
+class Cancellation(BaseModel):
+    """The journey whose reservations are cancelled, and its guest."""
+
+    journey: str
+    traveller: str
+
+
 @app.post("/reservations", operation_id="reserve_room", status_code=201)
 async def reserve_room(reservation: Reservation) -> Confirmation:
     """Reserve a room. Every request makes a new reservation."""
-    return Confirmation(booking=f"CV-{next(_numbers):05}")
+    if reservation.journey in _cancelled_journeys:
+        raise HTTPException(409, "The journey was cancelled.")
+    number = f"CV-{next(_numbers):05}"
+    _rooms_by_journey.setdefault(reservation.journey, []).append(number)
+    return Confirmation(booking=number)
 
 
-OPERATION_TITLE = "Reserve Room"
-"""The title of the only operation in the catalogue."""
+@app.post("/cancellations", operation_id="cancel_room", status_code=204)
+async def cancel_room(cancellation: Cancellation) -> None:
+    """Cancel a journey's reservations, including any that arrive later."""
+    _cancelled_journeys.add(cancellation.journey)
+    _rooms_by_journey.pop(cancellation.journey, None)
+
+
+@app.get("/reception/{journey}", include_in_schema=False)
+async def list_reservations(journey: str) -> list[str]:
+    """Return what the reception sees when a guest calls. This is not published."""
+    return _rooms_by_journey.get(journey, [])
+
+
+OPERATION_TITLES = {"reserve_room": "Reserve Room", "cancel_room": "Cancel Room"}
+"""The title of each operation in the catalogue."""
 
 
 def describe(_: Translator) -> Any:

@@ -1,6 +1,7 @@
 """The city's departments and operators, their registers, and the grants that they need."""
 
 from dataclasses import dataclass
+from functools import partial
 from operator import itemgetter
 from typing import Any
 
@@ -130,11 +131,11 @@ REGISTERS = {
     "housing/tenancies": Register(
         "Tenancies",
         _ID_FIELD
-        | {"rent": ("integer", "monthly rent"), "since": ("date", "start of the tenancy")},
+        | {"rent": ("integer", "monthly rent in yuan"), "since": ("date", "start of the tenancy")},
         co_approvers=("tax-office",),
     ),
     "tax-office/incomes": Register(
-        "Incomes", _ID_FIELD | {"income": ("integer", "last year's taxable income")}
+        "Incomes", _ID_FIELD | {"income": ("integer", "last year's taxable income in yuan")}
     ),
     "education/students": Register(
         "Students",
@@ -177,7 +178,7 @@ OFFERS = Register(
     {
         "day": ("text", "date, such as 2027-05-03"),
         "part": ("text", "part of a journey, such as bicycle"),
-        "price": ("integer", "unit price"),
+        "price": ("integer", "unit price in yuan"),
         "free": ("integer", "remaining capacity"),
     },
     subject=None,
@@ -231,6 +232,11 @@ class GrantSpec:
     legal_basis: str = "dpv:LegalObligation"
 
 
+_contract_grant = partial(
+    GrantSpec, legal_reference="contract with the traveller", legal_basis="dpv:Contract"
+)
+"""A grant for a journey. No law demands it: the traveller has ordered it."""
+
 PORTAL_GRANTS = (
     GrantSpec(
         PORTAL,
@@ -260,13 +266,7 @@ PORTAL_GRANTS = (
         "the applicant's consent",
         legal_basis="dpv:Consent",
     ),
-    GrantSpec(
-        PORTAL,
-        "civil-affairs/residents",
-        ("name",),
-        journeys.APPLICATION,
-        "contract with the traveller",
-    ),
+    _contract_grant(PORTAL, "civil-affairs/residents", ("name",), journeys.APPLICATION),
 )
 
 SOCIAL_HOUSING = GrantSpec(
@@ -290,6 +290,7 @@ QUESTIONABLE_REQUEST = GrantSpec(
     "telemarketing",
     "none",
     mode="export",
+    legal_basis="dpv:LegitimateInterest",
 )
 """A questionable request that is left pending, for a visitor to decide in the console."""
 
@@ -329,23 +330,21 @@ def build_vocabulary(current: dict[str, Any], members: set[str], _: Translator) 
 
 def required_grants(members: set[str]) -> list[GrantSpec]:
     """Return all grants that a city with these members needs."""
-    contract = "contract with the traveller"
     specs = [*PORTAL_GRANTS, SOCIAL_HOUSING]
     for name in OPERATORS:
         if name in members:
             specs.append(
-                GrantSpec(
-                    PORTAL, f"{name}/offers", tuple(OFFERS.fields), journeys.APPLICATION, contract
+                _contract_grant(
+                    PORTAL, f"{name}/offers", tuple(OFFERS.fields), journeys.APPLICATION
                 )
             )
     if HOTEL in members:
         specs.append(
-            GrantSpec(
+            _contract_grant(
                 PORTAL,
                 HOTEL_SERVICE,
-                ("reserve_room",),
+                ("cancel_room", "reserve_room"),
                 journeys.APPLICATION,
-                contract,
                 mode="call",
             )
         )
@@ -353,12 +352,11 @@ def required_grants(members: set[str]) -> list[GrantSpec]:
         if name in members:
             # An operator is told the journey's number and not the traveller's, so it must search.
             specs.append(
-                GrantSpec(
+                _contract_grant(
                     name,
                     f"{PORTAL}/journeys",
                     fields,
                     application,
-                    contract,
                     mode="search",
                     where=(("operator", name),),
                 )

@@ -2,7 +2,8 @@
 
 A booking request contains only the journey's number. The operator then reads the fields that its
 grant covers through its own node. The hotel takes reservations through its own API instead
-(`city.town.hotel`). One process serves all operators and the Tax Office, to save memory.
+(`city.town.hotel`). One process serves all operators and the Tax Office, to save memory. A real
+operator would also authenticate the portal.
 """
 
 import json
@@ -18,7 +19,7 @@ from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
 
 from city.journeys import PARTS
-from city.sharing import RETRY_PERIOD_S, NoGrant, Sharing
+from city.sharing import RETRY_PERIOD_S, NoGrant, Sharing, is_refusal
 from city.town import hotel, tax_office
 from city.town.members import PORTAL
 
@@ -36,9 +37,12 @@ PRICES = {
     "parking": 8,
     "tea": 30,
 }
-"""The unit price of each part of a journey."""
+"""The unit price of each part of a journey, in yuan."""
 
 sharing: dict[str, Sharing] = {}
+
+_statuses: dict[tuple[str, str], str] = {}
+"""Stands in for the operators' databases: "booked" or "cancelled", by operator and journey."""
 
 
 @asynccontextmanager
@@ -59,7 +63,7 @@ app.mount("/tax-office", tax_office.app)
 
 
 class BookingRequest(BaseModel):
-    """The body of a booking request from the portal."""
+    """The body of a booking or a cancellation from the portal."""
 
     journey: str
 
@@ -78,15 +82,29 @@ def list_offers(operator: str, day: str | None = None) -> list[dict[str, Any]]:
 
 @app.post("/{operator}/bookings")
 async def book(operator: str, body: BookingRequest) -> dict[str, str]:
-    """Fetch the journey under the operator's grant, and return a booking number."""
-    journey = body.journey
+    """Book a journey, and return the booking's number. Repeating the request changes nothing."""
+    key = (operator, body.journey)
+    if key not in _statuses:
+        await _read_journey(operator, body.journey)
+    if _statuses.setdefault(key, "booked") == "cancelled":
+        raise HTTPException(409, "The journey was cancelled.")
+    return {"booking": f"{operator[:2].upper()}-{body.journey[2:]}"}
+
+
+@app.post("/{operator}/cancellations", status_code=204)
+async def cancel(operator: str, body: BookingRequest) -> None:
+    """Cancel a journey's booking, even if that has not arrived yet."""
+    _statuses[operator, body.journey] = "cancelled"
+
+
+async def _read_journey(operator: str, journey: str) -> None:
+    """Fetch a journey under the operator's grant, or respond with an error."""
     where = {"journey": journey}
     try:
         result = await sharing[operator].query(f"{PORTAL}/journeys", case=journey, where=where)
     except NoGrant as error:
         raise HTTPException(403, str(error)) from None
     except ConcordatError as error:
-        raise HTTPException(503, error.code) from None
+        raise HTTPException(403 if is_refusal(error) else 503, error.code) from None
     if not result.rows:
-        raise HTTPException(404, "There is no such journey.")
-    return {"booking": f"{operator[:2].upper()}-{journey[2:]}"}
+        raise HTTPException(403, "The grant does not cover this journey.")

@@ -215,7 +215,10 @@ class SimulatedDay:
         self.served.update({PARTS[name].operator for name in parts})
         plan = await _post_form(browser, "/journeys", day=str(day), parts=parts, **travellers)
         booked = await _confirm(browser, plan)
-        self.served["journey" if 'class="ticket"' in booked.text else "sold out"] += 1
+        if 'class="ticket"' in booked.text:
+            self.served["journey"] += 1
+        else:
+            self.failures["booking-incomplete"] += 1
 
     async def _show_code(self, browser: httpx2.AsyncClient, _: Person) -> None:
         """Request a health code, which succeeds only during the emergency."""

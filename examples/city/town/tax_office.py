@@ -25,7 +25,7 @@ _PAGE = f"""<!doctype html>
 <form method="post">
 <p><label>{_("Citizen card number")} <input name="id_number" required></label></p>
 <p><label>{_("Income last year")}
-<input name="income" type="number" min="0" max="999999999" required></label></p>
+<input name="income" type="number" min="0" max="999999999" required></label> {_("yuan")}</p>
 <button>{_("Correct")}</button>
 </form></html>"""
 

@@ -34,7 +34,7 @@ SCOPES = {
     "all": N_("All departments"),
     "my-data": N_("Internal (My data)"),
 }
-"""Which grants are listed. The nodes create those for My data themselves, so they are kept apart."""
+"""Which grants are listed. The nodes create those for My data themselves, so they stay apart."""
 
 FILTERS = ("scope", "status", "consumer", "provider", "dataset", "application", "q")
 
@@ -124,7 +124,7 @@ def _show_grants(ctx: PageContext) -> PageResponse:
 
 
 def _is_in_scope(view: StateView, grant: Grant, scope: str, department: str) -> bool:
-    if serves_my_data(grant.request):
+    if serves_my_data(view, grant):
         return scope == "my-data"
     if scope == "own":
         co_approvers = get_grant_dataset(view, grant).offer.co_approvers

@@ -107,7 +107,7 @@ def test_alerts_list_first_export_and_emergencies(
             assert (row["Situation"], row["Verdict"]) == ("a rumour", "Ruled unjustified")
             page = await read_page(visit, "/console/alerts?period=last-week")
             assert "an epidemic" not in page and "1 export" not in page
-            assert (await visit("/console/alerts?kind=anomalies")).status_code == 422
+            assert (await visit("/console/alerts?kind=anomalies")).status_code == 200
 
             first = (await visit("/console/grants")).text
             assert first.count("Emergency: ") == 2

@@ -86,7 +86,7 @@ async def check_departments(visit: ConsoleClient) -> None:
         "Application": "rent",
         "Requests served": "2",
         "Denied": "0",
-        "Failed": "0",
+        "Reported failures": "0",
     }
     assert [(row["Application"], row["Requests served"]) for row in used[1:]] == [
         ("not named", "1")

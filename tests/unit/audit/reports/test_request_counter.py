@@ -87,14 +87,6 @@ def test_write_that_a_restart_interrupted_fails_once() -> None:
     assert records.totals == Totals(failed=1)
 
 
-@pytest.mark.parametrize(
-    ("totals", "rate"),
-    [(Totals(3, 96, 1), 0.75), (Totals(failed=1), 0), (Totals(denied=5), None), (Totals(), None)],
-)
-def test_success_rate_ignores_denials(totals: Totals, rate: float | None) -> None:
-    assert compute_figures(totals)["success_rate"].value == rate
-
-
 def test_figures_leave_out_voided_receipts() -> None:
     records = Records()
     for number in range(30):
@@ -103,9 +95,8 @@ def test_figures_leave_out_voided_receipts() -> None:
     records.receipt(HASH)
     records.void(HASH, "subjects-exceeded")
     figures = compute_figures(records.totals)
-    assert {name: (each.value, each.quality) for name, each in figures.items()} == {
-        "served": (30, "exact"),
-        "success_rate": (1, "exact"),
-        "response_time": (300, "estimate"),
-        "decision_days": (None, "no-data"),
+    assert {name: each.value for name, each in figures.items()} == {
+        "served": 30,
+        "failed": 0,
+        "decision_days": None,
     }

@@ -45,7 +45,7 @@ class Event(NamedTuple):
 
     @property
     def totals(self) -> Totals:
-        return Totals(*range(self.number, self.number + 5))
+        return Totals(*range(self.number, self.number + 3))
 
     @property
     def usage(self) -> Usage:

@@ -3,7 +3,6 @@
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
@@ -93,15 +92,8 @@ def test_totals_match_auditors_query(ledger: UsageLedger) -> None:
             period = {"from_ms": since_ms, "to_ms": until_ms}
             *rows, _ = db.query(NAMED_QUERIES["totals"].sql, period).rows
         counted = reader.totals(ALL, (), since_ms, until_ms, by=["consumer"])
-        assert {key: _without_acknowledgements(each) for key, each in counted.items()} == {
-            (row[0],): _without_acknowledgements(Totals(*row[2:])) for row in rows
-        }
+        assert counted == {(row[0],): Totals(*row[2:]) for row in rows}
         assert counted["tourism",].decision_ms // DAY_MS == 1
-
-
-def _without_acknowledgements(totals: Totals) -> Totals:
-    """Clear the samples, which a restarted writer omits for receipts from before its start."""
-    return replace(totals, timed=0, response_ms=0)
 
 
 def test_refusal_with_receipt_counts_once_and_is_not_served(ledger: UsageLedger) -> None:
@@ -382,7 +374,7 @@ def test_distinct_denial_codes_are_capped(
     assert use.counts.failed == 6
 
 
-def test_acknowledgement_of_later_record_yields_no_negative_latency(ledger: UsageLedger) -> None:
+def test_acknowledgement_of_later_record_is_counted(ledger: UsageLedger) -> None:
     first = next(iter(ledger.grants))
     ledger.exchange(first)
     later = dataset(ledger.consortium, "health", "beds")
@@ -392,21 +384,7 @@ def test_acknowledgement_of_later_record_yields_no_negative_latency(ledger: Usag
     ledger.advance_clock(5_000)
     assert isinstance(ledger.recorder.put(later), Accepted)
     (use,) = ledger.count().summary(*ALL_TIME)
-    assert use.counts.mean_acknowledge_ms == 0
-
-
-def test_latencies_are_computed_from_block_times(ledger: UsageLedger) -> None:
-    first = next(iter(ledger.grants))
-    ledger.exchange(first)
-    ledger.advance_clock(2_500)
-    exchange_id, record_id = ledger.received[first][0]
-    item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
-    body = exchanges.Acknowledgements((exchanges.SummaryLine(first, 1, items_root([item])),))
-    ledger.put("housing", "exchange.acknowledgements", body, (item,))
-    (use,) = ledger.count().summary(*ALL_TIME)
-    assert use.counts.mean_acknowledge_ms == 2_500
-    assert use.counts.mean_receipt_ms is not None
-    assert use.counts.mean_receipt_ms < 300
+    assert (use.counts.acknowledged, use.counts.settled) == (1, 1)
 
 
 def test_exchanges_settled_after_midnight_raise_no_alert(ledger: UsageLedger) -> None:
