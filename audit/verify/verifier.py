@@ -444,7 +444,7 @@ class Verifier:
             self._add_finding(
                 "key-missing",
                 f"leaf {self._last_missing_attachment}",
-                "its items are missing",
+                f"its items are missing; attachments: {self._attachments} present{missing}",
                 step="leaves",
             )
         report.steps["leaves"] = (

@@ -46,7 +46,7 @@ class Widgets:
             return ""
         difference = figure.value - figure.previous
         if figure.previous:
-            size = round(100 * abs(difference) / figure.previous)
+            size: float = round(100 * abs(difference) / figure.previous)
             text = f"{number(size)}%"
         else:
             size = abs(difference)

@@ -310,3 +310,13 @@ def test_service_is_published_and_updated_from_its_url(node: DevConsortium) -> N
     served = run_cli(node, "dataset", "download-description", "registry/persons").stdout
     assert json.loads(served)["paths"][f"/{0:050}"] == item
     assert config.read_text().count(f'url = "{server.url.removesuffix("/api")}"') == 1
+
+
+@pytest.mark.parametrize("options", [(), ("--application", "forms"), ("--no-applications",)])
+def test_request_warns_if_its_application_was_forgotten(
+    node: DevConsortium, options: tuple[str, ...]
+) -> None:
+    terms = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "Public interest")
+    done = run_cli(node, "grant", "request", "tax-office/companies", *terms, *options)
+    assert done.exit_code == 0
+    assert ("names no application" in done.stderr) == (not options)

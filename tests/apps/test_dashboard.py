@@ -104,4 +104,4 @@ def test_panels_get_data_and_show_a_dead_provider(town: Town, query: Query) -> N
 
     [rate] = query(success_rate)
     assert rate["metric"] == {"provider": "tax-office"} and float(rate["value"][1]) < 0.95
-    assert empty_panels == set()
+    assert empty_panels == {"Ejected nodes of providers"}, "a provider's last node is not ejected"

@@ -15,6 +15,7 @@ from city.store import Store
 from city.town.bootstrap import START_TIMEOUT_S, VISITOR, Town, run_command
 from city.town.incident import stage_incident
 from city.town.members import PORTAL
+from city.town.registers import days_ago
 from faults.load import wait_for
 from support.town import run_town
 
@@ -137,13 +138,14 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: "Page", town: Town) -> No
     expect(page.locator("h1")).to_contain_text("Your journey costs CN¥320.")
     press(page, "Book everything")
     sentence = "City Services Office sent data about you to Cloud Valley Hotel."
-    while not (page.get_by_text(sentence).count() and page.locator("#complete").is_visible()):
+    while not page.get_by_text(sentence).count() or page.locator("#incomplete").is_visible():
         town.check_housing_eligibility("SYN-000021")  # an index is due only after a later block
         page.wait_for_timeout(5_000)  # a person may sign in only 30 times an hour
         page.context.clear_cookies(name="concordat-my-data")
         page.goto(f"{town[PORTAL].url}/my-data/sign-in")
         page.locator("#anchor:not([hidden])").wait_for(state="attached")
 
+    expect(page.locator("[data-state=valid]")).to_be_visible()
     expect(page.locator("#complete")).to_contain_text("All register lookups up to ")
     rows = page.locator(".accesses tbody tr", has_text="Rent allowance")
     assert rows.count() == len(set(rows.locator("time").all_inner_texts())), "one row a minute"
@@ -259,7 +261,8 @@ def test_dead_provider_shows_in_the_metrics_and_never_as_a_success_rate(
     mirror, report = ("--mirror", str(tmp_path / "mirror")), tmp_path / "report.html"
     source = (portal.url, "--genesis", str(town.genesis), "--token", portal.tokens["auditor"])
     run_command("concordat", "audit", "sync", *source, *mirror)
-    run_command("concordat", "audit", "report", *mirror, "-o", str(report))
+    period = ("--from", str(days_ago(2)), "--to", str(days_ago(-2)))
+    run_command("concordat", "audit", "report", *mirror, *period, "-o", str(report))
     with open_session(browser, portal.url, portal.tokens["delegate"]) as context:
         page = context.new_page()
         for url in ("/console/overview", report.as_uri()):

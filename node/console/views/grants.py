@@ -10,7 +10,6 @@ from contracts.grants import (
     Grant,
     find_grant_usability_refusal,
     get_grant,
-    get_grant_dataset,
     has_ended,
     serves_my_data,
 )
@@ -20,6 +19,7 @@ from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table, is_download, time_cell
 from node.console.views.grant_history import grant_purpose
 from node.errors import LocalizedText
+from node.handlers.grant_descriptions import get_grant_dataset
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import PAGE_ROWS_MAX
 from node.handlers.problems import Problem

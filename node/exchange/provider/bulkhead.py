@@ -320,6 +320,7 @@ class Bulkheads:
         metrics.source_concurrency_limit.labels(dataset).set_function(lambda: bulkhead.limit)
         metrics.source_queue_length.labels(dataset).set_function(lambda: bulkhead.queue_length)
         metrics.source_shed.labels(dataset)
+        metrics.source_errors.labels(dataset)
         return bulkhead
 
 

@@ -16,7 +16,7 @@ from starlette.requests import Request
 from support import id_tokens
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO
-from support.subject_portal import TOKEN, Browsers, enable_portal
+from support.subject_portal import TOKEN, Browsers, enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
@@ -283,5 +283,19 @@ def test_concurrent_requests_of_one_person_leave_threads_for_others(
         async with Browsers(pair, monkeypatch).sign_in(ADA) as browser:
             await asyncio.gather(*(is_signed_in(browser) for _ in range(20)))
         assert most == ANONYMOUS_THREADS_MAX
+
+    run(tmp_path, scenario)
+
+
+def test_log_is_not_complete_before_the_first_index(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        unused = await fetch_access_log(pair, id_tokens.token(ADA))
+        assert unused.is_incomplete and unused.until_ms is None
+
+        (await pair.exchange({"id_number": ADA})).close()
+        log = await fetch_access_log(pair, id_tokens.token(ADA))
+        assert log.is_incomplete and log.until_ms is None and not log.entries
+        assert [each.missing and each.missing.code for each in log.providers] == ["index-pending"]
 
     run(tmp_path, scenario)

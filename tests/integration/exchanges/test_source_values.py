@@ -389,3 +389,15 @@ def test_no_plaintext_copy_survives_a_crash(consortium: PublishingConsortium) ->
         left = find_files_with(consortium.folder, unpublished)
         consortium.start()
     assert left == []
+
+
+@pytest.mark.parametrize(("name", "heading"), [("cards", "ID Number"), ("holders", "身份证号")])
+def test_options_accept_column_headings(
+    consortium: PublishingConsortium, name: str, heading: str
+) -> None:
+    file = consortium.write(f"{name}.csv", f"{heading},Monthly Rent,Note\nP1,300,x\n")
+    fields = ("--field", heading, "--field", "Monthly Rent", "--type", "Monthly Rent=text")
+    consortium.add(file, "--classification", "personal", "--subject-field", heading, *fields)
+    dataset = consortium.call("registry", "GET", f"/v1/datasets/registry/{name}")
+    subject, rent = dataset["fields"]
+    assert (dataset["subject_field"], rent["type"]) == (subject["name"], "text")

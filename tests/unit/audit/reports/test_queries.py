@@ -276,7 +276,7 @@ def test_verification_counts_missing_attachments(
     with DirectorySource(data) as source:
         report = Verifier(target.branch.genesis, source).run()
     assert [finding.code for finding in report.findings] == ["key-missing"]
-    assert "2 attachments, 3 missing" in str(report.steps["leaves"])
+    assert "2 present, 3 missing" in report.failed_steps["leaves"].detail
 
 
 def deny(target: TargetLedger, number: int) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -22,8 +23,9 @@ from audit.sources.directory import DirectorySource
 from audit.sources.export_source import ExportSource
 from audit.sources.leveldb_files import find_corruptions
 from audit.sources.live_source import LiveSource
+from audit.verify.findings import FINDINGS
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
-from audit.verify.verifier import SourceUnreadable
+from audit.verify.verifier import STEP_BY_CODE, SourceUnreadable
 from cli.main import main
 from ledger import store_keys
 from ledger.anchors import Anchor
@@ -281,3 +283,38 @@ def test_broken_ledger_and_refused_token_have_different_exit_codes(
         url = f"http://127.0.0.1:{server.server_port}"
         refused = run(branch, url, tmp_path, "mine", "--format=json", "--token", "cct_unknown")
     assert refused.exit_code == 3 and "401" in json.loads(refused.stdout)["error"]["message"]
+
+
+@pytest.mark.parametrize(("config", "data"), [("", "data"), ("node.data = 'store'", "store")])
+def test_node_directory_is_accepted(branch: Branch, tmp_path: Path, config: str, data: str) -> None:
+    write_store(branch, tmp_path / data)
+    (tmp_path / "node.toml").write_text(config)
+    done = run(branch, str(tmp_path), tmp_path, "mine")
+    assert done.exit_code == 0, done.output
+
+
+@pytest.mark.parametrize("config", ["node.data = '../data'", "node.data = 1", "node = 1", "["])
+def test_copy_of_node_directory_cannot_point_elsewhere(
+    branch: Branch, tmp_path: Path, config: str
+) -> None:
+    write_store(branch, tmp_path / "data")
+    (tmp_path / "copy").mkdir()
+    (tmp_path / "copy" / "node.toml").write_text(config)
+    done = run(branch, str(tmp_path / "copy"), tmp_path, "mine")
+    assert done.exit_code == 3 and "Specify the data directory" in done.output
+
+
+def test_failed_step_is_marked(branch: Branch, tmp_path: Path) -> None:
+    data = write_store(branch, tmp_path / "data")
+    file = max(data.glob("0*"), key=lambda path: path.stat().st_size)
+    content = bytearray(file.read_bytes())
+    content[100] ^= 1
+    file.write_bytes(content)
+    output = run(branch, str(data), tmp_path, "mine").output
+    assert re.search(r"genesis +ok", output) and re.search(r"files +FAILED file-corrupt", output)
+    result = json.loads(run(branch, str(data), tmp_path, "mine", "--format", "json").stdout)
+    assert result["failed_steps"] == ["files"] and "files" not in result["steps"]
+
+
+def test_every_finding_belongs_to_a_step() -> None:
+    assert STEP_BY_CODE.keys() == FINDINGS.keys()
