@@ -28,7 +28,7 @@ def find_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:
         StatsNotReady: Usage statistics are disabled or not ready.
     """
     with watch_client(None):  # other clients wait for the same result
-        return department.shared.alerts.get(lambda: _compute_alerts(department, view))
+        return department.alerts.get(lambda: _compute_alerts(department, view))
 
 
 def _compute_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:

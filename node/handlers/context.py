@@ -39,7 +39,6 @@ class SharedComponents:
         usage_stats: None if the console is disabled.
         reload_lock: Held while the node reloads its configuration.
         reload_sources: Reloads a department's `[sources]`. None while no server is running.
-        alerts: Cache of the anomalies found in the usage statistics.
     """
 
     node: Node
@@ -51,7 +50,6 @@ class SharedComponents:
     usage_stats: UsageStats | None
     reload_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     reload_sources: Callable[["DepartmentContext"], Awaitable[None]] | None = None
-    alerts: ThrottledCache[list[Alert]] = field(default_factory=ThrottledCache)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -65,6 +63,7 @@ class DepartmentContext:
         hosted_departments: Empty for a department that is itself hosted.
         pending_sign_ins: Console sign-ins as (pseudonym, role) that are not yet logged on the
             ledger.
+        alerts: Cache of the anomalies. Some come from this department's vault, so it is not shared.
     """
 
     shared: SharedComponents
@@ -86,6 +85,7 @@ class DepartmentContext:
     consent: ConsentComponents
     hosted_departments: tuple["DepartmentContext", ...] = ()
     pending_sign_ins: set[tuple[str, str]] = field(default_factory=set)
+    alerts: ThrottledCache[list[Alert]] = field(default_factory=ThrottledCache)
 
     @property
     def name(self) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import csv
+import dataclasses
 import html
 import re
 from pathlib import Path
@@ -27,6 +28,7 @@ from node.console.grant_cache import RECENT_MS, GrantCache
 from node.console.notifications import Notifier
 from node.console.views import grants
 from node.console.views.access_changes import list_access_changes
+from node.handlers import alerts
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import open_snapshot
 from node.server.app import make_app
@@ -167,5 +169,20 @@ def test_consumer_is_told_who_changed_its_access_and_why(tmp_path: Path) -> None
 
         assert "Your emergency access has expired" in list_sentences(3 * DAY_MS)
         assert list_sentences(3 * DAY_MS + RECENT_MS) == []
+
+    run(tmp_path, scenario)
+
+
+def test_departments_on_one_node_do_not_share_cached_alerts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(alerts, "_compute_alerts", lambda department, _: [department.name])
+
+    async def scenario(harness: Harness) -> None:
+        host = harness.provider
+        monkeypatch.setattr(f"{type(host.alerts).__module__}.IDLE_RATIO", 10**9)
+        hosted = dataclasses.replace(harness.consumer, shared=host.shared)
+        with open_snapshot(host) as view:
+            assert alerts.find_alerts(host, view) != alerts.find_alerts(hosted, view)
 
     run(tmp_path, scenario)
