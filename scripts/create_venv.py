@@ -3,8 +3,8 @@
 With `--demo`, a new environment gets only the packages in examples/requirements.lock. A later run
 without that option adds the development tools to it.
 
-The stamp files are written last, so an environment without one is incomplete and is rebuilt. If the
-installation fails, the previous environment is restored, because a node may depend on it.
+The stamp files are written last, so an environment without one is incomplete and is rebuilt. If a
+rebuild fails, the previous environment is restored, because a node may depend on it.
 Concurrent invocations are serialized by a file lock.
 """
 
@@ -24,6 +24,7 @@ DEMO_READY = VENV / ".demo-ready"
 PREVIOUS = ROOT / ".venv.previous"
 LOCK = ROOT / "requirements.lock"
 DEMO_LOCK = ROOT / "examples" / "requirements.lock"
+PIP = (VENV / "bin" / "python", "-m", "pip", "--disable-pip-version-check", "--no-input")
 FREE_SPACE_MIN_MB = 1000
 """The environment takes about 615 MB, plus 200 MB of downloads during installation."""
 
@@ -96,17 +97,21 @@ def create_venv(lock: Path) -> None:
     VENV.mkdir()
     run(sys.executable, "-m", "venv", VENV)
     install_packages(lock)
+    print("Installing Concordat and its client.", flush=True)
+    editable = ("-e", ROOT, "-e", ROOT / "client")
+    run(*PIP, "install", "--no-deps", "--no-build-isolation", "--no-index", *editable)
+    mark_ready(lock)
 
 
 def install_packages(lock: Path) -> None:
-    """Install the packages of a lock file and the project itself. Raises SetupError."""
-    pip = (VENV / "bin" / "python", "-m", "pip", "--disable-pip-version-check", "--no-input")
+    """Install those packages of a lock file that the environment lacks. Raises SetupError."""
     print(f"Downloading the packages in {lock.relative_to(ROOT)}:", flush=True)
-    run(*pip, "install", "--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", lock)
-    print("Installing Concordat and its client.", flush=True)
-    editable = ("-e", ROOT, "-e", ROOT / "client")
-    run(*pip, "install", "--no-deps", "--no-build-isolation", "--no-index", *editable)
-    run(*pip, "check")
+    run(*PIP, "install", "--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", lock)
+
+
+def mark_ready(lock: Path) -> None:
+    """Check the installed packages, and write the stamp files. Raises SetupError."""
+    run(*PIP, "check")
     DEMO_READY.touch()
     if lock == LOCK:
         READY.touch()
@@ -133,7 +138,8 @@ def lacks_only_development_tools() -> bool:
     """Return True if `--demo` created the environment, and it is current and has not been moved."""
     if READY.exists() or not DEMO_READY.exists() or not (VENV / "bin" / "python").exists():
         return False
-    is_current = DEMO_READY.stat().st_mtime >= DEMO_LOCK.stat().st_mtime
+    inputs = (DEMO_LOCK, ROOT / "pyproject.toml", ROOT / "client" / "pyproject.toml")
+    is_current = all(path.stat().st_mtime <= DEMO_READY.stat().st_mtime for path in inputs)
     return is_current and str(VENV) in (VENV / "pyvenv.cfg").read_text(encoding="utf-8")
 
 
@@ -154,6 +160,7 @@ def main(*, is_demo: bool = False) -> None:
             replace_venv(DEMO_LOCK)
         elif lacks_only_development_tools():  # in place, because the demo may still be running
             install_packages(LOCK)
+            mark_ready(LOCK)
         else:
             replace_venv(LOCK)
 
