@@ -181,13 +181,14 @@ async def _handle_consent_required(request: Request, error: ConsentRequired) -> 
 
 
 @app.exception_handler(ConcordatError)
-async def _handle_upstream_error(request: Request, error: Exception) -> Response:
+async def _handle_upstream_error(request: Request, error: ConcordatError) -> Response:
     """Show an error page when a request to a department fails."""
     problem = "A department is not responding. Your data is safe. Please try again in a minute."
     if is_refusal(error):
         problem = "A department refused the request for your data. Please ask at the counter."
-    code = getattr(error, "code", "unreachable")
-    return render(request, "problem.html", 503, problem=problem, code=code)
+    elif request.url.path.startswith("/journeys/"):  # only the quote for a draft raises errors
+        problem = "The offers cannot be checked now, so nothing was booked. Please try again later."
+    return render(request, "problem.html", 503, problem=problem, code=error.code)
 
 
 @app.exception_handler(Exception)
@@ -209,8 +210,8 @@ async def home(request: Request) -> Response:
         return redirect("/desk")
     applications = store.find("applications", person=person)[:5]
     recent_journeys = [
-        (journey, bookings.summarize(store.find("bookings", journey=journey["journey"])))
-        for journey in store.find("journeys", traveller=person)[:5]
+        (journey, bookings.get_journey_status(store.find("bookings", journey=journey["journey"])))
+        for journey in store.find("journeys", traveller=person)  # any of them may need cancelling
     ]
     return render(request, "home.html", applications=applications, journeys=recent_journeys)
 
@@ -520,7 +521,7 @@ async def render_journey(request: Request, journey: dict[str, Any], status: int 
         status,
         journey=journey,
         bookings={each["operator"]: each for each in results},
-        summary=bookings.summarize(results),
+        summary=bookings.get_journey_status(results),
         telephones=journeys.TELEPHONES,
         has_changed=status == 409,
         form_value=journeys.to_form_value(journey),

@@ -26,9 +26,6 @@ from city.journeys import HOTEL, HOTEL_FIELDS, HOTEL_SERVICE
 from city.sharing import NoGrant, Sharing, is_refusal
 from city.store import Store
 
-OPEN_STATUSES = ("unconfirmed", "booked", "unknown", "cancelling")
-"""The statuses of a booking that the operator has, or may have."""
-
 
 class BookingResult(NamedTuple):
     """The result of an attempt to book. `reference` is the operator's number, if it is known."""
@@ -59,8 +56,7 @@ class Bookings:
 
     async def cancel(self, journey: dict[str, Any]) -> None:
         """Cancel a journey with every operator that may have booked it."""
-        bookings = self._store.find("bookings", journey=journey["journey"])
-        operators = [each["operator"] for each in bookings if each["status"] in OPEN_STATUSES]
+        operators = self._store.start_cancellation(journey["journey"])
         await asyncio.gather(*(self._cancel_with(operator, journey) for operator in operators))
 
     async def _book_with(self, operator: str, journey: dict[str, Any]) -> None:
@@ -82,7 +78,7 @@ class Bookings:
         """Ask an operator, which returns its existing booking if it has one for this journey."""
         url = f"{self._operators_url}/{operator}/bookings"
         response = await self._http.post(url, json={"journey": number})
-        if response.status_code in (403, 409):
+        if response.status_code == httpx2.codes.CONFLICT:
             return BookingResult("refused")
         return BookingResult("booked", response.raise_for_status().json()["booking"])
 
@@ -131,7 +127,6 @@ class Bookings:
 
     async def _cancel_with(self, operator: str, journey: dict[str, Any]) -> None:
         number = journey["journey"]
-        self._store.update_booking(number, operator, "cancelling", if_statuses=OPEN_STATUSES)
         try:
             if operator == HOTEL:  # cancelling twice does no harm, so each attempt is a new write
                 body = {"journey": number, "traveller": journey["traveller"]}
@@ -147,7 +142,7 @@ class Bookings:
         self._store.update_booking(number, operator, "cancelled", if_statuses=["cancelling"])
 
 
-def summarize(bookings: list[dict[str, Any]]) -> str:
+def get_journey_status(bookings: list[dict[str, Any]]) -> str:
     """Return a journey's status: draft, booked, refused, incomplete, cancelling or cancelled."""
     statuses = {each["status"] for each in bookings}
     if not statuses:

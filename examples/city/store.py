@@ -55,6 +55,11 @@ UPDATE bookings SET status = ?, reference = coalesce(?, reference)
 WHERE journey = ? AND operator = ? AND status IN (SELECT value FROM json_each(?))
 """
 
+_START_CANCELLATION = """
+UPDATE bookings SET status = 'cancelling'
+WHERE journey = ? AND status NOT IN ('refused', 'cancelled') RETURNING operator
+"""
+
 _SELECT_STATISTICS = """
 WITH submitted AS (
     SELECT person, count(*) AS applications, max(certificates) AS certificates
@@ -141,6 +146,10 @@ class Store:
         """Set the status of a journey's booking, provided that it has one of `if_statuses`."""
         values = (status, reference, number, operator, json.dumps(if_statuses))
         self._database.execute(_UPDATE_BOOKING, values)
+
+    def start_cancellation(self, number: str) -> list[str]:
+        """Mark all that may be booked for a journey as `cancelling`, and return the operators."""
+        return [row["operator"] for row in self._database.execute(_START_CANCELLATION, (number,))]
 
     def find(self, table: str, **where: Any) -> list[dict[str, Any]]:
         """Return the 100 most recent rows that match all conditions."""

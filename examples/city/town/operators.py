@@ -42,7 +42,7 @@ PRICES = {
 sharing: dict[str, Sharing] = {}
 
 _statuses: dict[tuple[str, str], str] = {}
-"""Stands in for the operators' databases: "booked" or "cancelled", by operator and journey."""
+"""The operators' records: booked, refused or cancelled, by operator and journey."""
 
 
 @asynccontextmanager
@@ -85,9 +85,10 @@ async def book(operator: str, body: BookingRequest) -> dict[str, str]:
     """Book a journey, and return the booking's number. Repeating the request changes nothing."""
     key = (operator, body.journey)
     if key not in _statuses:
-        await _read_journey(operator, body.journey)
-    if _statuses.setdefault(key, "booked") == "cancelled":
-        raise HTTPException(409, "The journey was cancelled.")
+        status = "booked" if await _can_read_journey(operator, body.journey) else "refused"
+        _statuses.setdefault(key, status)  # a concurrent request may have decided already
+    if _statuses[key] != "booked":
+        raise HTTPException(409, f"The booking was {_statuses[key]}.")
     return {"booking": f"{operator[:2].upper()}-{body.journey[2:]}"}
 
 
@@ -97,14 +98,15 @@ async def cancel(operator: str, body: BookingRequest) -> None:
     _statuses[operator, body.journey] = "cancelled"
 
 
-async def _read_journey(operator: str, journey: str) -> None:
-    """Fetch a journey under the operator's grant, or respond with an error."""
+async def _can_read_journey(operator: str, journey: str) -> bool:
+    """Fetch a journey under the operator's grant. Responds with 503 if a retry may succeed."""
     where = {"journey": journey}
     try:
         result = await sharing[operator].query(f"{PORTAL}/journeys", case=journey, where=where)
-    except NoGrant as error:
-        raise HTTPException(403, str(error)) from None
+    except NoGrant:
+        return False
     except ConcordatError as error:
-        raise HTTPException(403 if is_refusal(error) else 503, error.code) from None
-    if not result.rows:
-        raise HTTPException(403, "The grant does not cover this journey.")
+        if is_refusal(error):
+            return False
+        raise HTTPException(503, error.code) from None
+    return bool(result.rows)
