@@ -32,7 +32,7 @@ class DirectorySource:
         Raises:
             SourceUnreadable: The directory contains no store, or LevelDB cannot open the copy.
         """
-        self._directory = directory
+        self.directory = directory
         try:
             (directory / "CURRENT").stat()  # since Python 3.14, is_file() hides permission errors
         except FileNotFoundError:
@@ -88,7 +88,7 @@ class DirectorySource:
     def _open(self) -> Any:
         """Copy and open the store. Returns None if that fails and corruption was already found."""
         try:
-            copy_store(self._directory, self._copy)
+            copy_store(self.directory, self._copy)
             return leveldb.DB(str(self._copy), create_if_missing=False, paranoid_checks=True)
         except (leveldb.Error, OSError) as error:
             if self._corruptions:

@@ -98,12 +98,12 @@ def _open_directory(target: str, *, check_files: bool) -> AbstractContextManager
         raise SourceUnreadable(f"{target} does not exist") from None
     if not S_ISDIR(mode):
         raise SourceUnreadable(f"{target} is neither a directory nor a node's URL")
+    if (path / "node.toml").is_file():  # first, so that no ledger beside it can serve as a decoy
+        return DirectorySource(_find_data_directory(path), check=check_files)
     if (path / STATUS_FILE).is_file():
         return open_mirror_source(path)
     if (path / "checkpoint").is_file():
         return ExportSource(path)
-    if (path / "node.toml").is_file() and not (path / "CURRENT").exists():
-        path = _find_data_directory(path)
     return DirectorySource(path, check=check_files)
 
 
@@ -117,7 +117,7 @@ def _find_data_directory(node_directory: Path) -> Path:
     except (OSError, ValueError, TypeError, AttributeError, RuntimeError) as error:
         raise SourceUnreadable(f"{config} cannot be read: {error}", remedy) from None
     if not is_inside:  # in a copy, the path would lead to the original, or to another ledger
-        raise SourceUnreadable(f"{config} keeps the ledger elsewhere, in {str(data)!r}", remedy)
+        raise SourceUnreadable(f"{config} keeps the ledger in another directory", remedy)
     return data
 
 

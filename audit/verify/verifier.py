@@ -328,9 +328,11 @@ class Verifier:
         if corruptions == 0:
             self.report.steps["files"] = "all checksums match"
         stored = self._source.get(store_keys.GENESIS_MARK)
+        if stored is None:
+            self._add_finding("key-missing", "store", "it contains no ledger", step="files")
+            raise _Abort
         if stored != self._genesis.genesis_bytes:
-            detail = "it contains no ledger" if stored is None else "it has a different genesis"
-            self._add_finding("ledger-mismatch", "store", detail)
+            self._add_finding("ledger-mismatch", "store", "it has a different genesis")
             raise _Abort
         self._check_backfill_complete()
 
@@ -361,7 +363,9 @@ class Verifier:
         for segment, result in segments:
             for leaf in parse_verified_leaves(segment, result):
                 if leaf.finding is not None:
-                    self._add_finding(leaf.finding.code, leaf.finding.location, leaf.finding.detail)
+                    self._add_finding(
+                        leaf.finding.code, leaf.finding.location, leaf.finding.detail, step="leaves"
+                    )
                 if leaf.parsed is None:
                     raise _Abort
                 block.append(leaf)

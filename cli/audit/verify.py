@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from audit.sources.directory import DirectorySource
 from audit.sources.loader import open_ledger
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.spill import ScratchStore
@@ -19,6 +20,7 @@ from cli.output import (
     ExitCode,
     Output,
     console,
+    error_console,
     output_options,
     print_labelled,
     print_wrapped,
@@ -99,6 +101,9 @@ def verify(
     checkpoint_store = TrustedCheckpointStore(state_dir or default_directory())
     trusted = None if no_state else checkpoint_store.load_newest_anchor(genesis)
     with LevelDbScratchStore() as scratch, open_ledger(target, token) as source:
+        if isinstance(source, DirectorySource) and source.directory != Path(target):
+            target = str(source.directory)
+            error_console.print(f"verifying the node's data directory, {target!r}")
         source_genesis = identify_ledger(source, genesis)
         checkpoint = None if trusted is None else trusted.checkpoint
         report = _run_verifier(

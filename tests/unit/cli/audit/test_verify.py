@@ -289,8 +289,10 @@ def test_broken_ledger_and_refused_token_have_different_exit_codes(
 def test_node_directory_is_accepted(branch: Branch, tmp_path: Path, config: str, data: str) -> None:
     write_store(branch, tmp_path / data)
     (tmp_path / "node.toml").write_text(config)
-    done = run(branch, str(tmp_path), tmp_path, "mine")
+    (tmp_path / "checkpoint").write_text("a decoy")
+    done = run(branch, str(tmp_path), tmp_path, "mine", "--format", "json")
     assert done.exit_code == 0, done.output
+    assert json.loads(done.stdout)["target"] == str(tmp_path / data)
 
 
 @pytest.mark.parametrize("config", ["node.data = '../data'", "node.data = 1", "node = 1", "["])
@@ -314,6 +316,15 @@ def test_failed_step_is_marked(branch: Branch, tmp_path: Path) -> None:
     assert re.search(r"genesis +ok", output) and re.search(r"files +FAILED file-corrupt", output)
     result = json.loads(run(branch, str(data), tmp_path, "mine", "--format", "json").stdout)
     assert result["failed_steps"] == ["files"] and "files" not in result["steps"]
+
+
+def test_deleted_ledger_is_not_blamed_on_the_genesis(branch: Branch, tmp_path: Path) -> None:
+    data = write_store(branch, tmp_path / "data")
+    for file in data.glob("0*"):
+        file.unlink()
+    done = run(branch, str(data), tmp_path, "mine")
+    assert done.exit_code == 1 and re.search(r"files +FAILED", done.output)
+    assert "ledger-mismatch" not in done.output
 
 
 def test_every_finding_belongs_to_a_step() -> None:
