@@ -505,7 +505,7 @@ def write_tokens(directory: Path) -> None:
 
 
 def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) -> None:
-    """Print the URLs and tokens, and one block of commands. It fits a terminal of 80 by 24."""
+    """Print the URLs and tokens, and one block of commands, on one screen."""
     urls = {name: f"http://{address}" for name, address in addresses.items()}
     lines = [
         f"ready {urls['service-desk']}",

@@ -44,19 +44,19 @@ async def create_exchange(
             return DryRunResult(
                 allowed=False, code="query-refused", detail=str(error), remedy=error.remedy
             )
-    request = DataRequest(
-        grant_id=grant_state.grant_id,
-        purpose=payload.purpose or grant_state.request.purpose,
-        case=payload.case,
-        query=payload.query,
-        fields=None if payload.fields is None else tuple(payload.fields),
-        actor=token.name,
-        official=payload.actor or "",
-        application=token.application,
-    )
     timeout_s = (timeout_ms or department.node.config.http.wait_timeout_ms) / 1000
 
-    async def send(_: Grant) -> DataResponse:
+    async def send(grant: Grant) -> DataResponse:
+        request = DataRequest(
+            grant_id=grant.grant_id,
+            purpose=payload.purpose or grant.request.purpose,
+            case=payload.case,
+            query=payload.query,
+            fields=None if payload.fields is None else tuple(payload.fields),
+            actor=token.name,
+            official=payload.actor or "",
+            application=token.application,
+        )
         if idempotency_key is None:
             return await department.consumer.exchange(request, timeout_s=timeout_s)
         return await department.idempotent_exchanges.exchange(
@@ -70,7 +70,7 @@ async def create_exchange(
             "idempotency-key-reused", f"{idempotency_key} was used for another exchange"
         ) from None
     except ExchangeRefused as error:
-        raise exchange_problem(department, request.grant_id, error) from None
+        raise exchange_problem(department, grant_state.grant_id, error) from None
     page = await _first_page(department, received, token.name)
     _check_token(department, token, received)
     return page

@@ -134,11 +134,11 @@ async def get_access_log(
         by_provider.get(name, _ProviderResult(name)).to_view(department)
         for name in await in_thread(_list_providers, department, executor=REQUEST_POOL)
     ]
-    until_ms = min((each.index.until_ms for each in providers if each.index), default=None)
+    cutoff_ms = min((each.index.until_ms for each in providers if each.index), default=None)
     has_gaps = any(each.missing or (each.index and each.index.disputed_by) for each in providers)
     return AccessLogView(
-        is_incomplete=until_ms is None or has_gaps,
-        until_ms=until_ms,
+        is_incomplete=cutoff_ms is None or has_gaps,
+        cutoff_ms=cutoff_ms,
         person=PersonView(
             identifiers=list(subject.identifiers), represented_until_ms=subject.represents_until_ms
         ),

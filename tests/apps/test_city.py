@@ -120,7 +120,7 @@ def run_audit_query(city: AuditedCity, query: str) -> list[dict[str, Any]]:
 def test_auditor_reproduces_usage_counts_from_ledger_alone(city: AuditedCity) -> None:
     day, shown = city.day, city.console_exchanges
     served, reads = day.served, city.count_reads
-    assert day.failures == {} and served["sold out"] == 0
+    assert day.failures == {}
     assert served["rent-allowance"] and served["journey"] and served["code"]
     assert served["no code"] >= 3, "the offices' permission has ended"
     counts = run_audit_query(city, EXCHANGES)

@@ -100,6 +100,7 @@ def test_panels_get_data_and_show_a_dead_provider(town: Town, query: Query) -> N
         wait_for(lambda: query(PANELS["Age of the last backup"]), "the backup")
         town["health"].kill()  # it hosts the Tax Office
         alert = 'ALERTS{alertname="ConcordatProviderFailing", provider="tax-office"}'
+        # Pending is enough here: `test_metrics_monitoring.py` shows that it then fires.
         wait_for(lambda: look_up_and_query(alert), "the alert")
 
     [rate] = query(success_rate)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 import click
 import httpx2
 from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
+from city.town.incident import stage_incident
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
 
@@ -76,6 +77,7 @@ def run_town(directory: Path, minutes: float) -> Iterator[tuple[Town, SimulatedD
     residents = generate_people(max(100, round(200 * minutes)))
     try:
         town.launch(residents, print)
+        stage_incident(town)
         # A node counts only once its statistics have been requested, and catches up slowly.
         office = town["civil-affairs"]
         headers = {"Authorization": f"Bearer {office.tokens['steward']}"}
@@ -116,7 +118,7 @@ def capture_portal(browser: "Browser", town: Town, directory: Path) -> None:
     page.locator(".slips").scroll_into_view_if_needed()
     save("journey")
 
-    # Six accesses: the Housing Bureau's at start-up, three for the form and two for the code.
+    # Seven accesses: the Housing Bureau's two, three for the form and two for the code.
     page.request.post("/sign-in", form={"card": VISITOR})
     page.goto("/services/rent-allowance")
     submit()
@@ -127,7 +129,7 @@ def capture_portal(browser: "Browser", town: Town, directory: Path) -> None:
     with page.expect_navigation():
         page.click("main a[href*='/entrance']")
     save("entrance")
-    open_access_log(page, town, accesses=6)
+    open_access_log(page, town, accesses=7)
     save("my-data")
     page.close()
 

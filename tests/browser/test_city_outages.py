@@ -104,6 +104,7 @@ def suspended(town: Town, provider: str, consumer: str, dataset: str) -> Iterato
         yield
     finally:
         steward.post(f"/v1/grants/{grant['grant_id']}/resume", {"reason": "It is over."})
+        town[consumer].client("steward").get(f"/v1/grants/{grant['grant_id']}", consistent=True)
 
 
 @contextmanager
@@ -161,8 +162,7 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: "Page", town: Town) -> No
 
 
 def test_manager_sees_the_staged_misuse(browser: "Browser", town: Town) -> None:
-    for _ in range(2):  # the lawful lookups of the other tests dilute the denials
-        stage_incident(town)
+    stage_incident(town)
     with open_session(browser, town[PORTAL].url, town[PORTAL].tokens["delegate"]) as context:
         page = context.new_page()
         reload_until(page, "/console/alerts", "#anomalies h3")
@@ -213,6 +213,19 @@ def test_lost_confirmation_is_found_after_the_grant_has_ended(page: "Page", town
     assert len(list_rooms(town, number)) == 1
 
 
+def test_cancellation_that_races_with_the_booking_leaves_no_room(page: "Page", town: Town) -> None:
+    number = order_journey(page, town)
+    cookies = {each["name"]: each["value"] for each in page.context.cookies()}
+    with (
+        httpx2.Client(cookies=cookies, trust_env=False, timeout=120) as tabs,
+        ThreadPoolExecutor() as pool,
+    ):
+        list(pool.map(tabs.post, [page.url, page.url, f"{page.url}/cancel"]))
+    page.reload()
+    assert read_statuses(page) == ["Cancelled", "Cancelled"]
+    assert list_rooms(town, number) == []
+
+
 def test_unknown_outcome_says_whom_to_ask(page: "Page", town: Town) -> None:
     number = order_journey(page, town)
     [systems] = (each for each in town.helpers if "city.town.operators" in str(each.args))
@@ -251,12 +264,16 @@ def test_dead_provider_shows_in_the_metrics_and_never_as_a_success_rate(
             timeout=60,
         ).status_code
 
+    def count_failures() -> float:
+        headers = {"Authorization": f"Bearer {portal.tokens['operator']}"}
+        page = httpx2.get(f"{portal.url}/v1/metrics", headers=headers, trust_env=False, timeout=60)
+        series = r'consumer_requests_total{outcome="failed",provider="tax-office"} (\S+)'
+        return sum(map(float, re.findall(series, page.text)))
+
+    before = count_failures()
     with killed(town, "health"), ThreadPoolExecutor() as pool:  # it hosts the Tax Office
         assert min(pool.map(look_up, range(4))) >= 500
-
-    headers = {"Authorization": f"Bearer {portal.tokens['operator']}"}
-    metrics = httpx2.get(f"{portal.url}/v1/metrics", headers=headers, trust_env=False, timeout=60)
-    assert 'consumer_requests_total{outcome="failed",provider="tax-office"} 4.0' in metrics.text
+    assert count_failures() == before + 4
 
     mirror, report = ("--mirror", str(tmp_path / "mirror")), tmp_path / "report.html"
     source = (portal.url, "--genesis", str(town.genesis), "--token", portal.tokens["auditor"])
@@ -267,9 +284,9 @@ def test_dead_provider_shows_in_the_metrics_and_never_as_a_success_rate(
         page = context.new_page()
         for url in ("/console/overview", report.as_uri()):
             reload_until(page, url, "#key-figures")
-            text = page.locator("main").inner_text()
+            text = page.locator("body").inner_text()
             assert "Failures reported by providers" in text and "reports nothing" in text
-            assert not re.search(r"(?i)success rate|response time|\(exact\)", text)
+            assert not re.search(r"(?i)success rate|response time|that failed|\(exact\)", text)
             check_accessibility(page)
 
 

@@ -219,7 +219,7 @@ def test_page_cannot_claim_a_later_cutoff_than_its_proof(site: MyDataSite) -> No
     sign_in_until_complete(page, lambda: sign_in(page, site.person))
     page.route("**/my-data", postdate)
     page.reload()
-    expect(page.locator("#anchor:not([hidden])")).to_be_attached()
+    expect(page.locator("[data-state=invalid]")).to_be_visible()
     expect(page.locator("#complete")).to_be_hidden()
 
 

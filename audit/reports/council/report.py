@@ -246,7 +246,7 @@ class CouncilReport:
             add("over-broad", label, coverage.unchecked_grants, marks="*†")
 
         add("refused", _("Requests denied, or lacking consent"), content.totals.denied)
-        add("refused", _("Requests that failed"), content.totals.failed)
+        add("refused", _("Failures reported by providers"), content.totals.failed)
         refused_grants = content.count_refusals("refused")
         add("refused", _("Requests for grants that were refused"), refused_grants)
         add("overdue", _("Overdue decisions and reviews"), len(content.overdue))

@@ -52,7 +52,8 @@ async function check() {
     // The portal also knows of departments that are late with their index, which no proof shows.
     const isPartial = "partial" in status.dataset;
     const complete = document.getElementById("complete");
-    complete.hidden = !facts.has_all_lookups || isPartial || Number(complete.dataset.until) !== facts.until_ms;
+    if (facts.is_whole && Number(complete.dataset.until) > facts.until_ms) return showState("invalid");
+    complete.hidden = !facts.has_all_lookups || isPartial;
     const unopenedCount = facts.providers.reduce((sum, provider) => sum + provider.unopened, 0);
     const unopened = document.getElementById("unopened");
     unopened.hidden = !unopenedCount;

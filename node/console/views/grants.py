@@ -13,6 +13,7 @@ from contracts.grants import (
     has_ended,
     serves_my_data,
 )
+from contracts.issuers import get_portal
 from node.console import dashboard
 from node.console.cells import CellBuilder, grant_url
 from node.console.page_context import PageContext, PageResponse, WebPage
@@ -124,7 +125,9 @@ def _show_grants(ctx: PageContext) -> PageResponse:
 
 
 def _is_in_scope(view: StateView, grant: Grant, scope: str, department: str) -> bool:
-    if serves_my_data(view, grant):
+    is_deferred = grant.request.disclosure == "deferred"  # a reviewer has to notice such a grant
+    is_portal = grant.consumer == get_portal(view).department
+    if is_portal and not is_deferred and serves_my_data(view, grant):
         return scope == "my-data"
     if scope == "own":
         co_approvers = get_grant_dataset(view, grant).offer.co_approvers

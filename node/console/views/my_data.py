@@ -75,7 +75,7 @@ def _render_access_log(
     rows = _describe_fields(ctx, access_log.entries)
     missing = [item for item in access_log.providers if item.missing and not item.index]
     codes = {item.missing.code for item in missing if item.missing}
-    awaits_first_index = access_log.until_ms is None and codes <= {"index-pending"}
+    awaits_first_index = access_log.cutoff_ms is None and codes <= {"index-pending"}
     violations = consents.find_violations(access_log.entries)
     own_views = [item for item in access_log.entries if item.kind == "lookup"]
     # Every provider logs a view, so keep each day's largest entry.
@@ -106,7 +106,7 @@ def _render_access_log(
         ),
         from_ms=access_log.from_ms,
         holds=access_log.holds,
-        complete_ms=access_log.until_ms,
+        cutoff_ms=access_log.cutoff_ms,
     )
 
 

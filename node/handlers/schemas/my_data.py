@@ -224,19 +224,19 @@ class AccessLogView(BaseModel):
     """One period of a person's access log, newest entry first.
 
     Attributes:
-        is_incomplete: There is no usage index yet, or accesses before `until_ms` may be missing,
+        is_incomplete: There is no usage index yet, or accesses before `cutoff_ms` may be missing,
             for the reasons in `providers`. Show this first, and do not present an empty list as
             "no accesses". Entries for services are never complete: see `calls` in `notices`.
-        until_ms: The earliest cutoff of the providers' usage indexes, or null if there is none.
+        cutoff_ms: The earliest cutoff of the providers' usage indexes, or null if there is none.
             Later accesses may be missing from any log, so always show this time.
         periods: All periods with unexpired accesses to anybody's data, newest first.
         from_ms: Accesses before this time may have expired. 0 if none has.
-        has_more: The period has further entries; request them with an earlier `until_ms`.
+        has_more: The period has further entries; request them with `until_ms`.
         proof: The whole period as a proof file. Null if none could be built in time.
     """
 
     is_incomplete: bool
-    until_ms: int | None
+    cutoff_ms: int | None
     person: PersonView
     period: PeriodView
     periods: list[PeriodView]

@@ -291,11 +291,11 @@ def test_log_is_not_complete_before_the_first_index(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
         unused = await fetch_access_log(pair, id_tokens.token(ADA))
-        assert unused.is_incomplete and unused.until_ms is None
+        assert unused.is_incomplete and unused.cutoff_ms is None
 
         (await pair.exchange({"id_number": ADA})).close()
         log = await fetch_access_log(pair, id_tokens.token(ADA))
-        assert log.is_incomplete and log.until_ms is None and not log.entries
+        assert log.is_incomplete and log.cutoff_ms is None and not log.entries
         assert [each.missing and each.missing.code for each in log.providers] == ["index-pending"]
 
     run(tmp_path, scenario)
