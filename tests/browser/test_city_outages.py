@@ -273,6 +273,9 @@ def test_dead_provider_shows_in_the_metrics_and_never_as_a_success_rate(
     before = count_failures()
     with killed(town, "health"), ThreadPoolExecutor() as pool:  # it hosts the Tax Office
         assert min(pool.map(look_up, range(4))) >= 500
+        with open_session(browser, portal.url, portal.tokens["delegate"]) as context:
+            failing = "#flows li.stop:has-text('Tax Office')"
+            reload_until(context.new_page(), "/console/overview", failing)
     assert count_failures() == before + 4
 
     mirror, report = ("--mirror", str(tmp_path / "mirror")), tmp_path / "report.html"

@@ -57,12 +57,15 @@ def _list_flows(pairs: Sequence[BreakdownRow], status: Status, period: Period) -
     """Return a flow per dataset and consumer. Only a period that ends now shows failures."""
     is_current = period.until_ms >= (status.as_of_ms or 0)
     failing = {service.dataset for service in status.failing if is_current}
+    offline = {name for node in status.unreachable for name in node.offline}
     flows = []
     for row in pairs:
         dataset, consumer = row.key
-        is_failing = dataset in failing and row.totals.failed > 0
+        provider = dataset.partition("/")[0]
+        # A provider that is offline reports no failures.
+        is_failing = dataset in failing and (row.totals.failed > 0 or provider in offline)
         if row.totals.served or is_failing:
-            flows.append(Flow(dataset.partition("/")[0], consumer, row.totals.served, is_failing))
+            flows.append(Flow(provider, consumer, row.totals.served, is_failing))
     return flows
 
 
