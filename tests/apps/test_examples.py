@@ -97,5 +97,6 @@ def test_typescript_example_decides_applications(
     program = ("node", tmp_path / "bus-pass.js")
     first = check(run(node, project, (*program, *APPLICANTS)))
     assert check(run(node, project, (*program, *APPLICANTS))) != first, "no response is replayed"
-    wrong = run(DevConsortium(node.url, "cct_no", node.grant_id, node.genesis), project, program)
+    unauthorized = DevConsortium(node.url, "cct_no", node.grant_id, node.genesis)
+    wrong = run(unauthorized, project, (*program, *APPLICANTS))
     assert wrong.returncode == 1 and "Ask the node's operator for a token." in wrong.stderr

@@ -50,7 +50,7 @@ def page(browser: "Browser", node: DevConsortium) -> Iterator["Page"]:
 def test_overview_shows_status_figures_and_flows(page: "Page") -> None:
     expect(page.locator("#status")).to_contain_text("No service is failing")
     expect(page.locator("#key-figures .value b").first).to_have_text("3")
-    expect(page.locator("#key-figures")).to_contain_text("100%")
+    expect(page.locator("#key-figures")).to_contain_text("Failures reported by providers 0")
     expect(page.get_by_role("list", name="Providers")).to_contain_text("Registry")
     page.get_by_role("list", name="Consumers").get_by_role("link", name="Service Desk").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Service Desk")

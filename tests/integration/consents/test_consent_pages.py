@@ -1,5 +1,6 @@
 """A person gives and withdraws a consent through the pages, with real nodes and a fake issuer."""
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -164,8 +165,10 @@ def test_consent_is_given_used_withdrawn_and_proven(
             assert "redirect" in await apply()
             await publish_index(pair)
             page = (await open_my_data(browser, ADA)).text
-            assert page.count("Nothing released") == 2 and "violation" not in page
-            assert page.count("<tr data-receipts") == 3
+            rows = re.findall(r"(?s)<tr data-receipts.*?</tr>", page)
+            refused = "".join(row for row in rows if "Nothing released" in row)
+            assert refused.count("/access-log/") == 2 and "violation" not in page
+            assert page.count("/access-log/") == 3
 
             async def ignore_withdrawal(*_: Any) -> Any:
                 return NO_CONSENTS

@@ -185,7 +185,7 @@ def joined_by_state(store: MemoryStore) -> None:
 
 CASES: dict[str, tuple[Callable[[MemoryStore], None], set[str]]] = {
     "another genesis": (set_value(store_keys.GENESIS_MARK, b"x"), {"ledger-mismatch"}),
-    "no ledger at all": (remove(store_keys.GENESIS_MARK), {"ledger-mismatch"}),
+    "no ledger at all": (remove(store_keys.GENESIS_MARK), {"key-missing"}),
     "a file's checksum": (add_damage, {"file-corrupt"}),
     "older blocks that are still to come": (joined_by_state, {"blocks-missing"}),
     "a leaf's bytes": (set_value(LEAF_1, b"\x93\x01"), {"malformed-leaf"}),
