@@ -104,7 +104,7 @@ def test_row_filter_and_modes_are_requested_tightened_and_kept(node: DevConsorti
         at = ("--url", url, "--token", f"cct_dev-{department}-steward")
         result = CliRunner().invoke(main, ["grant", *words, *at])
         assert result.exit_code == exit_code, result.output
-        return " ".join(result.output.split())
+        return " ".join((result.stderr if exit_code else result.stdout).split())
 
     terms = ("registry/residents", *REQUEST_OPTIONS)
     refused = grant("service-desk", "request", *terms, "--where=id_number=SYN-1", exit_code=3)

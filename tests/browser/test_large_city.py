@@ -60,7 +60,15 @@ def test_46_departments_are_accessible_at_each_screen_size(page: "Page", width: 
 def test_failing_service_is_named_in_the_status_and_the_diagram(page: "Page") -> None:
     page.goto("/console/overview?status=all")  # the departments without a node are failing too
     expect(page.locator("#status")).to_contain_text("Properties")
-    expect(page.locator("#flows li.stop a")).to_have_text(["Land Registry", "Trade Licences"])
+    assert {"Land Registry", "Trade Licences"} <= {
+        *page.locator("#flows .stop a").all_inner_texts()
+    }
+    failing = {
+        text.split(",")[0] for text in page.locator("#status .failure .soft").all_inner_texts()
+    }
+    providers = page.get_by_role("list", name="Providers")
+    shown = set(providers.locator("a").all_inner_texts())
+    assert set(providers.locator(".stop a").all_inner_texts()) == shown & failing < shown
 
 
 def test_provider_links_to_what_depends_on_it(page: "Page") -> None:

@@ -95,7 +95,7 @@ def test_cli_reaches_node_through_proxy(node: Department, command: str, tmp_path
         result = json.loads(CliRunner().invoke(main, words, env=environment).stdout)
     assert proxy.requests[0].startswith(b"CONNECT 127.0.0.1:1 ")
     if command == "exchange export":
-        assert result["error"]["code"] == "not-found"
+        assert result["error"]["code"] == "wrong-role", "the node itself refuses an auditor"
     else:
         assert "error" not in result
 
