@@ -192,7 +192,7 @@ def test_node_runs_from_the_wheels(dist: Path, tmp_path: Path) -> None:
     with log.open("wb") as file:
         node = subprocess.Popen(command, cwd=tmp_path, env=ENVIRONMENT, stdout=file, stderr=file)
     try:
-        wait_for(lambda: "grant_id" in log.read_text() or node.poll() is not None, "the node")
+        wait_for(lambda: "GRANT=" in log.read_text() or node.poll() is not None, "the node")
         assert node.poll() is None, log.read_text()
         with httpx2.Client(
             base_url=f"http://{address}", follow_redirects=True, timeout=60
