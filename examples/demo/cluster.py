@@ -1,5 +1,7 @@
 """A local cluster of node processes: bootstrap, start, kill, restart and clean-up."""
 
+import itertools
+import os
 import random
 import shlex
 import signal
@@ -71,29 +73,50 @@ def run(command: list[str], *, text: str = "") -> str:
     return result.stdout
 
 
-PORTS = range(10_000, 32_000)
-"""Ports for local nodes.
+def get_port_range() -> range:
+    """Return the ports for local servers: 10000-31999, or the environment variable `DEMO_PORTS`.
 
-They are below the ephemeral port range (32768 and above on Linux), so no outgoing connection can
-take a port before its node binds it.
-"""
+    The default is below the ephemeral port range (32768 and above on Linux), so no outgoing
+    connection can take a port before its server binds it.
+    """
+    first, last = os.environ.get("DEMO_PORTS", "10000-31999").split("-")
+    return range(int(first), int(last) + 1)
+
+
+def is_port_free(port: int) -> bool:
+    """Return whether a server could listen on this port of 127.0.0.1."""
+    try:
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        return False
+    return True
+
+
+# The random start keeps examples apart that run at the same time.
+_port_counter = itertools.count(random.randrange(65_536))  # noqa: S311 - no secret
 
 
 def free_ports(count: int) -> list[int]:
-    """Find `count` consecutive free ports in `PORTS`."""
-    while True:
-        first = random.randrange(PORTS.start, PORTS.stop - count)  # noqa: S311 - no secret
-        ports = list(range(first, first + count))
-        sockets: list[socket.socket] = []
-        try:
-            for port in ports:
-                sockets.append(socket.create_server(("127.0.0.1", port)))
-            return ports
-        except OSError:
+    """Find `count` consecutive free ports. Raises `DemoFailed` if there are none.
+
+    Ports are allocated round-robin, because those of an earlier call still look free until their
+    servers have started.
+    """
+    ports = get_port_range()
+    found: list[int] = []
+    for index in itertools.islice(_port_counter, len(ports) + count):
+        port = ports[index % len(ports)]
+        if not is_port_free(port):
             continue
-        finally:
-            for listener in sockets:
-                listener.close()
+        if found and port != found[-1] + 1:
+            found.clear()
+        found.append(port)
+        if len(found) == count:
+            return found
+    raise DemoFailed(
+        f"there are no {count} consecutive free ports in {ports[0]}-{ports[-1]}; "
+        "set DEMO_PORTS to another range"
+    )
 
 
 @dataclass(slots=True)

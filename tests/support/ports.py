@@ -3,13 +3,16 @@
 Tests also run the examples in their own process, so both allocate from the same range.
 """
 
-import demo.cluster
-from demo.cluster import free_ports
+import os
+
+from demo.cluster import free_ports, get_port_range
 
 __all__ = ["free_ports", "partition_ports"]
 
 
 def partition_ports(worker_index: int, worker_count: int) -> None:
-    """Restrict `free_ports` in this process to one of `worker_count` disjoint ranges."""
-    size = len(demo.cluster.PORTS) // worker_count
-    demo.cluster.PORTS = demo.cluster.PORTS[worker_index * size :][:size]
+    """Restrict this process and its children to one of `worker_count` disjoint port ranges."""
+    ports = get_port_range()
+    size = len(ports) // worker_count
+    first = ports[worker_index * size]
+    os.environ["DEMO_PORTS"] = f"{first}-{first + size - 1}"

@@ -15,7 +15,7 @@ from typing import Any
 
 from click.testing import CliRunner
 from concordat_client import AsyncClient, Client, GrantRequest
-from demo.cluster import Cluster, DemoFailed, Department, free_ports
+from demo.cluster import Cluster, DemoFailed, Department, free_ports, is_port_free
 from demo.sources import Postgres, is_postgres_available
 
 import cli.main
@@ -270,6 +270,8 @@ class Town(Cluster):
             settings: Additional environment variables.
             tls: A PEM file with the private key and the certificate.
         """
+        if not is_port_free(port):  # the other program would be mistaken for this server
+            raise DemoFailed(f"another program took port {port} of {module}; start the city again")
         if self.translator.tag != "en":
             settings = settings | {"DEFAULT_LANGUAGE": self.translator.tag}
         path = self.folder / f"{module}.log"

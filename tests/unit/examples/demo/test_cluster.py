@@ -1,8 +1,45 @@
 """The demo's node cluster."""
 
+import os
+import socket
+import subprocess
+import sys
 from pathlib import Path
 
-from demo.cluster import ERROR_LINES, Department
+import pytest
+from demo.cluster import ERROR_LINES, DemoFailed, Department, free_ports
+from support.ports import partition_ports
+
+
+@pytest.fixture
+def ports(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Restrict `free_ports` to twenty ports."""
+    ports = free_ports(20)
+    monkeypatch.setenv("DEMO_PORTS", f"{ports[0]}-{ports[-1]}")
+    return ports
+
+
+def test_port_is_not_returned_again_while_its_server_has_yet_to_start(ports: list[int]) -> None:
+    found = [port for count in (5, 3, 3, 2, 1, 1, 1) for port in free_ports(count)]
+    assert len(set(found)) == len(found)
+    assert set(found) <= set(ports)
+
+
+def test_ports_in_use_are_skipped(ports: list[int]) -> None:
+    with socket.create_server(("127.0.0.1", ports[9])):
+        assert free_ports(10) == free_ports(10) == ports[10:]
+        with pytest.raises(DemoFailed, match="11 consecutive free ports"):
+            free_ports(11)
+
+
+def test_subprocess_keeps_to_the_ports_of_its_worker(ports: list[int], project: Path) -> None:
+    partition_ports(1, 4)
+    output = subprocess.check_output(
+        [sys.executable, "-c", "from demo.cluster import free_ports; print(free_ports(5))"],
+        env=os.environ | {"PYTHONPATH": str(project / "examples")},
+        text=True,
+    )
+    assert output.strip() == str(ports[5:10])
 
 
 def test_failed_demo_shows_node_log_from_first_error(tmp_path: Path) -> None:
