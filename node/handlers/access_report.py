@@ -55,7 +55,7 @@ def build_access_report(
         )
         if gap := _describe_gap(found, grant, _):
             gaps.append(_describe(view, grant, gap, terms, titles, _))
-    headings = (_("Recipient"), _("Access"), _("Data"), _("Fields"), _("Purpose"))
+    headings = (_("Accessed by"), _("Access"), _("Data"), _("Fields"), _("Purpose"))
     notes = _list_notes(view, provider, _, now_ms=now_ms)
     if gaps:
         notes.insert(0, _("This report is incomplete. Its first rows say what may be missing."))
@@ -119,7 +119,7 @@ def _describe(
 
 def _list_notes(view: StateView, provider: str, _: Language, *, now_ms: int) -> list[str]:
     return [
-        _("Data that %(name)s provided to other departments, as of %(time)s.")
+        _("Accesses by other departments to data held by %(name)s, as of %(time)s.")
         % {"name": get_department_title(view, provider, _), "time": format_time(now_ms)},
         _(
             "Accesses whose retention period has ended, or whose disclosure is deferred by law, "

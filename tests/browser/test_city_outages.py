@@ -154,11 +154,32 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: "Page", town: Town) -> No
     expect(page.locator(".caveat")).to_have_count(0)
     check_accessibility(page)
 
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download with proofs").click()
     row = page.locator(".accesses tbody tr", has_text=sentence)
     row.locator("a").first.dispatch_event("click")  # the write is the portal's latest access
     expect(page.locator(".facts")).to_contain_text(re.compile(r"Sent to\s*Cloud Valley Hotel"))
     expect(page.locator(".facts")).not_to_contain_text(re.compile("Source|data received"))
     check_accessibility(page)
+
+    page.goto(f"{town['housing'].url}/verify")
+    page.locator("#file").set_input_files(download.value.path())
+    expect(page.locator("#result")).to_contain_text("Office sent data to Cloud Valley Hotel")
+
+
+def test_access_report_does_not_call_the_sender_of_a_write_its_recipient(
+    browser: "Browser", page: "Page", town: Town
+) -> None:
+    plan_journey(page)
+    press(page, "Book everything")
+    with open_session(browser, town[HOTEL].url, town[HOTEL].tokens["dpo"]) as context:
+        report = context.new_page()
+        report.goto("/console/data-protection")
+        report.locator("#identifiers").fill("SYN-000020")
+        report.locator("#reason").fill("An access request.")
+        press(report, "Create report")
+        table = report.locator("table", has_text="Office sent data to Cloud Valley Hotel")
+        expect(table.locator("th").first).to_have_text("Accessed by")
 
 
 def test_manager_sees_the_staged_misuse(browser: "Browser", town: Town) -> None:
