@@ -84,6 +84,10 @@ class SourceUnavailable(Exception):
         self.public_detail = public_detail
 
 
+class SourceNotReached(SourceUnavailable):
+    """The source certainly got no part of the read, for example because there is no connection."""
+
+
 class SourceQueryFailed(SourceUnavailable):
     """The source answered a query with an error that the requested rows may have caused.
 
@@ -214,6 +218,18 @@ class Source(ABC):
 
     name: str
     concurrency_max: int = LOCAL_CONCURRENCY
+
+    def check_query(self, query: Query) -> None:  # noqa: B027 - most sources take any query
+        """Refuse a query before it is sent. The outcome never depends on the requested rows.
+
+        Args:
+            query: Includes the conditions of the grant's row filter, and `published`.
+
+        Raises:
+            QueryRefused: The source cannot evaluate such a query.
+            SourceUnavailable: The source is down or timed out.
+            SourceDataError: The source does not match its configuration.
+        """
 
     @abstractmethod
     def stream(
