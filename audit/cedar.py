@@ -239,7 +239,11 @@ def evaluate_policy(
             "subjects_max": limits.subjects_max,
             "modes": list(request.modes),
             "row_filter": [
-                {"field": each.field, "operator": each.operator, "values": list(each.values)}
+                {
+                    "field": each.field,
+                    "operator": each.operator,
+                    "values": list(map(_to_operand, each.values)),
+                }
                 for each in request.row_filter
             ],
         },
@@ -261,3 +265,10 @@ def evaluate_policy(
     policies = tuple(sorted(names))[:32]
     allowed = result.decision == cedarpy.Decision.Allow
     return PolicyResult("permit" if allowed else "forbid", policies)
+
+
+def _to_operand(value: str | None) -> str:
+    """Spell null as `null`, which Cedar lacks. Text that could be mistaken for it gets quotes."""
+    if value is None:
+        return "null"
+    return f'"{value}"' if value.strip('"') == "null" else value

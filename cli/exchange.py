@@ -25,6 +25,7 @@ from cli.write_options import DryRunOption, exit_with_dry_run
 from common.click_help import SectionedGroup
 from contracts.catalogue import INTEGER
 from contracts.refusals import format_count
+from contracts.row_filters import NULL_KEYWORDS
 from ledger.timestamps import format_time
 
 
@@ -52,7 +53,8 @@ def exchange() -> None:
 @click.option(
     "--where",
     multiple=True,
-    help="Filter as field=value. Repeatable, once per field; all must match.",
+    help="Filter as field=value. Repeatable, once per field; all must match. "
+    "field=null matches a missing value, and 'field=\"null\"' the text.",
 )
 @click.option("--query", help='JSON query instead of --where: {"where": {"age": {">=": 18}}}.')
 @click.option("--all", "all_rows", is_flag=True, help="Request all rows, without a filter.")
@@ -229,6 +231,10 @@ def _convert_conditions(
     types = {field["name"]: field["type"] for field in description["fields"]}
 
     def convert(name: str, value: str) -> Any:
+        if value in NULL_KEYWORDS:
+            return None
+        if value in (f'"{keyword}"' for keyword in NULL_KEYWORDS):
+            return value.strip('"')
         if types.get(name) == "integer" and INTEGER.fullmatch(value):
             return int(value)
         if types.get(name) == "boolean":

@@ -66,8 +66,8 @@ def _where_option(summary: str) -> Callable[..., Any]:
         multiple=True,
         metavar="CONDITION",
         callback=_parse_where,
-        help=f"{summary}, such as district=Hill, 'age>=18' or 'district in (Hill, Lake)'; "
-        "repeatable, and all must match.",
+        help=f"{summary}, such as district=Hill, 'age>=18', protected=null or "
+        "'district in (Hill, Lake)'; repeatable, and all must match.",
     )
 
 

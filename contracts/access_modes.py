@@ -9,7 +9,8 @@ who learns of a request:
 | `search` | any other conditions           | the persons in the response; everybody, as a count |
 | `export` | no conditions, or only `since` | everybody                                          |
 
-A dataset without a subject field has nobody to name. There, `=` or `in` on any field is a lookup.
+A dataset without a subject field has nobody to name. There, `=` or `in` on any field is a lookup,
+unless it tests for null: a missing value is no key.
 
 A service has the single mode `call`, because no node can tell whom a call is about. Its receipts
 say `read` or `write`. A call is reported to the persons whom its locators find, and to everybody as
@@ -37,7 +38,8 @@ def classify_query(query: Query) -> ReceiptMode:
         return "export"
     if any(field.is_subject for field in query.published):
         return "lookup" if naming_conditions(query) else "search"
-    return "lookup" if any(each.operator in _EQUALITY for each in query.conditions) else "search"
+    has_key = any(each.operator in _EQUALITY and not each.tests_null for each in query.conditions)
+    return "lookup" if has_key else "search"
 
 
 def naming_conditions(query: Query) -> list[Condition]:
@@ -47,8 +49,7 @@ def naming_conditions(query: Query) -> list[Condition]:
 
 def named_identifiers(condition: Condition) -> list[str]:
     """Return the normalized identifiers in one of the `naming_conditions`."""
-    values = condition.value if condition.operator == "in" else (condition.value,)
-    return [condition.field.to_identifier(value) for value in values]
+    return [condition.field.to_identifier(value) for value in condition.operands]
 
 
 def named_subjects(query: Query) -> frozenset[str]:

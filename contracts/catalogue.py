@@ -367,6 +367,8 @@ TEXT_RANGE_ERROR = (
 )
 """Why a query or row filter is refused. As text, 9000 would be greater than 150000."""
 
+NULL_RANGE_ERROR = "null has no order, so test %(field)s for null with = or in"
+
 
 class QueryRefused(Exception):
     """The query has an unknown field or operator or a wrong type, or its result is too large."""
@@ -419,13 +421,28 @@ class Condition(NamedTuple):
     Attributes:
         operator: Only `=` or `in` if the field is text.
         value: A tuple if the operator is `in`, otherwise a single value. Text is in the form of
-            `normalize_text`. `=` with None selects nulls in the change column. No request can
-            express that: it is for the provider's own use.
+            `normalize_text`. None, which only `=` and `in` take, matches null.
     """
 
     field: SourceField
     operator: Operator
     value: Any
+
+    @property
+    def operands(self) -> tuple[Any, ...]:
+        """The values, as a tuple whatever the operator."""
+        return tuple(self.value) if self.operator == "in" else (self.value,)
+
+    @property
+    def tests_null(self) -> bool:
+        """Whether null satisfies the condition. Never true for a subject field."""
+        return None in self.operands
+
+    def without_null(self) -> "Condition":
+        """Return the condition for the values other than null. It may have no operands."""
+        if not self.tests_null:
+            return self
+        return Condition(self.field, "in", tuple(v for v in self.operands if v is not None))
 
 
 @dataclass(frozen=True, slots=True)
@@ -567,6 +584,8 @@ def _parse_condition(field: SourceField, operator: str, value: object) -> Condit
         if not isinstance(value, list) or not 1 <= len(value) <= VALUES_MAX:
             raise QueryRefused(f"{field.name}: in needs a list of 1 to {VALUES_MAX} values")
         return Condition(field, "in", tuple(_parse_value(field, item) for item in value))
+    if operator != "=" and value is None:
+        raise QueryRefused(NULL_RANGE_ERROR % {"field": field.name})
     if operator != "=" and field.type == "text":
         raise QueryRefused(TEXT_RANGE_ERROR % {"field": field.name})
     return Condition(field, cast("Operator", operator), _parse_value(field, value))
@@ -582,11 +601,14 @@ _EXAMPLES = {
 
 def _parse_value(field: SourceField, value: object) -> Value:
     """Check the type of a query value and return its canonical form, or raise QueryRefused."""
+    if value is None and field.is_subject:
+        raise QueryRefused(f"{field.name} is an identifier, so it cannot be null; give a value")
+    if value is None:
+        return None
     expected_type = {"integer": int, "boolean": bool}.get(field.type, str)
     if type(value) is not expected_type:
-        literal = "null" if value is None else repr(value)
         raise QueryRefused(
-            f"{field.name} is {field.type}; {literal} is not{_type_hint(field, value)}"
+            f"{field.name} is {field.type}; {value!r} is not{_type_hint(field, value)}"
         )
     if isinstance(value, str):
         value = normalize_text(value)

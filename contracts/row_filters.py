@@ -1,9 +1,9 @@
 """Row filters: conditions in a grant that the provider adds to every query.
 
-A row is released only if it satisfies all conditions, and a null value satisfies none. A condition
-may use a field that is not granted. It may not use a subject field, because grants are visible to
-all members, nor a field about another person than the primary subject. Text has no order, so it
-takes only `=` and `in`.
+A row is released only if it satisfies all conditions. A null value satisfies only a condition that
+lists null. A condition may use a field that is not granted. It may not use a subject field, because
+grants are visible to all members, nor a field about another person than the primary subject. Text
+and null have no order, so they take only `=` and `in`.
 
 The ledger accepts only the canonical form that `normalize_row_filter` returns. In that form, a
 field has either one set of values, or at most one lower and one upper bound. Two filters are
@@ -11,7 +11,6 @@ intersected by normalizing their concatenation, so an approver can tighten a fil
 loosen it.
 """
 
-import csv
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -24,6 +23,7 @@ from msgspec import Meta
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
     INTEGER,
+    NULL_RANGE_ERROR,
     TEXT_RANGE_ERROR,
     Condition,
     Dataset,
@@ -45,25 +45,31 @@ ROW_VALUES_MAX = 64
 ROW_FILTER_BYTES_MAX = 1_024
 """Maximum total size of a row filter's values in UTF-8."""
 
+NULL_KEYWORDS = ("null", "NULL")
+"""How null is written in the text form of a condition. In double quotes, these words are text."""
+
 
 class RowCondition(Format, frozen=True):
     """One condition of a grant's row filter.
 
     Attributes:
-        values: The operands as text, such as `Hill`, `18`, `true` or `2024-01-31`. The operator
-            `in` takes two or more in ascending order, and every other operator takes one.
+        values: The operands as text, such as `Hill`, `18`, `true` or `2024-01-31`, or null. The
+            operator `in` takes two or more in ascending order with null last, and every other
+            operator takes one.
     """
 
     field: FieldName
     operator: Operator
-    values: Annotated[tuple[str, ...], Meta(min_length=1, max_length=ROW_VALUES_MAX)]
+    values: Annotated[tuple[str | None, ...], Meta(min_length=1, max_length=ROW_VALUES_MAX)]
 
 
 RowFilter = Annotated[tuple[RowCondition, ...], Meta(max_length=ROW_CONDITIONS_MAX)]
 """Conditions that are combined with AND. An empty filter matches every row."""
 
 ROW_FILTER_ERRORS = {
-    "syntax": "write a condition like district=Hill, age>=18 or district in (Hill, Lake)",
+    "syntax": (
+        "write a condition like district=Hill, age>=18, protected=null or district in (Hill, Lake)"
+    ),
     "several-values": (
         "write %(field)s in (A, B) for several values, or put a value that contains a comma in "
         "double quotes"
@@ -80,6 +86,7 @@ ROW_FILTER_ERRORS = {
     "other-person": "%(field)s is about another person than the primary subject",
     "value": "%(field)s needs a valid value of its type, such as %(example)s",
     "text-range": TEXT_RANGE_ERROR,
+    "null-range": NULL_RANGE_ERROR,
     "time-zones": "give a time zone in all values of %(field)s or in none",
     "no-match": "no value of %(field)s satisfies all conditions on it",
 }
@@ -119,10 +126,11 @@ def normalize_row_filter(conditions: Iterable[RowCondition], dataset: Dataset) -
     by_field = sorted(conditions, key=lambda condition: condition.field)
     for name, group in groupby(by_field, key=lambda condition: condition.field):
         merged += _merge_conditions(_get_field(dataset, name), list(group))
+    texts = [text for each in merged for text in each.values if text is not None]
     if (
         len(merged) > ROW_CONDITIONS_MAX
         or any(len(each.values) > ROW_VALUES_MAX for each in merged)
-        or sum(len(text.encode()) for each in merged for text in each.values) > ROW_FILTER_BYTES_MAX
+        or sum(len(text.encode()) for text in texts) > ROW_FILTER_BYTES_MAX
     ):
         raise _too_large()
     return tuple(merged)
@@ -148,7 +156,7 @@ def to_query_conditions(row_filter: RowFilter, dataset: Dataset) -> tuple[Condit
     conditions = []
     for each in row_filter:
         field = _get_field(dataset, each.field)
-        values = tuple(_parse_value(field, text) for text in each.values)
+        values = tuple(None if text is None else _parse_value(field, text) for text in each.values)
         operand = values if each.operator == "in" else values[0]
         conditions.append(Condition(field, each.operator, operand))
     return tuple(conditions)
@@ -192,8 +200,10 @@ def _parse_value(field: SourceField, text: str) -> str | int | bool:
     raise InvalidRowFilter("value", field=field.name, example=_EXAMPLES[field.type])
 
 
-def _parse_operand(field: SourceField, text: str) -> tuple[Any, str]:
+def _parse_operand(field: SourceField, text: str | None) -> tuple[Any, str | None]:
     """Return an operand as a value that sorts like the field's values, and as canonical text."""
+    if text is None:
+        return None, None
     value = _parse_value(field, text)
     if not isinstance(value, str):
         return value, text
@@ -210,12 +220,14 @@ _BOUNDS = {">": gt, ">=": ge, "<": lt, "<=": le}
 
 def _merge_conditions(field: SourceField, conditions: Sequence[RowCondition]) -> list[RowCondition]:
     """Reduce the conditions on one field to one set of values, or to its tightest bounds."""
-    texts: dict[Any, str] = {}
+    texts: dict[Any, str | None] = {}
     sets: list[set[Any]] = []
     bounds: list[tuple[Operator, Any]] = []
     for condition in conditions:
         if condition.operator != "in" and len(condition.values) != 1:
             raise InvalidRowFilter("several-values", field=field.name)
+        if condition.operator in _BOUNDS and None in condition.values:
+            raise InvalidRowFilter("null-range", field=field.name)
         if condition.operator in _BOUNDS and field.type == "text":
             raise InvalidRowFilter("text-range", field=field.name)
         operands = dict(_parse_operand(field, text) for text in condition.values)
@@ -224,7 +236,7 @@ def _merge_conditions(field: SourceField, conditions: Sequence[RowCondition]) ->
             bounds.append((condition.operator, *operands))
         else:
             sets.append(set(operands))
-    if field.type == "timestamp" and len({value.tzinfo is None for value in texts}) > 1:
+    if field.type == "timestamp" and len({value.tzinfo is None for value in texts if value}) > 1:
         raise InvalidRowFilter("time-zones", field=field.name)
 
     def is_within_bounds(value: Any) -> bool:
@@ -232,7 +244,10 @@ def _merge_conditions(field: SourceField, conditions: Sequence[RowCondition]) ->
 
     no_match = InvalidRowFilter("no-match", field=field.name)
     if sets:
-        values = sorted(filter(is_within_bounds, set.intersection(*sets)))
+        common = set.intersection(*sets)
+        values = sorted(filter(is_within_bounds, common - {None}))
+        if None in common and not bounds:
+            values.append(None)
         if not values:
             raise no_match
         operator: Operator = "=" if len(values) == 1 else "in"
@@ -249,12 +264,14 @@ _CONDITION = re.compile(
     r"\s*(?P<field>[a-z][a-z0-9_]{0,62})"
     r"(?:\s*(?P<operator><=|>=|[=<>])(?![=<>])(?P<value>.+)|\s+in\s*\((?P<values>.+)\)\s*)"
 )
+_OPERAND = re.compile(r' *+(?:"(?P<quoted>(?:[^"]|"")*)"|(?!")(?P<bare>[^,\r]*)),')
 
 
 def parse_row_condition(text: str) -> RowCondition:
     """Parse `district=Hill`, `born>=2000-01-01` or `district in (Hill, "Lake, East")`.
 
     Values are quoted as in CSV (RFC 4180 §2) where necessary. Their types are not checked.
+    `null` without quotes is null.
 
     Raises:
         InvalidRowFilter: The text has another form.
@@ -263,12 +280,9 @@ def parse_row_condition(text: str) -> RowCondition:
         raise _too_large()
     match = _CONDITION.fullmatch(text)
     operands = "" if match is None else (match["value"] or match["values"]).strip()
-    try:
-        values = next(csv.reader([operands], skipinitialspace=True, strict=True))
-    except csv.Error:
-        values = []
-    if match is None or not values:
+    if match is None or not operands:
         raise InvalidRowFilter("syntax")
+    values = _split_operands(operands)
     if match["operator"] and len(values) > 1:
         raise InvalidRowFilter("several-values", field=match["field"])
     if len(values) > ROW_VALUES_MAX:
@@ -277,11 +291,31 @@ def parse_row_condition(text: str) -> RowCondition:
     return RowCondition(match["field"], operator, tuple(values))
 
 
+def _split_operands(text: str) -> list[str | None]:
+    # The `csv` module of Python 3.11 does not tell whether a value was quoted.
+    values: list[str | None] = []
+    rest = f"{text},"
+    while rest:
+        match = _OPERAND.match(rest)
+        if match is None:
+            raise InvalidRowFilter("syntax")
+        if match["quoted"] is not None:
+            values.append(match["quoted"].replace('""', '"'))
+        else:
+            values.append(None if match["bare"].strip() in NULL_KEYWORDS else match["bare"])
+        rest = rest[match.end() :]
+    return values
+
+
 def format_row_filter(row_filter: Iterable[RowCondition]) -> str:
     """Join the conditions with "and", each in the syntax of `parse_row_condition`."""
 
-    def quote(text: str) -> str:
-        return text if re.fullmatch(r"[\w.:+-]+", text) else '"' + text.replace('"', '""') + '"'
+    def quote(text: str | None) -> str:
+        if text is None:
+            return "null"
+        if re.fullmatch(r"[\w.:+-]+", text) and text not in NULL_KEYWORDS:
+            return text
+        return '"' + text.replace('"', '""') + '"'
 
     def format_condition(condition: RowCondition) -> str:
         values = ", ".join(map(quote, condition.values))

@@ -134,7 +134,7 @@ REQUEST = fields(
         fields(
             field=FIELD_NAME,
             operator=literal("=", "<", "<=", ">", ">=", "in"),
-            values=array(text()),
+            values=array(optional(text())),
         )
     ),
     applications=array(NAME),

@@ -148,11 +148,12 @@ class RowCondition(TypedDict):
     Attributes:
         operator: `=`, `<`, `<=`, `>`, `>=` or `in`.
         values: One value, or several for `in`. Each is a string, such as "Hill", "18" or "true".
+            With `=` and `in`, None matches a missing value.
     """
 
     field: str
     operator: str
-    values: list[str]
+    values: list[str | None]
 
 
 class Grant(TypedDict):

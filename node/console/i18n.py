@@ -15,7 +15,7 @@ from markupsafe import Markup
 from common.i18n import LOCALES, N_, Language
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
-from contracts.row_filters import RowFilter
+from contracts.row_filters import RowCondition, RowFilter
 from ledger.timestamps import LATEST_MS, to_datetime
 from node.errors import LocalizedText
 from node.exchange.error_codes import FAILURES
@@ -172,13 +172,15 @@ class Translator(Language):
 
         An empty filter yields an empty string. `titles` has the fields' titles by name.
         """
-        return self(" and ").join(
-            self(
-                CONDITION_PHRASES[condition.operator],
-                field=titles.get(condition.field) or condition.field.replace("_", " "),
-                value=self(", ").join(map(self.quote, condition.values)),
-            )
-            for condition in row_filter
+        return self(" and ").join(self._format_condition(each, titles) for each in row_filter)
+
+    def _format_condition(self, condition: RowCondition, titles: Mapping[str, str]) -> str:
+        field = titles.get(condition.field) or condition.field.replace("_", " ")
+        if condition.values == (None,):
+            return self("%(field)s has no value", field=field)
+        values = [self("no value") if v is None else self.quote(v) for v in condition.values]
+        return self(
+            CONDITION_PHRASES[condition.operator], field=field, value=self(", ").join(values)
         )
 
     def format_modes(self, modes: Iterable[str]) -> str:

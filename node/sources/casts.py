@@ -128,9 +128,12 @@ def build_cast(
 
 def build_match(condition: Condition, cast: Cast) -> str:
     """Translate a condition. It is null if the value is invalid or a missing time zone matters."""
+    if condition.tests_null:
+        others = build_match(condition.without_null(), cast)
+        return f"if({cast.is_null}, true, if({cast.value} IS NULL, NULL, {others}))"
     kind = condition.field.type
     operator = "=" if condition.operator == "in" else condition.operator
-    operands = condition.value if condition.operator == "in" else (condition.value,)
+    operands = condition.operands
     if not operands:
         return "false"
     value = cast.value

@@ -238,17 +238,18 @@ Matcher = Callable[[Value], bool]
 def build_matchers(query: Query) -> list[tuple[str, Matcher]]:
     """Return the field name and a matcher for each condition of the query.
 
-    None matches only the condition `= None`.
+    None matches only a condition that tests for null.
     A matcher raises QueryRefused if its result depends on a time zone that one side omits.
     """
     return [(condition.field.name, _build_matcher(condition)) for condition in query.conditions]
 
 
 def _build_matcher(condition: Condition) -> Matcher:
-    if condition.value is None:
-        return lambda value: value is None
+    if condition.tests_null:
+        matches = _build_matcher(condition.without_null())
+        return lambda value: value is None or matches(value)
     field, operator = condition.field, condition.operator
-    operands = condition.value if operator == "in" else (condition.value,)
+    operands = condition.operands
     if field.type == "timestamp":
         timestamps = [datetime.fromisoformat(operand) for operand in operands]
         return lambda value: (

@@ -50,7 +50,7 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
     column, declared, notation = source.sql, source.type, source.notation
     rounded = f" OR contains({column}, 'E+') OR contains({column}, 'e+')"
     operator = condition.operator
-    operands = condition.value if operator == "in" else (condition.value,)
+    operands = condition.operands
     if condition.field.type == "text" and declared == "VARCHAR":
         rounded = rounded if may_be_rounded else ""
         non_ascii = f"strlen({column}) <> length({column})"

@@ -44,7 +44,7 @@ from node.sources.base import (
     get_codec,
     required_fields,
 )
-from node.sources.casts import build_cast, widen_float
+from node.sources.casts import build_cast, build_match, can_cast, widen_float
 from node.sources.file_filters import Clause, push_down
 from node.sources.file_tables import (
     UNSUPPORTED_TYPES,
@@ -251,10 +251,16 @@ class FileSource(Source):
         return columns
 
     def _push_down(self, condition: Condition, column: SnapshotColumn) -> Clause | None:
-        if condition.value is None:
-            cast = build_cast(condition.field, column, null_values=column.null_values)
-            return Clause(cast.is_null, ())
-        return push_down(condition, column, self.notations.may_be_rounded)
+        may_be_rounded = self.notations.may_be_rounded
+        if not condition.tests_null:
+            return push_down(condition, column, may_be_rounded)
+        if not can_cast(condition.field, column):
+            return None
+        cast = build_cast(
+            condition.field, column, null_values=column.null_values, may_be_rounded=may_be_rounded
+        )
+        # An invalid value may be an undeclared placeholder, so it is read, and fails the query.
+        return Clause(f"coalesce({build_match(condition, cast)}, true)", ())
 
     def _find_column(self, table: FileTable, column: str) -> int:
         """Return a column's index. The error has a hint if the delimiter may be wrong."""

@@ -300,10 +300,10 @@ class SqlSource(Source):
         for condition in query.conditions:
             column = by_field[condition.field.name]
             kind, charset = table.kinds[column], table.charsets[column]
-            if condition.value is None:
+            if condition.tests_null:
                 placeholders = self._notations.get_null_values(condition.field)
                 predicate = sql_statements.push_down_null(
-                    self._dialect, condition.field, column, kind, placeholders
+                    self._dialect, condition, column, kind, charset, placeholders
                 )
             else:
                 predicate = sql_statements.push_down(

@@ -12,7 +12,7 @@ SQLite can store such values, so its predicates accept all of them.
 
 import math
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, NamedTuple
@@ -22,11 +22,11 @@ import sqlalchemy
 from sqlalchemy import types
 from sqlalchemy.sql import expression, operators
 
-from contracts.catalogue import Condition, SourceField
-from node.sources import charsets
+from contracts.catalogue import Condition
 from node.sources.charsets import Charset
 from node.sources.coercion import (
     DAY,
+    NUMBER_PATTERN,
     CoercionError,
     float_bounds,
     to_value,
@@ -78,7 +78,7 @@ def push_down(
 ) -> Predicate | None:
     """Translate a condition into a predicate, or return None if it cannot be pushed down."""
     operator = condition.operator
-    values = condition.value if operator == "in" else (condition.value,)
+    values = condition.operands
     if dialect == "postgresql" and any("\0" in str(value) for value in values):
         # PostgreSQL can neither store nor receive a NUL.
         values = tuple(value for value in values if "\0" not in value)
@@ -205,38 +205,55 @@ def _is_uuid(text: str) -> bool:
 
 
 def push_down_null(
-    dialect: str, field: SourceField, column: str, kind: ColumnKind, null_values: Iterable[str]
+    dialect: str,
+    condition: Condition,
+    column: str,
+    kind: ColumnKind,
+    charset: Charset,
+    null_values: Collection[str],
 ) -> Predicate | None:
-    """Build a predicate that accepts every value of a change column that is read as null.
+    """Translate a test for null. The predicate accepts every value that is read as null.
 
     It can use the same index as a comparison, and is None if no comparison can be pushed down.
     """
-    valid = []
-    invalid = [""] if dialect == "sqlite" else []  # any column of SQLite can hold a blank string
-    for placeholder in filter(None, null_values):
+    field = condition.field
+    if field.type == "text" and null_values:  # any whitespace may surround a placeholder
+        return None
+    valid = list(condition.without_null().operands)
+    # Any column of SQLite can hold a blank string.
+    invalid = [""] if dialect == "sqlite" and field.type != "text" else []
+    for placeholder in filter(str.strip, null_values):
         try:
             valid.append(to_value(field, placeholder))
         except CoercionError:
             if _is_special_value(dialect, kind, placeholder):
                 invalid.append(placeholder)
-    predicate = push_down(
-        dialect, Condition(field, "in", tuple(valid)), column, kind, charsets.UNICODE
-    )
+            elif _may_be_stored(dialect, kind, placeholder):
+                return None
+    predicate = push_down(dialect, Condition(field, "in", tuple(valid)), column, kind, charset)
     if predicate is None:
         return None
     values = predicate.values
     for text in invalid:
         values += (text, text) if predicate.operator == "between" else (text,)
-    return Predicate(column, f"null or {predicate.operator}", values, is_exact=not values)
+    # In PostgreSQL, IS NULL also accepts a composite value whose members are null.
+    is_exact = not valid and not values and kind != "other"
+    return Predicate(column, f"null or {predicate.operator}", values, is_exact=is_exact)
 
 
 def _is_special_value(dialect: str, kind: ColumnKind, text: str) -> bool:
-    """Return whether a typed column can hold a value that is invalid for its field."""
+    """Return whether a database's date column takes this operand, although it is no date."""
+    pattern = {"mysql": "0000-00-00( 00:00:00)?", "postgresql": "-?infinity"}.get(dialect)
+    return kind in ("date", *TIMESTAMP_KINDS) and bool(pattern and re.fullmatch(pattern, text))
+
+
+def _may_be_stored(dialect: str, kind: ColumnKind, text: str) -> bool:
+    """Return whether a typed column may hold a placeholder that is invalid for its field."""
     if kind in ("date", *TIMESTAMP_KINDS):
-        pattern = r"\d{4}-\d\d-\d\d.*" if dialect == "mysql" else "-?infinity"  # as 0000-00-00
-    else:
-        pattern = r"-?\d+\.\d+|nan|-?inf(inity)?"
-    return kind not in INTEGER_KINDS and re.fullmatch(pattern, text.lower()) is not None
+        return re.match(r"\d{4,}-\d\d-\d\d", text) is not None
+    if kind in INTEGER_KINDS and dialect != "sqlite":
+        return text.isdecimal()
+    return re.fullmatch(rf"{NUMBER_PATTERN}|nan|-?inf(inity)?", text.lower()) is not None
 
 
 def _range_predicate(operator: str, column: str, ranges: Sequence[tuple[Any, Any]]) -> Predicate:

@@ -55,7 +55,9 @@ class QueryAdapter(Adapter):
         self.subjects = self._collector.subjects
         self.may_find_others = self._collector.widened_query is not None
         # Without personal data, a lookup is a query for one value, such as a company number.
-        is_key_lookup = not accessed and any(each.operator == "=" for each in query.conditions)
+        is_key_lookup = not accessed and any(
+            each.operator == "=" and not each.tests_null for each in query.conditions
+        )
         if is_key_lookup or 0 < len(self.named) <= SHORT_QUERY_SUBJECTS_MAX:
             self.workload = "short"
 

@@ -334,12 +334,12 @@ class RowFilterCondition(RequestModel):
     Attributes:
         field: Need not be granted. Must not identify people, because all members can read grants.
         values: One value, or several if the operator is `in`. Each is a string, such as `"Hill"`,
-            `"18"`, `"true"` or `"2024-01-31"`.
+            `"18"`, `"true"` or `"2024-01-31"`. With `=` and `in`, null matches a missing value.
     """
 
     field: FieldName
     operator: Operator = "="
-    values: list[Annotated[str, Field(max_length=ROW_FILTER_BYTES_MAX)]] = Field(
+    values: list[Annotated[str, Field(max_length=ROW_FILTER_BYTES_MAX)] | None] = Field(
         min_length=1, max_length=ROW_VALUES_MAX
     )
 
