@@ -50,12 +50,11 @@ from node.sources.base import (
     SourceQueryFailed,
     SourceUnavailable,
     convert_and_filter,
-    find_column,
-    get_codec,
     required_fields,
 )
 from node.sources.coercion import CoercionError
 from node.sources.http_requests import Request, RequestSettings, RequestTemplate, add_spellings
+from node.sources.http_rows import list_paths, parse_json, resolve
 from node.sources.pagination import (
     IncompleteResponse,
     JsonObject,
@@ -73,9 +72,6 @@ EXPORT_BYTES_MAX = 64 * 1024 * 1024
 
 VALUE_BYTES_MIN = 32
 """Minimum size counted for each JSON value, which takes far more memory once it is parsed."""
-
-COLUMN_DEPTH_MAX = 20
-"""Maximum nesting of the columns that `describe` lists."""
 
 _PLAIN_IDENTIFIER = re.compile("[0-9A-Za-z]+(-[0-9A-Za-z]+)*")
 
@@ -209,7 +205,7 @@ class HttpSource(Source):
             raise SourceConfigError(f"{self.name}: sample: {error}") from None
         rows = next(self._read_pages(sent, SAMPLE_BYTES, time.monotonic() + PROBE_TIMEOUT_S))
         del rows[SAMPLE_ROWS:]
-        paths = dict.fromkeys(path for row in rows for path in _list_paths(row))
+        paths = dict.fromkeys(path for row in rows for path in list_paths(row))
         return tuple(Column(path, _get_type(rows, path), "JSON") for path in paths)
 
     def probe(self) -> None:
@@ -326,7 +322,7 @@ class HttpSource(Source):
         if body is None or VALUE_BYTES_MIN * sum(map(body.count, b"[{,")) > bytes_max:
             raise SourceDataError(f"{self.name}: the response is too large; request smaller pages")
         try:
-            page = page._replace(content=_parse_json(body, response.charset_encoding))
+            page = page._replace(content=parse_json(body, response.charset_encoding))
         except (ValueError, LookupError, ArithmeticError, RecursionError) as error:
             is_web_page = request is first and not is_filtered and body.lstrip().startswith(b"<")
             kind = SourceConfigError if is_web_page else SourceDataError
@@ -368,7 +364,7 @@ class HttpSource(Source):
     def _get_value(self, row: JsonObject, name: str, known: Mapping[str, Any]) -> object:
         """Return a field's raw value. `known` has the values of the request's placeholders."""
         try:
-            return _resolve(row, self._columns.get(name, name))
+            return resolve(row, self._columns.get(name, name))
         except KeyError:
             if name in self._declaration.optional:
                 return known.get(name)
@@ -430,36 +426,10 @@ def _get_only_page(pages: Iterator[list[JsonObject]]) -> list[JsonObject]:
     return rows
 
 
-def _resolve(value: Any, path: str) -> object:
-    """Follow a path such as `names.0.given`. A null on the way gives None. Raises KeyError."""
-    if value is None:
-        return None
-    if isinstance(value, list):
-        value = {str(index): item for index, item in enumerate(value)}
-    if not isinstance(value, dict):
-        raise KeyError(path)
-    if path in value:
-        return value[path]
-    head, _, rest = path.partition(".")
-    try:
-        child = value[head if head in value else find_column(head, list(value), source="")]
-    except SourceConfigError:
-        raise KeyError(path) from None
-    return _resolve(child, rest) if rest else child
-
-
-def _list_paths(row: JsonObject, prefix: str = "") -> Iterator[str]:
-    for name, value in row.items():
-        if isinstance(value, dict) and prefix.count(".") < COLUMN_DEPTH_MAX:
-            yield from _list_paths(value, f"{prefix}{name}.")
-        else:
-            yield prefix + name
-
-
 def _get_type(rows: Sequence[JsonObject], path: str) -> FieldType | None:
     """Return the field type of a column's values, or None if they differ or a row lacks it."""
     try:
-        types = {type(value) for row in rows if (value := _resolve(row, path)) is not None}
+        types = {type(value) for row in rows if (value := resolve(row, path)) is not None}
     except KeyError:
         return None
     if types == {int, Decimal}:
@@ -479,36 +449,3 @@ def _fold(field: SourceField, value: object) -> object:
         return Decimal(str(value))
     decomposed = normalize_text(normalize_text(str(value)).strip().casefold(), "NFKD")
     return "".join(letter for letter in decomposed if not unicodedata.combining(letter))
-
-
-def _decode(body: bytes, charset: str | None) -> str:
-    """Decode JSON in its declared charset, or else as Unicode (RFC 8259 §8.1).
-
-    Many servers declare Latin-1 by default, so that applies only to text that is not Unicode. Other
-    charsets cannot be treated like this: 郑伟 in GBK is also valid UTF-8.
-    """
-    try:
-        codec = get_codec(charset or "utf-8")
-    except LookupError:
-        codec = "utf-8"
-    if codec.startswith("utf") or codec in ("ascii", "cp1252"):
-        with suppress(UnicodeDecodeError):
-            return body.decode(json.detect_encoding(body))
-    return body.decode(codec)
-
-
-def _parse_json(body: bytes, charset: str | None) -> Any:
-    """Parse JSON with exact numbers."""
-
-    def build_object(members: list[tuple[str, Any]]) -> JsonObject:
-        if len(result := dict(members)) < len(members):
-            raise ValueError("an object has a duplicate name")
-        return result
-
-    def reject_constant(_: str) -> None:
-        raise ValueError("JSON has no NaN and no infinity")
-
-    text = _decode(body, charset)
-    return json.loads(
-        text, parse_float=Decimal, parse_constant=reject_constant, object_pairs_hook=build_object
-    )
