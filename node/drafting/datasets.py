@@ -167,7 +167,7 @@ def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
         SourceUnavailable: The source is down or timed out.
     """
     fields = [SourceField(name, "text") for name in names]
-    query = source.get_sample_query(fields, SAMPLE_ROWS)
+    query = next(iter(source.list_sample_queries(fields, SAMPLE_ROWS)), None)
     if not fields or query is None:
         return {}
     try:
@@ -198,7 +198,7 @@ def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
     Raises:
         SourceUnavailable: The source is down or timed out.
     """
-    query = source.get_sample_query([field], SAMPLE_ROWS)
+    query = next(iter(source.list_sample_queries([field], SAMPLE_ROWS)), None)
     if query is None or field.type != "text":
         return []
     try:

@@ -15,7 +15,7 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from contracts.access_modes import naming_conditions
-from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Value
+from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
 from node.outbound.failures import FailureCause
 from node.sources.coercion import (
@@ -269,6 +269,10 @@ class Source(ABC):
             SourceDataError: The source does not match its configuration.
         """
 
+    def select_lookup_conditions(self, query: Query) -> tuple[Condition, ...]:
+        """Return those conditions of a checked lookup that select all rows of the named persons."""
+        return tuple(naming_conditions(query)[:1])
+
     def open_snapshot(
         self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
     ) -> AbstractContextManager[Snapshot | None]:
@@ -336,9 +340,16 @@ class Source(ABC):
             limited = RowLimiter(rows, rows_max=rows_max, bytes_max=bytes_max)
             return Rows(tuple(field.name for field in fields), tuple(limited))
 
-    def get_sample_query(self, fields: Sequence[SourceField], rows: int) -> Query | None:
-        """Return the query for a sample of at most `rows` rows, or None if none may be read."""
-        return Query(limit=rows, published=tuple(fields))
+    def list_sample_queries(self, fields: Sequence[SourceField], rows: int) -> list[Query]:
+        """Return the queries that the node's checks may run, each for at most `rows` rows."""
+        return [Query(limit=rows, published=tuple(fields))]
+
+    def find_untested_fields(self, fields: Sequence[SourceField]) -> dict[str, str]:
+        """Return a warning for each field whose settings could be wrong although `sample` passes.
+
+        Raises the same errors as `read`.
+        """
+        return {}
 
     def sample(
         self,
@@ -357,21 +368,21 @@ class Source(ABC):
 
         Raises:
             SourceUnavailable: The source is down or timed out.
+            SourceDataError: The source has no usable test record.
         """
-        query = self.get_sample_query(fields, rows)
-        if query is None:
-            return {}
+        queries = self.list_sample_queries(fields, rows)
 
         def try_read(subset: Sequence[SourceField]) -> FieldMismatch | None:
             try:
-                for _ in self.stream(
-                    fields=subset,
-                    query=query,
-                    rows_max=rows,
-                    bytes_max=SAMPLE_BYTES,
-                    timeout_s=timeout_s,
-                ):
-                    pass
+                for query in queries:
+                    for _ in self.stream(
+                        fields=subset,
+                        query=query,
+                        rows_max=rows,
+                        bytes_max=SAMPLE_BYTES,
+                        timeout_s=timeout_s,
+                    ):
+                        pass
             except QueryRefused as error:
                 return FieldMismatch(str(error))
             except SourceDataError as error:

@@ -1,79 +1,45 @@
-"""A source backed by an HTTP API that returns JSON.
+"""A table that is read from an HTTP API that returns JSON.
 
 The configuration declares the requests (`http_requests`), the pages (`pagination`) and the location
-of the rows. The node sends nothing else and infers nothing. It evaluates every condition again and
-removes other fields, so an upstream cannot widen a result. A result is complete or refused.
-
-The node reads only the records of persons who were requested. It refuses a lookup that the upstream
-cannot filter, and its own checks read only the rows that the setting `sample` names.
+of the rows (`http_rows`). `http_reader` sends the requests, and `http_probe` checks that the API
+still finds its test records. This module evaluates every condition itself and removes other fields,
+so an API cannot widen a result.
 """
 
-import json
-import re
 import time
-import unicodedata
-from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal
-from functools import partial
-from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
-import httpx2
-
-from contracts.access_modes import named_identifiers, naming_conditions
-from contracts.catalogue import (
-    Condition,
-    FieldType,
-    Query,
-    QueryRefused,
-    SourceField,
-    normalize_text,
-)
+from contracts.access_modes import naming_conditions
+from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField
 from node.outbound.http import Outgoing
-from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, read_body
 from node.sources.base import (
     HTTP_CONCURRENCY,
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
-    SAMPLE_BYTES,
     SAMPLE_ROWS,
     Column,
     FieldMismatch,
     Notations,
     Row,
     Source,
-    SourceConfigError,
     SourceDataError,
-    SourceQueryFailed,
-    SourceUnavailable,
     convert_and_filter,
     required_fields,
 )
-from node.sources.coercion import CoercionError
-from node.sources.http_requests import Request, RequestSettings, RequestTemplate, add_spellings
-from node.sources.http_rows import list_paths, parse_json, resolve
-from node.sources.pagination import (
-    IncompleteResponse,
-    JsonObject,
-    Page,
-    PaginationSettings,
-    Paginator,
-    Selector,
-)
+from node.sources.http_probe import Probe, Sample
+from node.sources.http_reader import HttpReader, ReaderSettings, RowPage
+from node.sources.http_rows import JsonRow, list_paths
 
 ROW_OVERHEAD_BYTES = 4096
 """Bytes of JSON that a response may have for each permitted row, beyond the result's size limit."""
 
 EXPORT_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of the one response of an export, which is parsed in memory."""
-
-VALUE_BYTES_MIN = 32
-"""Minimum size counted for each JSON value, which takes far more memory once it is parsed."""
-
-_PLAIN_IDENTIFIER = re.compile("[0-9A-Za-z]+(-[0-9A-Za-z]+)*")
 
 _NO_SNAPSHOT = (
     "the source is an HTTP API whose rows do not come in one response, so it has no consistent "
@@ -82,16 +48,10 @@ _NO_SNAPSHOT = (
 
 
 @dataclass(frozen=True, kw_only=True)
-class HttpDeclaration(RequestSettings, PaginationSettings, UpstreamSettings):
+class HttpDeclaration(ReaderSettings):
     """The settings of an HTTP API. `docs/guides/http-sources.md` describes them."""
 
-    rows: str = "$"
-    single: bool = False
-    no_rows_statuses: tuple[int, ...] = ()
-    optional: tuple[str, ...] = ()
-    error: str | None = None
-    expect: dict[str, str | int | bool] | None = None
-    sample: dict[str, str | int] | None = None
+    sample: Sample | tuple[Sample, ...] = ()
 
 
 class HttpSource(Source):
@@ -120,30 +80,36 @@ class HttpSource(Source):
             ConfigInvalid: A file with a secret is unusable.
         """
         self.name = name
-        self._declaration = declaration
         self._columns = dict(columns or {})
+        self._optional = declaration.optional
         self._notations = notations
-        self._template = RequestTemplate(declaration, self._columns)
-        self._unconfirmed = self._template.required.intersection(declaration.optional)
-        self._paginator = Paginator(declaration, self._identify)
-        self._rows = Selector("rows", declaration.rows)
-        self._error = Selector("error", declaration.error)
-        expected = (declaration.expect or {}).items()
-        self._expected = [(Selector("expect", path), value) for path, value in expected]
-        if declaration.pagination is None and not declaration.single:
-            raise ValueError(
-                'set pagination to "link", "cursor", "offset" or "page", or to "none" if one '
-                "response always has all rows"
-            )
-        if not all(map(self._template.can_match, declaration.sample or {})):
-            raise ValueError("each field in sample needs a placeholder or an entry in filters")
-        self._headers = httpx2.Headers({"Accept": "application/json", "Accept-Encoding": "gzip"})
-        if declaration.method == "POST":
-            self._headers["Content-Type"] = "application/json"
-        self._headers.update(declaration.headers or {})
-        self._client = UpstreamClient(
-            f"sources.{name}", self._template.url, declaration, base, outgoing or Outgoing()
+        self._reader = HttpReader(
+            name,
+            declaration,
+            columns=self._columns,
+            notations=notations,
+            base=base,
+            outgoing=outgoing or Outgoing(),
         )
+        sample = declaration.sample
+        self._probe = Probe(self._reader, [sample] if isinstance(sample, dict) else sample)
+
+    def check_query(self, query: Query, timeout_s: float = PROBE_TIMEOUT_S) -> None:
+        """See `Source.check_query`. It runs the probe unless one has passed within a minute."""
+        self._reader.plan(self._remove_unreliable_filters(query))
+        present = self._probe.check(query.published, timeout_s=timeout_s)
+        for condition in query.conditions:
+            name = condition.field.name
+            # A secrecy flag that is misspelt or was renamed would be null for everybody.
+            if condition.tests_null and name in self._optional and name not in present:
+                raise SourceDataError(
+                    f"{self.name}: {name} cannot be tested for null: {self._describe_absent(name)}",
+                    public_detail=f"the provider cannot confirm that its source still sends {name}",
+                )
+
+    def select_lookup_conditions(self, query: Query) -> tuple[Condition, ...]:
+        """See `Source.select_lookup_conditions`. They include those on placeholders."""
+        return self._reader.template.select_lookup_conditions(query)
 
     def stream(
         self,
@@ -154,284 +120,144 @@ class HttpSource(Source):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """See `Source.stream`."""
-        page_bytes_max = bytes_max + ROW_OVERHEAD_BYTES * (rows_max + 1)
-        yield from islice(self._select(fields, query, page_bytes_max, timeout_s), query.limit)
+        """See `Source.stream`. A lookup of persons sends the same requests whatever its limit."""
+        deadline_s = time.monotonic() + timeout_s
+        pages = self._read_pages(query, bytes_max + ROW_OVERHEAD_BYTES * (rows_max + 1), deadline_s)
+        if not any(field.is_subject for field in (*fields, *query.published)):
+            pages = map(self._check_filters_applied, pages)
+        yield from self._select(fields, query, pages, deadline_s)
+        if naming_conditions(query):
+            for _ in pages:
+                pass
 
     def stream_snapshot(
         self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
     ) -> Generator[Row, None, None]:
         """See `Source.stream_snapshot`. Only a single response is a consistent state."""
-        yield from self._select(fields, query, EXPORT_BYTES_MAX, timeout_s, is_export=True)
+        deadline_s = time.monotonic() + timeout_s
+        if len(self._reader.plan(self._remove_unreliable_filters(query))) > 1:
+            raise QueryRefused(_NO_SNAPSHOT)
+        pages = self._read_pages(query, EXPORT_BYTES_MAX, deadline_s)
+        first = next(pages)
+        if any(page.rows for page in pages):
+            raise QueryRefused(_NO_SNAPSHOT)
+        yield from self._select(fields, query, [first], deadline_s)
 
-    def get_sample_query(self, fields: Sequence[SourceField], rows: int) -> Query | None:
-        """See `Source.get_sample_query`. It selects the rows that `sample` names, if any."""
-        if self._declaration.sample is None:
-            return None
-        published = {field.name: field for field in fields}
-        conditions = []
-        for name, value in self._declaration.sample.items():
-            kind = "text" if isinstance(value, str) else "integer"
-            conditions.append(Condition(published.get(name, SourceField(name, kind)), "=", value))
-        query = Query(tuple(conditions), limit=rows, published=tuple(fields))
-        is_personal = any(field.is_subject for field in fields)
-        return None if is_personal and not naming_conditions(query) else query
+    def list_sample_queries(self, fields: Sequence[SourceField], rows: int) -> list[Query]:
+        """See `Source.list_sample_queries`. They select the records that `sample` names."""
+        return [replace(query, limit=rows) for query in self._probe.list_queries(fields)]
 
     def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, FieldMismatch]:
-        """See `Source.sample`. Also reports a personal dataset that allows no lookup."""
-        subjects = [field.name for field in fields if field.is_subject]
-        if subjects and not any(map(self._template.can_match, subjects)):
-            return {subjects[0]: FieldMismatch(self._describe_missing_filter(subjects[0]))}
-        errors = super().sample(fields, **options)
-        query = self.get_sample_query(fields, 1)
-        if not errors and query is not None and query.conditions:
-            with suppress(QueryRefused, SourceDataError):
-                if next(self._select([], query, SAMPLE_BYTES, PROBE_TIMEOUT_S), None) is None:
-                    message = f"{self.name}: no row matches sample; check filters and filter_names"
-                    return {query.conditions[0].field.name: FieldMismatch(message)}
-        return errors
+        """See `Source.sample`. It runs the probe first."""
+        self._probe.check(fields, timeout_s=PROBE_TIMEOUT_S, force=True)
+        return super().sample(fields, **options)
+
+    def find_untested_fields(self, fields: Sequence[SourceField]) -> dict[str, str]:
+        """See `Source.find_untested_fields`. These would be null, or find nobody, in silence."""
+        present = self._probe.check(fields, timeout_s=PROBE_TIMEOUT_S)
+        queries = self._probe.list_queries(fields)
+        sampled = {condition.field for query in queries for condition in query.conditions}
+        template = self._reader.template
+        warnings = {}
+        for field in fields:
+            name = field.name
+            is_key = name in template.required or (field.is_subject and template.can_match(name))
+            if is_key and field not in sampled:
+                warnings[name] = (
+                    "the API may find nothing by this field; add a record with it to sample"
+                )
+            elif name in self._optional and name not in present:
+                warnings[name] = f"it may be null in every row: {self._describe_absent(name)}"
+        return warnings
 
     def describe(self) -> tuple[Column, ...]:
-        """See `Source.describe`. It needs the setting `sample`, and reads one page."""
-        query = self.get_sample_query((), SAMPLE_ROWS)
-        if query is None:
-            raise SourceConfigError(
+        """See `Source.describe`. It needs the setting `sample`, and reads one page of each."""
+        queries = self._probe.list_queries(())
+        if not queries:
+            raise SourceDataError(
                 f"{self.name}: the node reads no rows on its own; name a test record in sample, or "
                 "set sample = {} if the data is not personal"
             )
-        try:
-            [sent] = self._template.plan(query.conditions)
-        except QueryRefused as error:
-            raise SourceConfigError(f"{self.name}: sample: {error}") from None
-        rows = next(self._read_pages(sent, SAMPLE_BYTES, time.monotonic() + PROBE_TIMEOUT_S))
-        del rows[SAMPLE_ROWS:]
-        paths = dict.fromkeys(path for row in rows for path in list_paths(row))
-        return tuple(Column(path, _get_type(rows, path), "JSON") for path in paths)
+        pages = [self._probe.read_sample(query, PROBE_TIMEOUT_S) for query in queries]
+        rows = [row for page in pages for row in page.rows[:SAMPLE_ROWS]]
+        paths = [path for row in rows for path in list_paths(row.members)]
+        paths += map(self._reader.get_column, [*self._columns, *self._optional])
+        # A placeholder that the responses omit has the type of its value in the sample.
+        given = {self._reader.get_column(c.field.name): c.value for c in queries[0].conditions}
+        return tuple(
+            Column(path, _get_type(rows, path) or _get_type([JsonRow(given)], path), "JSON")
+            for path in dict.fromkeys(paths)
+        )
 
     def probe(self) -> None:
-        """See `Source.probe`. Any response to `OPTIONS /` will do, because that reads no rows."""
-        deadline_s = time.monotonic() + PROBE_TIMEOUT_S
-        with (
-            self._translate_errors(),
-            self._client.send("OPTIONS", self._client.origin, deadline_s=deadline_s),
-        ):
-            pass
+        """See `Source.probe`. This reads no rows, unlike `check_query` and `sample`."""
+        self._reader.check_connection(time.monotonic() + PROBE_TIMEOUT_S)
+
+    def version(self) -> object:
+        """Return whether the latest probe failed, so that the node's alarm follows it at once."""
+        return self._probe.has_failed
 
     def close(self) -> None:
         """Close all connections."""
-        self._client.close()
+        self._reader.close()
+
+    def _read_pages(
+        self, query: Query, page_bytes_max: int, deadline_s: float
+    ) -> Iterator[RowPage]:
+        sent = self._remove_unreliable_filters(query)
+        return self._reader.read(sent, page_bytes_max=page_bytes_max, deadline_s=deadline_s)
+
+    def _remove_unreliable_filters(self, query: Query) -> Query:
+        """Remove the conditions on fields that the API is known to write in another format."""
+
+        def is_reliable(field: SourceField) -> bool:
+            if field.is_subject or field.name in self._reader.template.required:
+                return True  # the request needs it, and the probe tests it
+            return (
+                not self._notations.for_field(field) and field.name not in self._probe.reformatted
+            )
+
+        conditions = tuple(each for each in query.conditions if is_reliable(each.field))
+        return replace(query, conditions=conditions)
+
+    def _check_filters_applied(self, page: RowPage) -> RowPage:
+        """Refuse rows that were not requested. With personal data, only the probe may do that."""
+        if (field := self._reader.find_ignored_filter(page)) is not None:
+            raise SourceDataError(self._reader.describe_ignored_filter(field))
+        return page
 
     def _select(
         self,
         fields: Sequence[SourceField],
         query: Query,
-        page_bytes_max: int,
-        timeout_s: float,
-        *,
-        is_export: bool = False,
+        pages: Iterable[RowPage],
+        deadline_s: float,
     ) -> Iterator[Row]:
-        deadline_s = time.monotonic() + timeout_s
-        naming = [condition.field.name for condition in naming_conditions(query)]
-        if naming and not any(map(self._template.can_match, naming)):
-            raise SourceConfigError(
-                self._describe_missing_filter(naming[0]),
-                public_detail=f"the source cannot look up persons by {naming[0]}",
-            )
-        self._check_unconfirmed_identifiers(query)
-        # Of several conditions on one field only the first is sent, so prefer the narrowest.
-        plan = self._template.plan(sorted(query.conditions, key=lambda c: c.operator != "="))
-        if is_export and len(plan) > 1:
-            raise QueryRefused(_NO_SNAPSHOT)
-        for requests in add_spellings(plan, query.spellings, excluded=self._unconfirmed):
-            sent = requests[0]
-            # Keep only this request's rows, in case an upstream that ignores case repeats some.
-            narrowed = replace(query, conditions=(*query.conditions, *sent))
-            names = [field.name for field in required_fields(fields, narrowed)]
-            known = self._template.get_placeholder_values(sent)
-            pages = self._read_spellings(requests, page_bytes_max, deadline_s)
-            rows = _get_only_page(pages) if is_export else chain.from_iterable(pages)
-            raw = ([self._get_value(row, name, known) for name in names] for row in rows)
-            yield from convert_and_filter(
-                fields, raw, query=narrowed, deadline_s=deadline_s, notations=self._notations
-            )
-
-    def _check_unconfirmed_identifiers(self, query: Query) -> None:
-        """Refuse unusual spellings of an identifier that the response need not repeat.
-
-        An upstream may take `A1 ` or `A1.json` for `A1`. The node could not notice, and would
-        release that person's record under the tag of somebody who does not exist.
-        """
-        for condition in naming_conditions(query):
-            if condition.field.name in self._unconfirmed and not all(
-                map(_PLAIN_IDENTIFIER.fullmatch, named_identifiers(condition))
-            ):
-                raise QueryRefused(
-                    f"{condition.field.name}: this source takes only identifiers of ASCII letters, "
-                    "digits and hyphens between them"
-                )
-
-    def _read_spellings(
-        self, requests: Sequence[Sequence[Condition]], bytes_max: int, deadline_s: float
-    ) -> Iterator[list[JsonObject]]:
-        """Yield the pages of requests that differ only in spelling, with each row only once.
-
-        An upstream returns either all rows with the same stored spelling, or none of them.
-        """
-        names = [each.field.name for each in requests[0] if each.operator == "in"]
-        seen: set[str] = set()
-        for sent in requests:
-            earlier = frozenset(seen)
-            for rows in self._read_pages(sent, bytes_max, deadline_s):
-                keys = [repr([self._get_value(row, name, {}) for name in names]) for row in rows]
-                seen.update(keys)
-                yield [row for row, key in zip(rows, keys, strict=True) if key not in earlier]
-
-    def _read_pages(
-        self, sent: Sequence[Condition], bytes_max: int, deadline_s: float
-    ) -> Iterator[list[JsonObject]]:
-        known = self._template.get_placeholder_values(sent)
-        with self._translate_errors():
-            first = self._template.build(sent)
-            fetch = partial(self._fetch, first, bool(sent), bytes_max, deadline_s)
-            for rows in self._paginator.read(first, fetch):
-                for condition in sent:
-                    if condition.operator == "in":
-                        self._check_filter_applied(condition, rows, known)
-                yield rows
-
-    def _fetch(
-        self, first: Request, is_filtered: bool, bytes_max: int, deadline_s: float, request: Request
-    ) -> Page:
-        content = None if request.body is None else json.dumps(request.body, default=str).encode()
-        with self._client.send(
-            self._declaration.method,
-            request.url,
-            headers=self._headers,
-            content=content,
-            deadline_s=deadline_s,
-        ) as response:
-            status = response.status_code
-            page = Page(
-                status, response.headers, response.links.get("next", {}).get("url"), None, []
-            )
-            if status == 204 or (status in self._declaration.no_rows_statuses and request is first):
-                return page
-            # The rejection of a request without filter values reveals nothing about any person.
-            self._check_status(status, is_fixed=request is first and not is_filtered)
-            body = read_body(response, bytes_max)
-        if body is None or VALUE_BYTES_MIN * sum(map(body.count, b"[{,")) > bytes_max:
-            raise SourceDataError(f"{self.name}: the response is too large; request smaller pages")
-        try:
-            page = page._replace(content=parse_json(body, response.charset_encoding))
-        except (ValueError, LookupError, ArithmeticError, RecursionError) as error:
-            is_web_page = request is first and not is_filtered and body.lstrip().startswith(b"<")
-            kind = SourceConfigError if is_web_page else SourceDataError
-            raise kind(f"{self.name}: the response is not valid JSON: {error}") from None
-        return page._replace(rows=self._get_rows(page))
-
-    def _check_status(self, status: int, *, is_fixed: bool) -> None:
-        """Raise the error that decides whether the failure gets a receipt."""
-        message = f"{self.name}: status {status}"
-        if status in (401, 429, 502, 503, 504):
-            raise SourceUnavailable(message)
-        if status == 403 or status >= 500:
-            raise SourceQueryFailed(message)
-        if 300 <= status < 400:  # the location is not quoted, because it may name a person
-            message += "; redirects are not followed, so set url to the final location"
-        elif status == 404:
-            message += (
-                "; check url, or set no_rows_statuses = [404] if it means that no row matches"
-            )
-        if status not in (200, 206):
-            raise (SourceConfigError if is_fixed else SourceDataError)(message)
-
-    def _get_rows(self, page: Page) -> list[JsonObject]:
-        declaration = self._declaration
-        if self._error.select(page) or any(s.select(page) != value for s, value in self._expected):
-            raise SourceDataError(f"{self.name}: the response reports an error")
-        rows = self._rows.select(page, default=())
-        if rows in (None, ()) and self._paginator.get_total(page) == 0:
-            return []
-        if declaration.single and rows != ():
-            rows = [] if rows is None else [rows]
-        if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
-            expected = "object" if declaration.single else "array of objects"
-            raise SourceDataError(
-                f"{self.name}: the response has no {expected} at rows = {declaration.rows!r}"
-            )
-        return rows
-
-    def _get_value(self, row: JsonObject, name: str, known: Mapping[str, Any]) -> object:
-        """Return a field's raw value. `known` has the values of the request's placeholders."""
-        try:
-            return resolve(row, self._columns.get(name, name))
-        except KeyError:
-            if name in self._declaration.optional:
-                return known.get(name)
-            raise SourceDataError(
-                f"{self.name}: a row has no column {self._columns.get(name, name)}; correct "
-                f"columns, or add {name} to optional if the API omits empty values"
-            ) from None
-
-    def _identify(self, row: JsonObject) -> str:
-        key = self._declaration.key
-        return repr([self._get_value(row, name, {}) for name in key] if key else row)
-
-    def _check_filter_applied(
-        self, condition: Condition, rows: Sequence[JsonObject], known: Mapping[str, Any]
-    ) -> None:
-        """Refuse a page with rows that were not requested, before any further page is read."""
-        field = condition.field
-        if field.type == "timestamp":  # equal instants have different spellings
-            return
-        requested = {_fold(field, value) for value in condition.value}
-        for row in rows:
-            with suppress(CoercionError):  # reported when the row is converted
-                value = self._notations.convert(field, self._get_value(row, field.name, known))
-                is_placeholder = value is None and self._notations.get_null_values(field)
-                if not is_placeholder and (value is None or _fold(field, value) not in requested):
-                    raise SourceDataError(
-                        f"{self.name}: the API ignored the filter on {field.name}; check filters, "
-                        "filter_names and filter_syntax"
-                    )
-
-    def _describe_missing_filter(self, name: str) -> str:
-        return (
-            f"{self.name}: a lookup by {name} would read other persons, so it is refused; add "
-            f"{name} to filters, or put {{{name}}} in url or body"
+        reader, columns = self._reader, required_fields(fields, query)
+        raw = (
+            [reader.get_raw_value(row, column, page.sent) for column in columns]
+            for page in pages
+            # Keep only this request's rows, in case an API that ignores case repeats some.
+            for row in reader.select(page, (*page.sent, *query.conditions))
+        )
+        return convert_and_filter(
+            fields, raw, query=query, deadline_s=deadline_s, notations=self._notations
         )
 
-    @contextmanager
-    def _translate_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except UpstreamUnavailable as error:
-            raise SourceUnavailable(f"{self.name}: {error}", cause=error.cause) from None
-        except httpx2.InvalidURL:
-            raise SourceDataError(
-                f"{self.name}: the query or the link to the next page gives no valid URL",
-                public_detail="the source cannot take this query; a shorter one may help",
-            ) from None
-        except IncompleteResponse as error:
-            raise SourceDataError(
-                f"{self.name}: the result may be incomplete: {error}",
-                public_detail="the source may not have sent all rows; retry or narrow the query",
-            ) from None
+    def _describe_absent(self, field_name: str) -> str:
+        return (
+            f"no test record has a value at {self._reader.get_column(field_name)}; check columns "
+            "and that the request asks for it, and add a record that has it to sample"
+        )
 
 
-def _get_only_page(pages: Iterator[list[JsonObject]]) -> list[JsonObject]:
-    rows = next(pages)
-    if any(pages):
-        raise QueryRefused(_NO_SNAPSHOT)
-    return rows
-
-
-def _get_type(rows: Sequence[JsonObject], path: str) -> FieldType | None:
-    """Return the field type of a column's values, or None if they differ or a row lacks it."""
-    try:
-        types = {type(value) for row in rows if (value := resolve(row, path)) is not None}
-    except KeyError:
-        return None
+def _get_type(rows: Sequence[JsonRow], path: str) -> FieldType | None:
+    """Return the field type of a column's values, or None if they differ or there are none."""
+    types: set[type] = set()
+    for row in rows:
+        with suppress(KeyError):
+            types.add(type(row.get(path)))
+    types.discard(type(None))
     if types == {int, Decimal}:
         return "decimal"
     kinds: dict[type, FieldType] = {
@@ -441,11 +267,3 @@ def _get_type(rows: Sequence[JsonObject], path: str) -> FieldType | None:
         str: "text",
     }
     return kinds.get(types.pop()) if len(types) == 1 else None
-
-
-def _fold(field: SourceField, value: object) -> object:
-    """Remove the differences that database collations ignore: case, accents and padding."""
-    if field.type == "decimal":
-        return Decimal(str(value))
-    decomposed = normalize_text(normalize_text(str(value)).strip().casefold(), "NFKD")
-    return "".join(letter for letter in decomposed if not unicodedata.combining(letter))

@@ -16,11 +16,15 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 import httpx2
 
-from contracts.catalogue import Condition, Operator, QueryRefused, normalize_text
+from contracts.access_modes import naming_conditions
+from contracts.catalogue import Condition, Operator, Query, QueryRefused, normalize_text
 from node.outbound.upstream import parse_url
 
 REQUESTS_MAX = 1_000
 """Maximum number of requests into which a query's `in` conditions are split."""
+
+LOOKUP_REQUESTS_MAX = 20
+"""Maximum number of requests for a lookup of persons, including further pages."""
 
 LIST_VALUES_MAX = 50
 """Maximum number of values of an `in` condition in one request, to keep URLs short."""
@@ -32,6 +36,12 @@ _UNSAFE_SEGMENT = re.compile(r"\A[. ]*\Z|\.\.|[/\\%;]")  # servers decode paths 
 _FILTER_PARAMETERS = {"odata": "$filter", "arcgis": "where", "soql": "$where", "json": "filters"}
 _ODATA_OPERATORS = {"=": "eq", "<": "lt", "<=": "le", ">": "gt", ">=": "ge", "in": "in"}
 _POSTGREST_OPERATORS = _ODATA_OPERATORS | {"<=": "lte", ">=": "gte"}
+
+_TYPES_WITHOUT_SPELLING = {
+    "parameters": ("boolean", "decimal", "timestamp"),
+    "json": ("decimal", "timestamp"),
+}
+"""The types whose spelling a syntax leaves open. An API that stores `1` finds no row for `true`."""
 
 Parameters = list[tuple[str, Any]]
 
@@ -73,6 +83,7 @@ class RequestTemplate:
     Attributes:
         url: The declared URL, with its placeholders.
         required: The fields that have a placeholder. Every query must give their values.
+        in_path: The fields whose placeholder is in the URL's path.
     """
 
     def __init__(self, settings: RequestSettings, columns: Mapping[str, str]) -> None:
@@ -85,8 +96,8 @@ class RequestTemplate:
         parts = urlsplit(settings.url)
         self._path, self._query = parts.path, parse_qsl(parts.query, keep_blank_values=True)
         self._body = (settings.body or {}) if settings.method == "POST" else None
-        self._in_path = frozenset(_PLACEHOLDER.findall(self._path))
-        self.required = self._in_path.union(_find_placeholders([self._query, self._body]))
+        self.in_path = frozenset(_PLACEHOLDER.findall(self._path))
+        self.required = self.in_path.union(_find_placeholders([self._query, self._body]))
         partial = [text for _, text in self._query if not _PLACEHOLDER.fullmatch(text)]
         if any(map(_PLACEHOLDER.search, [parts.netloc, *dict(self._query), *partial])):
             raise ValueError(
@@ -108,7 +119,29 @@ class RequestTemplate:
         operators = self._filters.get(field_name, ())
         return field_name in self.required or "=" in operators or "in" in operators
 
-    def plan(self, conditions: Sequence[Condition]) -> list[tuple[Condition, ...]]:
+    def select_lookup_conditions(self, query: Query) -> tuple[Condition, ...]:
+        """Return the conditions that a lookup of persons sends: placeholders, and an identifier.
+
+        Raises:
+            QueryRefused: The upstream cannot filter by any identifier that the query names.
+        """
+        naming = naming_conditions(query)
+        usable = [each for each in naming if self.can_match(each.field.name)]
+        if not usable:
+            hint = f"; query it by {' and '.join(sorted(self.required))}" if self.required else ""
+            raise QueryRefused(f"the source cannot look up persons by {naming[0].field.name}{hint}")
+        names = self.required
+        if not any(each.field.name in names for each in usable):
+            names |= {usable[0].field.name}
+        return tuple(
+            each
+            for each in query.conditions
+            if each.field.name in names and each.operator in ("=", "in")
+        )
+
+    def plan(
+        self, conditions: Sequence[Condition], requests_max: int = REQUESTS_MAX
+    ) -> list[tuple[Condition, ...]]:
         """Return the conditions to send, for each of the requests that a query needs.
 
         An `in` condition is split over several requests if the upstream cannot take all values.
@@ -118,13 +151,13 @@ class RequestTemplate:
             QueryRefused: A required value is missing or unsafe, or there are too many requests.
         """
         choices: dict[tuple[str, str], list[Condition]] = {}
-        for source_field, operator, value in conditions:
-            if value is None:  # APIs have no common syntax for null
+        # Of several conditions on one field only the first is sent, so prefer the narrowest.
+        for condition in sorted(conditions, key=lambda each: each.operator != "="):
+            if not self._can_send(condition):
                 continue
+            source_field, operator, value = condition
             name, is_match = source_field.name, operator in ("=", "in")
-            if not (self.can_match(name) if is_match else operator in self._filters.get(name, ())):
-                continue
-            values = tuple(dict.fromkeys(value)) if operator == "in" else (value,)
+            values = tuple(dict.fromkeys(condition.operands))
             if not all(self._is_safe(name, each) for each in values):
                 if is_match and (source_field.is_subject or name in self.required):
                     raise QueryRefused(f"a value of {name} is blank or has a reserved character")
@@ -138,7 +171,7 @@ class RequestTemplate:
                 choices.setdefault((name, operator), [Condition(source_field, operator, value)])
         if missing := sorted(name for name in self.required if (name, "in") not in choices):
             raise QueryRefused(f"this dataset needs a condition = or in on {', '.join(missing)}")
-        _check_request_count(math.prod(map(len, choices.values())))
+        _check_request_count(math.prod(map(len, choices.values())), requests_max)
         return list(product(*choices.values()))
 
     def build(self, conditions: Sequence[Condition]) -> Request:
@@ -156,6 +189,18 @@ class RequestTemplate:
         """Return the value of each placeholder, for one entry of `plan`."""
         matches = {c.field.name: c.value[0] for c in conditions if c.operator == "in"}
         return {name: matches[name] for name in self.required}
+
+    def _can_send(self, condition: Condition) -> bool:
+        name, is_match = condition.field.name, condition.operator in ("=", "in")
+        if condition.tests_null:  # APIs have no common syntax for null
+            return False
+        if is_match and name in self.required:
+            return True
+        if condition.field.type in _TYPES_WITHOUT_SPELLING.get(self._syntax, ()):
+            return False
+        if is_match:
+            return self.can_match(name)
+        return condition.operator in self._filters.get(name, ())
 
     def _check_filter(self, name: str, operator: str) -> None:
         syntax, is_range = self._syntax, operator not in ("=", "in")
@@ -179,7 +224,7 @@ class RequestTemplate:
 
     def _is_safe(self, name: str, value: object) -> bool:
         text = _to_text(value)
-        if name in self._in_path and _UNSAFE_SEGMENT.search(text):
+        if name in self.in_path and _UNSAFE_SEGMENT.search(text):
             return False
         # Some databases behind these APIs read a backslash as an escape character.
         may_escape = self._syntax in ("arcgis", "soql") and "\\" in text
@@ -209,7 +254,11 @@ class RequestTemplate:
 
 
 def add_spellings(
-    plan: Sequence[tuple[Condition, ...]], spellings: Sequence[str], *, excluded: Collection[str]
+    plan: Sequence[tuple[Condition, ...]],
+    spellings: Sequence[str],
+    *,
+    excluded: Collection[str],
+    requests_max: int,
 ) -> list[list[tuple[Condition, ...]]]:
     """Return each entry of a plan, followed by its repetitions with text as the query spells it.
 
@@ -237,14 +286,16 @@ def add_spellings(
     for entry in plan:
         choices = [list_choices(condition) for condition in entry]
         count += math.prod(map(len, choices))
-        _check_request_count(count)
+        _check_request_count(count, requests_max)
         groups.append(list(product(*choices)))
     return groups
 
 
-def _check_request_count(count: int) -> None:
-    if count > REQUESTS_MAX:
-        raise QueryRefused(f"the query needs over {REQUESTS_MAX} requests; list fewer values")
+def _check_request_count(count: int, requests_max: int) -> None:
+    if count > requests_max:
+        raise QueryRefused(
+            f"the query needs over {requests_max} requests to the source; list fewer values"
+        )
 
 
 def _write_comparison(syntax: str, name: str, condition: Condition) -> str:

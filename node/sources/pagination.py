@@ -3,6 +3,7 @@
 import hashlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import compress
 from typing import Annotated, Any, Literal, NamedTuple
 
 import httpx2
@@ -69,9 +70,13 @@ class Selector:
         """Return the value, or `default` if the response does not have it."""
         if self._header is not None:
             return page.headers.get(self._header, default)
-        if self._path is None or isinstance(page.content, str):  # the library would parse a string
+        return self.select_in(page.content, default)
+
+    def select_in(self, content: Any, default: Any = None) -> Any:
+        """Like `select`, for any JSON value."""
+        if self._path is None or isinstance(content, str):  # the library would parse a string
             return default
-        return next(iter(self._path.findall(page.content)), default)
+        return next(iter(self._path.findall(content)), default)
 
 
 class Paginator:
@@ -97,8 +102,17 @@ class Paginator:
         text = str(self._total.select(page)).rpartition("/")[2]  # Content-Range: 0-24/3573
         return int(text) if text.isdecimal() and len(text) < 20 else None
 
-    def read(self, first: Request, fetch: Callable[[Request], Page]) -> Iterator[list[JsonObject]]:
-        """Yield the rows of each page. Raises IncompleteResponse, possibly after the last one."""
+    def read(
+        self,
+        first: Request,
+        fetch: Callable[[Request], Page],
+        is_requested: Callable[[JsonObject], bool],
+    ) -> Iterator[list[JsonObject]]:
+        """Yield the requested rows of each page. The other rows only count towards the position.
+
+        Raises:
+            IncompleteResponse: Possibly after the last page.
+        """
         request: Request | None = first
         requested: set[bytes] = set()
         seen: set[bytes] = set()
@@ -121,12 +135,13 @@ class Paginator:
             if overlap is not None and keys[:1] != [overlap]:
                 raise IncompleteResponse(f"{_CHANGED}, or page_parameter is ignored")
             start = 0 if overlap is None else 1
-            if self._settings.key != () and not seen.isdisjoint(keys[start:]):
+            rows = page.rows[start:]
+            mask = [is_requested(row) for row in rows]
+            if self._settings.key != () and not seen.isdisjoint(compress(keys[start:], mask)):
                 raise IncompleteResponse(f"{_CHANGED}: a row appeared twice (see the setting key)")
             seen.update(keys)
-            rows = page.rows[start:]
             count += len(rows)
-            yield rows
+            yield list(compress(rows, mask))
             # Offset pages overlap by one row, which exposes any shift of the rows before it.
             overlap = keys[-1] if self._style == "offset" and len(keys) > 1 else None
             position = count if overlap is None else count - 1

@@ -3,7 +3,7 @@
 import json
 import ssl
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -122,3 +122,11 @@ def read(source: Source, timeout_s: float = 30, limit: int = 0, **where: Any) ->
     query = parse_query(text.encode(), [ID, CODE])
     limits: dict[str, Any] = {"rows_max": 3_000, "bytes_max": 100_000, "timeout_s": timeout_s}
     return list(source.read(fields=[ID, CODE], query=query, **limits).rows)
+
+
+def serve(source: Source, fields: Sequence[SourceField], **where: Any) -> list[Row]:
+    """Check a query and then read it, as the provider of a dataset with these fields does."""
+    query = parse_query(json.dumps({"where": where}).encode(), fields, published=fields)
+    source.check_query(query, timeout_s=30)
+    limits: dict[str, Any] = {"rows_max": 3_000, "bytes_max": 100_000, "timeout_s": 30}
+    return list(source.read(fields=fields, query=query, **limits).rows)

@@ -102,8 +102,8 @@ def test_an_identifier_that_the_response_omits_is_sent_only_as_it_is_tagged(api:
 
 
 def test_spellings_count_towards_the_limit_of_requests(api: JsonApi) -> None:
-    where = {"id": {"in": [f"e\u0301{number}" for number in range(501)]}}
-    with pytest.raises(QueryRefused, match="over 1000 requests"):
+    where = {"id": {"in": [f"e\u0301{number}" for number in range(11)]}}
+    with pytest.raises(QueryRefused, match="over 20 requests"):
         read_rows(serve(api, []), TEXT_FIELDS, "query", where)
 
 
@@ -130,7 +130,8 @@ def test_a_declared_charset_is_decoded(api: JsonApi, charset: str, text: str) ->
         ("integer", 1, True),
         ("decimal", 1.5, "1,5"),
         ("text", "a", "\ud800"),
-        ("text", "a", ["a"]),
+        ("text", "a", ["\ud800"]),
+        ("integer", 1, [1]),
         ("date", "2024-01-31", "2024-02-30"),
     ],
 )

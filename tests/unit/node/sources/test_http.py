@@ -4,19 +4,28 @@ import gzip
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import pytest
-from support.json_api import CODE, ID, Call, JsonApi, Reply, as_rows, json_api, make_people, read
+from support.json_api import (
+    CODE,
+    ID,
+    Call,
+    JsonApi,
+    Reply,
+    as_rows,
+    json_api,
+    make_people,
+    read,
+    serve,
+)
 
-from contracts.catalogue import QueryRefused, SourceField
-from node.drafting.datasets import find_spelling_problems
+from contracts.catalogue import FieldType, QueryRefused, SourceField
 from node.errors import ConfigInvalid
 from node.server.source_monitor import find_source_errors
 from node.sources.base import (
-    SourceConfigError,
     SourceDataError,
-    SourceQueryFailed,
+    SourceNotReached,
     SourceUnavailable,
 )
 from node.sources.config import load_sources
@@ -56,20 +65,19 @@ def test_lookup_reads_only_the_named_persons(api: JsonApi) -> None:
 
 def test_lookup_without_a_declared_filter_sends_nothing(api: JsonApi) -> None:
     source = api.create_source(filters={"id": ["="]})
-    with pytest.raises(SourceConfigError, match="add code to filters"):
+    with pytest.raises(QueryRefused, match="cannot look up persons by code"):
         read(source, code="SYN-2", id=2)
-    assert "add code to filters" in source.sample([ID, CODE])["code"].message
     assert api.calls == []
 
 
 @pytest.mark.parametrize("settings", [{}, {"sample": {}}])
 def test_checks_read_nobody(api: JsonApi, settings: dict[str, Any]) -> None:
     source = api.create_source(**BY_CODE, **settings)
-    assert find_source_errors("people", source, (ID, CODE)) == []
-    assert find_spelling_problems(source, CODE) == []
+    [error] = find_source_errors("people", source, (ID, CODE))
+    assert "personal data needs a test record" in str(error)
     if not settings:
         assert source.sample([ID]) == {}
-        with pytest.raises(SourceConfigError, match="name a test record in sample"):
+        with pytest.raises(SourceDataError, match="name a test record in sample"):
             source.describe()
     assert [(call.method, call.path) for call in api.calls] == [("OPTIONS", "/")]
 
@@ -80,16 +88,131 @@ def test_checks_read_the_declared_test_record(api: JsonApi) -> None:
     assert [(c.name, c.type) for c in source.describe()] == [("id", "integer"), ("code", "text")]
     assert source.sample([ID, CODE]) == {}
     assert list(source.sample([SourceField("id", "date"), CODE])) == ["id"]
-    assert all(call.query == {"code": "SYN-1"} for call in api.calls)
+    assert {call.query["code"] for call in api.calls} == {"SYN-1", "syn-1", "SYN-1 ", "SYN1"}
     misnamed = api.create_source(**BY_CODE, sample={"code": "SYN-1"}, filter_names={"code": "c"})
-    assert "no row matches sample" in misnamed.sample([ID, CODE])["code"].message
+    with pytest.raises(SourceDataError, match="no row matches sample"):
+        misnamed.sample([ID, CODE])
 
 
-def test_ignored_filter_is_refused_after_one_page(api: JsonApi) -> None:
+def test_ignored_filter_is_refused_after_one_page_if_data_is_not_personal(api: JsonApi) -> None:
     api.reply_with(Reply(PEOPLE, headers={"Link": '</more>; rel="next"'}))
-    with pytest.raises(SourceDataError, match="ignored the filter on code") as raised:
-        read(api.create_source(**BY_CODE, pagination="link"), code="SYN-1", limit=1)
-    assert len(api.calls) == 1 and "SYN" not in str(raised.value)
+    source = api.create_source(filters={"id": ["="]}, pagination="link")
+    with pytest.raises(SourceDataError, match="ignored the filter on id"):
+        serve(source, [ID], id=1)
+    assert len(api.calls) == 1
+
+
+def test_lookup_sends_only_the_identifier_and_placeholders(api: JsonApi) -> None:
+    api.reply_with([{"id": 1, "code": "a", "town": "Hill"}])
+    source = api.create_source(
+        "/{town}", filters={"code": ["="], "id": ["="]}, sample={"code": "a", "town": "Hill"}
+    )
+    fields = [ID, CODE, SourceField("town", "text")]
+    assert serve(source, fields, code="a", id=2, town="Hill") == []
+    assert (api.calls[-1].path, api.calls[-1].query) == ("/Hill", {"code": "a"})
+
+
+def test_limit_does_not_shorten_a_lookup(api: JsonApi) -> None:
+    api.respond = filter_by_every_parameter
+    codes = ["SYN-1", "SYN-2", "SYN-99"]
+    assert read(api.create_source(**BY_CODE), code={"in": codes}, limit=1) == [(1, "SYN-1")]
+    assert [call.query["code"] for call in api.calls] == codes
+
+
+def test_lookup_with_too_many_values_sends_nothing(api: JsonApi) -> None:
+    source = api.create_source(**BY_CODE, sample={"code": "SYN-1"})
+    with pytest.raises(QueryRefused, match="over 20 requests"):
+        serve(source, [ID, CODE], code={"in": [str(number) for number in range(21)]})
+    assert api.calls == []
+
+
+@pytest.mark.parametrize("code", ["a", "somebody else"])
+def test_lookup_does_not_follow_endless_pages(api: JsonApi, code: str) -> None:
+    api.respond = lambda _: [{"id": len(api.calls), "code": code}]
+    with pytest.raises(SourceDataError, match="over 20 requests"):
+        read(api.create_source(**BY_CODE, pagination="page", page_parameter="page"), code="a")
+    assert len(api.calls) == 20
+
+
+@pytest.mark.parametrize("other", [{"id": 2}, {"id": "invalid"}, {}])
+def test_rows_of_other_persons_have_no_effect(api: JsonApi, other: dict[str, Any]) -> None:
+    """They are repeated, and their pages would exceed the limit of requests."""
+    page = [{"code": "b"} | other]
+    links = [Reply(page, headers={"Link": f'</{number}>; rel="next"'}) for number in range(2)]
+    api.reply_with(*links, [{"id": 1, "code": "a"}], [])
+    codes = ["a", *map(str, range(19))]
+    assert read(api.create_source(**BY_CODE, pagination="link"), code={"in": codes}) == [(1, "a")]
+
+
+def test_rows_that_a_search_excludes_have_no_effect(api: JsonApi) -> None:
+    api.reply_with([{"id": 10}, {"id": 11, "code": 1.5}, {"id": 1, "code": "a"}])
+    assert read(api.create_source(filters={"id": ["="]}), id=1) == [(1, "a")]
+
+
+SPELLINGS: dict[str, list[tuple[Any, Any, dict[str, Any]]]] = {
+    "text": [("a", "a", {})],
+    "integer": [(1000, 1000, {}), ("1.000", 1000, {"decimal_sign": ","})],
+    "decimal": [("1.50", "1.5", {})],
+    "boolean": [(1, True, {})],
+    "date": [
+        ("2024-03-01", "2024-03-01", {}),
+        ("2024-03-01 00:00:00", "2024-03-01", {}),
+        ("01.03.2024", "2024-03-01", {"dates": "day-first"}),
+    ],
+    "timestamp": [("2024-03-01 11:00:00", "2024-03-01T11:00:00", {})],
+}
+"""For each field type: a stored value, the same value in a query, and the source's settings."""
+
+
+@pytest.mark.parametrize("kind", get_args(FieldType))
+def test_search_finds_a_value_in_the_spelling_of_the_api(api: JsonApi, kind: str) -> None:
+    row: dict[str, Any] = {}
+    api.respond = lambda call: [row] if call.query in ({}, {"value": str(row["value"])}) else []
+    for stored, requested, settings in SPELLINGS[kind]:
+        row["value"] = stored
+        source = api.create_source(filters={"value": ["="]}, sample={}, **settings)
+        assert len(serve(source, [SourceField("value", kind)], value=requested)) == 1
+
+
+CHILDREN: dict[str, Any] = {"rows": "$.people[*].children[*]", "columns": {"code": "../code"}}
+
+
+def test_pages_of_a_nested_list_count_the_records(api: JsonApi) -> None:
+    people = [{"code": "a"}, {"code": "b", "children": [{"id": 1}, {"id": 2}, {"id": 3}]}]
+    api.respond = lambda call: {"people": people[int(call.query.get("skip", 0)) :][:1], "n": 2}
+    source = api.create_source(**CHILDREN, pagination="offset", page_parameter="skip", total="$.n")
+    assert read(source) == [(1, "b"), (2, "b"), (3, "b")]
+
+
+@pytest.mark.parametrize(
+    "content", [{}, {"people": None}, {"people": {"error": {}}}, {"people": [{"children": "x"}]}]
+)
+def test_wildcard_does_not_take_another_shape_for_nobody(api: JsonApi, content: object) -> None:
+    api.reply_with(content)
+    with pytest.raises(SourceDataError, match="no array of objects"):
+        read(api.create_source(**CHILDREN))
+
+
+@pytest.mark.parametrize(
+    ("settings", "content", "rows"),
+    [
+        ({"rows": "$.children[*]", "single": True}, {"code": "a", "children": [{"id": 1}]}, 1),
+        ({"rows": "$.children[*]", "single": True}, {"code": "a"}, 0),
+        ({"rows": "$.hits[*].source"}, {"hits": [{"code": "a", "source": {"id": 1}}]}, 1),
+        ({"rows": "$.*.children[*]"}, {"key": {"code": "a", "children": [{"id": 1}]}}, 1),
+    ],
+)
+def test_wildcards(api: JsonApi, settings: dict[str, Any], content: object, rows: int) -> None:
+    api.reply_with(content)
+    assert read(api.create_source(**CHILDREN | settings)) == [(1, "a")] * rows
+
+
+def test_list_is_json_text_with_exact_numbers_but_never_an_identifier(api: JsonApi) -> None:
+    api.reply_with('[{"id": 1, "code": ["Zoë", 0.10, {"a": null}]}]'.encode())
+    source = api.create_source()
+    assert serve(source, [SourceField("code", "text")]) == [('["Zoë",0.10,{"a":null}]',)]
+    with pytest.raises(SourceDataError, match="of type list"):
+        read(source)
 
 
 def test_upstream_that_ignores_case_neither_widens_nor_repeats(api: JsonApi) -> None:
@@ -167,25 +290,29 @@ def test_size_is_limited_after_decompression_and_before_parsing(api: JsonApi) ->
             read(api.create_source())
 
 
-@pytest.mark.parametrize(
-    ("status", "for_lookup", "for_all"),
-    [
-        *((status, SourceUnavailable, SourceUnavailable) for status in (401, 429, 502, 503, 504)),
-        *((status, SourceQueryFailed, SourceQueryFailed) for status in (403, 500)),
-        *((status, SourceDataError, SourceConfigError) for status in (202, 302, 400, 404)),
-    ],
-)
-def test_status_decides_about_the_receipt(
-    api: JsonApi, status: int, for_lookup: type[Exception], for_all: type[Exception]
-) -> None:
+@pytest.mark.parametrize("status", [202, 302, 400, 401, 403, 404, 429, 500, 502, 503, 504])
+def test_every_status_means_that_the_source_was_reached(api: JsonApi, status: int) -> None:
     api.reply_with(Reply([], status, {"Location": "/elsewhere/SYN-1"}))
+    with pytest.raises((SourceUnavailable, SourceDataError), match=f"status {status}") as raised:
+        read(api.create_source(**BY_CODE), code="SYN-1")
+    assert not isinstance(raised.value, SourceNotReached) and "SYN" not in str(raised.value)
+    assert [call.path for call in api.calls] == ["/people"]
+
+
+@pytest.mark.parametrize("reply", [Reply([]), Reply([], 503, {"Retry-After": "0"})])
+def test_source_was_reached_although_a_later_connection_fails(api: JsonApi, reply: Reply) -> None:
+    def respond_and_stop(_: Call) -> Reply:
+        api.shutdown()
+        api.socket.close()
+        return reply
+
+    api.respond = respond_and_stop
     source = api.create_source(**BY_CODE)
-    cases: list[tuple[dict[str, Any], Any]] = [({"code": "SYN-1"}, for_lookup), ({}, for_all)]
-    for where, expected in cases:
-        with pytest.raises(expected) as raised:
-            read(source, **where)
-        assert type(raised.value) is expected and "SYN" not in str(raised.value)
-    assert [call.path for call in api.calls] == ["/people"] * 2
+    with pytest.raises(SourceUnavailable) as raised:
+        read(source, code={"in": ["a", "b"]})
+    assert not isinstance(raised.value, SourceNotReached)
+    with pytest.raises(SourceNotReached):
+        read(source, code="a")
 
 
 def test_export_needs_all_rows_in_one_response(api: JsonApi) -> None:
@@ -213,7 +340,9 @@ def test_export_needs_all_rows_in_one_response(api: JsonApi) -> None:
         ({"pagination": None}, "set pagination"),
         ({"pagination": "offset"}, "page_parameter"),
         ({"pagination": "cursor", "page_parameter": "after"}, "next is needed"),
-        ({"rows": "$.items[*]"}, "JSONPath to one value"),
+        ({"rows": "$..items"}, "names, indexes and wildcards"),
+        ({"columns": {"code": "../code"}}, "needs a nested list"),
+        ({"url": "http://h/{code}", "sample": {}}, "a value for the placeholder code"),
         ({"total": "meta.total"}, "JSONPath to one value"),
         ({"url": "http://{code}.example/"}, "placeholder|invalid"),
         ({"url": "http://h/?$filter=code eq '{code}'"}, "placeholder"),

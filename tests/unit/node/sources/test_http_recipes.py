@@ -13,10 +13,22 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from support.json_api import CODE, ID, Call, JsonApi, Reply, as_rows, json_api, make_people, read
+from support.json_api import (
+    CODE,
+    ID,
+    Call,
+    JsonApi,
+    Reply,
+    as_rows,
+    json_api,
+    make_people,
+    read,
+    serve,
+)
 from support.requirements import needs_file
 from support.runbook_commands import code_blocks
 
+from contracts.catalogue import SourceField
 from node.server.source_monitor import find_source_errors
 from node.sources.base import Source
 from node.sources.config import load_sources
@@ -31,10 +43,10 @@ def api() -> Iterator[JsonApi]:
 PEOPLE = [*make_people(2_436), {"id": 2_437, "code": 'O\'Neil, "A" & B'}]
 
 
-def load_recipe(heading: str, origin: str) -> Source:
+def load_recipe(heading: str, origin: str, **settings: Any) -> Source:
     [block] = code_blocks(heading, "toml", guide="http-sources.md")
     tables = tomllib.loads(block.replace("https://api.example", origin))["sources"]
-    [(_, source)] = load_sources(tables, Path())
+    [(_, source)] = load_sources({"people": tables["people"] | settings}, Path())
     return source
 
 
@@ -94,6 +106,7 @@ def postgrest(call: Call) -> object:
 
 def assert_lookups(source: Source) -> None:
     assert read(source, code="SYN-2") == [(2, "SYN-2")]
+    assert source.sample([ID, CODE]) == source.find_untested_fields([ID, CODE]) == {}
     assert read(source, code="x' or '1'='1") == []
     named = [PEOPLE[4], PEOPLE[-1]]
     assert sorted(read(source, code={"in": [p["code"] for p in named]})) == as_rows(named)
@@ -136,8 +149,8 @@ def test_real_datasette(tmp_path: Path) -> None:
     command = str(Path(sys.prefix) / "api-tools" / "bin" / "datasette")
     needs_file(command)
     with closing(sqlite3.connect(tmp_path / "city.db")) as database, database:
-        database.execute("CREATE TABLE people (id INTEGER PRIMARY KEY, code TEXT)")
-        database.executemany("INSERT INTO people VALUES (:id, :code)", PEOPLE)
+        database.execute("CREATE TABLE people (id INTEGER PRIMARY KEY, code TEXT, active BOOLEAN)")
+        database.executemany("INSERT INTO people VALUES (:id, :code, :id % 2)", PEOPLE)
     options = ("--port", "0", "--setting", "sql_time_limit_ms", "30000")
     with subprocess.Popen(
         [command, tmp_path / "city.db", *options], stderr=subprocess.PIPE, text=True
@@ -151,5 +164,9 @@ def test_real_datasette(tmp_path: Path) -> None:
                 assert read(source) == as_rows(PEOPLE)
                 assert read(source, id={">=": 1_000}) == as_rows(PEOPLE[999:])
                 assert_lookups(source)
+            filters = {"code": ["="], "active": ["="]}
+            with closing(load_recipe("Datasette", origin, filters=filters)) as source:
+                found = serve(source, [CODE, SourceField("active", "boolean")], active=True)
+                assert found == [(person["code"], True) for person in PEOPLE[::2]]
         finally:
             server.terminate()

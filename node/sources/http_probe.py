@@ -1,0 +1,279 @@
+"""Reads the test records of an HTTP source, so that its empty responses can be believed.
+
+A register that was deleted, or a filter with the wrong name, looks like "no such person". So a
+source with the setting `sample` is served only while a recent probe has passed, which requires:
+
+1. The API finds each test record.
+2. It does not ignore the filter.
+3. It does not pass a record off as that of another spelling of the identifier. The person would
+   get no entry for a lookup of that spelling.
+
+Only the time decides when a probe runs, so its failure never depends on a requested person.
+"""
+
+import copy
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+from contracts.access_modes import naming_conditions
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value
+from node.sources.base import SAMPLE_BYTES, SourceDataError, SourceUnavailable
+from node.sources.coercion import CoercionError, to_value
+from node.sources.http_reader import HttpReader, RowPage
+
+PROBE_VALID_S = 60.0
+"""How long a source is served after the start of a probe that passed."""
+
+SAMPLES_MAX = 20
+"""Maximum number of test records."""
+
+Sample = dict[str, str | int | bool]
+"""The values by which the API finds a test record, by field name. Empty for the first page."""
+
+_SAMPLE_TYPES = {str: "text", int: "integer", bool: "boolean"}
+_PROBE_FAILED = (
+    "the source fails the provider's check with a test record, so its responses cannot be trusted"
+)
+
+
+class _Run(NamedTuple):
+    fields: frozenset[SourceField]
+    outcome: frozenset[str] | SourceUnavailable | SourceDataError
+    valid_until_s: float
+
+
+class Probe:
+    """Probes one source, and caches the outcome. All methods are blocking and thread-safe.
+
+    Attributes:
+        reformatted: The date fields that the API was seen to write otherwise than as `YYYY-MM-DD`.
+    """
+
+    def __init__(self, reader: HttpReader, samples: Sequence[Sample]) -> None:
+        """Raise ValueError if the API cannot be asked for one of the samples."""
+        if len(samples) > SAMPLES_MAX:
+            raise ValueError(f"sample may name at most {SAMPLES_MAX} records")
+        for sample in samples:
+            if not all(map(reader.template.can_match, sample)):
+                raise ValueError("each field in sample needs a placeholder or an entry in filters")
+            if missing := sorted(reader.template.required.difference(sample)):
+                raise ValueError(f"sample needs a value for the placeholder {missing[0]}")
+        self._reader = reader
+        self._samples = samples
+        self._lock = threading.Lock()
+        self._last: _Run | None = None
+        self.reformatted: set[str] = set()
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the latest probe failed."""
+        return self._last is not None and isinstance(self._last.outcome, Exception)
+
+    def list_queries(self, fields: Sequence[SourceField]) -> list[Query]:
+        """Return the query for each test record of a dataset with these fields.
+
+        Raises:
+            SourceDataError: The samples do not suit the dataset.
+        """
+        name, template = self._reader.name, self._reader.template
+        published = {field.name: field for field in fields}
+        queries = []
+        for sample in self._samples:
+            conditions = []
+            for key, value in sample.items():
+                field = published.get(key, SourceField(key, _SAMPLE_TYPES[type(value)]))
+                try:
+                    conditions.append(Condition(field, "=", to_value(field, value)))
+                except CoercionError:
+                    raise SourceDataError(
+                        f"{name}: {key} in sample is no valid {field.type}"
+                    ) from None
+            queries.append(Query(tuple(conditions), published=tuple(fields)))
+        subjects = [field.name for field in fields if field.is_subject]
+        if subjects and not (self._samples and all(self._samples)):
+            keys = sorted(template.required) or subjects[:1]
+            example = ", ".join(f'{key} = "…"' for key in keys)
+            raise SourceDataError(
+                f"{name}: personal data needs a test record that the API must find; add "
+                f"sample = {{ {example} }} to the source"
+            )
+        identifiers = list(filter(template.can_match, subjects))
+        if identifiers and not any(map(naming_conditions, queries)):
+            raise SourceDataError(f"{name}: sample must name a test record by {identifiers[0]}")
+        return queries
+
+    def check(
+        self, fields: Sequence[SourceField], *, timeout_s: float, force: bool = False
+    ) -> frozenset[str]:
+        """Run the probe unless a recent one has passed. Concurrent calls share a run.
+
+        Args:
+            timeout_s: Applies to each test record separately.
+            force: Whether to run the probe although a recent one has passed.
+
+        Returns:
+            The names of the fields that have a value in some test record.
+
+        Raises:
+            SourceUnavailable: The source is down or timed out.
+            SourceDataError: The probe failed.
+        """
+        key, called_s = frozenset(fields), time.monotonic()
+
+        def get_valid_run() -> _Run | None:
+            run = None if force else self._last
+            return run if run and run.fields == key and called_s < run.valid_until_s else None
+
+        run = get_valid_run()
+        if run is None:
+            with self._lock:
+                run = self._last = get_valid_run() or self._run(fields, timeout_s)
+        if isinstance(run.outcome, Exception):
+            raise copy.copy(run.outcome)  # several threads may raise it
+        return run.outcome
+
+    def read_sample(self, query: Query, timeout_s: float) -> RowPage:
+        """Return the first page that has rows of a test record, without its other rows.
+
+        Raises:
+            SourceDataError: Rule 1 or 2 is broken.
+        """
+        reader = self._reader
+        try:
+            for page in self._read_pages(query, timeout_s):
+                self._check_filter(query, page, timeout_s)
+                rows = list(reader.select(page, query.conditions))
+                if rows or not query.conditions:
+                    return page._replace(rows=rows)
+        except QueryRefused as error:
+            raise SourceDataError(f"{reader.name}: sample: {error}") from None
+        raise SourceDataError(
+            f"{reader.name}: no row matches sample; check that the API still has each test record, "
+            "then check url, rows, filters, filter_names and the dataset's normalization"
+        )
+
+    def _run(self, fields: Sequence[SourceField], timeout_s: float) -> _Run:
+        key, started_s = frozenset(fields), time.monotonic()
+        has_passed = self._last is not None and self._last.fields == key and not self.has_failed
+        try:
+            pages = {
+                query: self.read_sample(query, timeout_s) for query in self.list_queries(fields)
+            }
+            if not has_passed:  # this takes several requests, so it is not repeated every minute
+                self._check_spellings(pages, timeout_s)
+        except (SourceUnavailable, SourceDataError) as error:
+            if isinstance(error, SourceDataError):
+                error.public_detail = _PROBE_FAILED
+            return _Run(key, error, time.monotonic())  # only for the calls that have waited
+        return _Run(
+            key, self._examine_values(fields, list(pages.values())), started_s + PROBE_VALID_S
+        )
+
+    def _examine_values(
+        self, fields: Sequence[SourceField], pages: Sequence[RowPage]
+    ) -> frozenset[str]:
+        reader = self._reader
+        present = set()
+        rows = [(row, page.sent) for page in pages for row in page.rows]
+        for field in fields:
+            for row, sent in rows:
+                with suppress(CoercionError, SourceDataError):  # `Source.sample` reports these
+                    value = reader.get_value(row, field, sent)
+                    if value is None:
+                        continue
+                    present.add(field.name)
+                    if field.type == "date" and value != reader.get_raw_value(row, field, sent):
+                        self.reformatted.add(field.name)
+                    break
+        return frozenset(present)
+
+    def _check_filter(self, query: Query, page: RowPage, timeout_s: float) -> None:
+        """Check rule 2. Other persons' rows do not prove it broken: they may be her household."""
+        reader = self._reader
+        ignored = reader.find_ignored_filter(page)
+        for condition in naming_conditions(Query(page.sent)):
+            field = condition.field
+            # A single record may be the test record merely because it is the first.
+            may_be_first = reader.settings.single and field.name not in reader.template.in_path
+            if page.rows and (ignored == field or may_be_first):
+                nobody = _invent_identifier(condition.operands[0])
+                control = self._read_instead(query, field, nobody, timeout_s)
+                if reader.find_ignored_filter(control) is not None:
+                    raise SourceDataError(reader.describe_ignored_filter(field))
+        if ignored is not None and not ignored.is_subject:
+            raise SourceDataError(reader.describe_ignored_filter(ignored))
+
+    def _check_spellings(self, pages: Mapping[Query, RowPage], timeout_s: float) -> None:
+        """Check rule 3, and rule 2 for an identifier that the responses do not repeat."""
+        reader = self._reader
+        lookups = {
+            each.field: (query, each.value) for query in pages for each in naming_conditions(query)
+        }
+        for field, (query, identifier) in lookups.items():
+            is_taken_for = partial(self._is_taken_for, query, pages[query], field, timeout_s)
+            nobody = _invent_identifier(identifier)
+            if field.name in reader.unconfirmed and is_taken_for(nobody):
+                raise SourceDataError(reader.describe_ignored_filter(field))
+            for difference, spelling in _list_spellings(field, identifier):
+                # Some APIs answer every unknown identifier alike, for example with "no debts".
+                if is_taken_for(spelling) and not is_taken_for(nobody):
+                    raise SourceDataError(
+                        f"{reader.name}: the API ignores {difference} in {field.name} and does not "
+                        "return the stored spelling, so access logs would miss lookups; map "
+                        f"{field.name} to the stored identifier in columns, declare a "
+                        "normalization for case and whitespace, or publish numbers as integer"
+                    )
+
+    def _is_taken_for(
+        self, query: Query, expected: RowPage, field: SourceField, timeout_s: float, value: Value
+    ) -> bool:
+        """Return whether a lookup of another identifier would release the test record."""
+        page = self._read_instead(query, field, value, timeout_s)
+        names = [each.name for each in query.published if each != field]
+        found = {self._reader.get_key(row, names) for row in self._reader.select(page, page.sent)}
+        return found == {self._reader.get_key(row, names) for row in expected.rows}
+
+    def _read_instead(
+        self, query: Query, field: SourceField, value: Value, timeout_s: float
+    ) -> RowPage:
+        """Return the first page for another identifier, which is empty if the API rejects it."""
+        conditions = [c._replace(value=value) if c.field == field else c for c in query.conditions]
+        try:
+            return next(self._read_pages(replace(query, conditions=tuple(conditions)), timeout_s))
+        except (QueryRefused, SourceDataError, SourceUnavailable) as error:
+            if isinstance(error, SourceUnavailable) and error.cause in ("timeout", "unreachable"):
+                raise
+            return RowPage([], ())
+
+    def _read_pages(self, query: Query, timeout_s: float) -> Iterator[RowPage]:
+        deadline_s = time.monotonic() + timeout_s
+        return self._reader.read(
+            query, page_bytes_max=SAMPLE_BYTES, deadline_s=deadline_s, keep_others=True
+        )
+
+
+def _invent_identifier(model: Value) -> Value:
+    """Return an identifier of the same type that nobody has."""
+    return -1 if isinstance(model, int) else "concordat0probe"
+
+
+def _list_spellings(field: SourceField, identifier: Value) -> Iterator[tuple[str, Value]]:
+    """Yield spellings that APIs often accept, but that the dataset takes for other persons."""
+    if not isinstance(identifier, str):
+        return
+    spellings = {
+        "case": identifier.swapcase(),
+        "whitespace": f"{identifier} ",
+        "hyphens": identifier.replace("-", ""),
+    }
+    if identifier.isdecimal():
+        spellings["leading zeros"] = identifier[1:] if identifier[0] == "0" else f"0{identifier}"
+    for difference, spelling in spellings.items():
+        value = to_value(field, spelling)
+        if field.to_identifier(value) != field.to_identifier(identifier):
+            yield difference, value

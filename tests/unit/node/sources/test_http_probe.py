@@ -1,0 +1,150 @@
+"""`node.sources.http_probe`: an API is served only while it finds its test records."""
+
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from support.json_api import CODE, ID, Call, JsonApi, json_api, make_people, serve
+
+from contracts.catalogue import SourceField
+from node.sources import http_probe
+from node.sources.base import SourceDataError
+
+FIELDS = [ID, CODE]
+SETTINGS: dict[str, Any] = {"filters": {"code": ["="]}, "sample": {"code": "SYN-1"}}
+People = list[dict[str, Any]]
+
+
+@pytest.fixture
+def people() -> People:
+    return make_people(3)
+
+
+@pytest.fixture
+def api(people: People) -> Iterator[JsonApi]:
+    with json_api() as server:
+        server.respond = lambda call: [p for p in people if p["code"] == call.query["code"]]
+        yield server
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """The probe's clock, which runs `ahead_s` seconds ahead."""
+    clock = SimpleNamespace(ahead_s=0)
+    clock.monotonic = lambda: time.monotonic() + clock.ahead_s
+    monkeypatch.setattr(http_probe, "time", clock)
+    return clock
+
+
+def test_concurrent_requests_share_one_probe_a_minute(api: JsonApi, clock: SimpleNamespace) -> None:
+    source = api.create_source(**SETTINGS)
+    serve(source, FIELDS, code="SYN-2")
+    api.calls.clear()
+    clock.ahead_s += 60
+    with ThreadPoolExecutor(8) as pool:
+        assert not any(pool.map(lambda _: serve(source, FIELDS, code="SYN-9"), range(8)))
+    assert [call.query["code"] for call in api.calls] == ["SYN-1", *["SYN-9"] * 8]
+
+
+def test_emptied_register_fails_within_a_minute_and_recovers_at_once(
+    api: JsonApi, people: People, clock: SimpleNamespace
+) -> None:
+    source = api.create_source(**SETTINGS)
+    assert serve(source, FIELDS, code="SYN-2") == [(2, "SYN-2")]
+    people.clear()
+    clock.ahead_s += 60
+    with pytest.raises(SourceDataError, match="no row matches sample") as raised:
+        serve(source, FIELDS, code="SYN-2")
+    assert "SYN" not in f"{raised.value} {raised.value.public_detail}"
+    assert api.calls[-1].query == {"code": "SYN-1"}
+    people += make_people(3)
+    assert serve(source, FIELDS, code="SYN-2") == [(2, "SYN-2")]
+
+
+@pytest.mark.parametrize("sample", [[], {}, {"id": 1}, [{"code": "SYN-1"}, {}]])
+def test_personal_table_needs_a_test_person(api: JsonApi, sample: object) -> None:
+    source = api.create_source(filters={"code": ["="], "id": ["="]}, sample=sample)
+    with pytest.raises(SourceDataError, match="a test record"):
+        serve(source, FIELDS, code="SYN-2")
+    assert api.calls == []
+
+
+@pytest.mark.parametrize(
+    ("path", "settings", "content"),
+    [
+        ("/", {}, make_people(3)),
+        ("/", {"single": True}, make_people(1)[0]),
+        ("/?c={code}", {"optional": ["code"]}, [{"id": 1}]),
+    ],
+)
+def test_ignored_filter_fails_the_probe(
+    api: JsonApi, path: str, settings: dict[str, Any], content: object
+) -> None:
+    api.reply_with(content)
+    with pytest.raises(SourceDataError, match="ignored the filter on code"):
+        serve(api.create_source(path, **SETTINGS, **settings), FIELDS, code="SYN-2")
+
+
+def test_similar_identifier_does_not_fail_the_probe(api: JsonApi) -> None:
+    api.respond = lambda call: [p for p in make_people(12) if call.query["code"] in p["code"]]
+    assert serve(api.create_source(**SETTINGS), FIELDS, code="SYN-1") == [(1, "SYN-1")]
+
+
+@pytest.mark.parametrize("repeats_request", [False, True])
+@pytest.mark.parametrize(
+    ("stored", "fold", "difference"),
+    [
+        ("A1", str.upper, "case"),
+        ("12", lambda text: text.lstrip("0"), "leading zeros"),
+        ("012", lambda text: text.zfill(3), "leading zeros"),
+        ("1-2", lambda text: text.replace("-", ""), "hyphens"),
+    ],
+)
+def test_api_must_not_pass_a_record_off_under_another_spelling(
+    api: JsonApi, stored: str, fold: Callable[[str], str], difference: str, repeats_request: bool
+) -> None:
+    def respond(call: Call) -> object:
+        record = {"id": 1, **(call.query if repeats_request else {})}
+        return [record] if fold(call.query["code"]) == fold(stored) else []
+
+    api.respond = respond
+    optional = [] if repeats_request else ["code"]
+    source = api.create_source("/?code={code}", optional=optional, sample={"code": stored})
+    with pytest.raises(SourceDataError, match=f"ignores {difference} in code"):
+        serve(source, FIELDS, code=stored)
+
+
+def test_normalization_makes_another_spelling_harmless(api: JsonApi) -> None:
+    api.respond = lambda call: [{"id": 1}] if call.path.upper() == "/A1" else []
+    source = api.create_source("/{code}", optional=["code"], sample={"code": "A1"})
+    assert serve(source, [ID, CODE._replace(normalization=("uppercase",))], code="a1") == [
+        (1, "A1")
+    ]
+
+
+def test_api_may_answer_all_unknown_identifiers_alike(api: JsonApi) -> None:
+    api.respond = lambda call: {"id": 0, **call.query}
+    assert serve(api.create_source(**SETTINGS, single=True), FIELDS, code="x") == [(0, "x")]
+
+
+@pytest.mark.parametrize("null_test", [None, {"in": [False, None]}])
+def test_null_test_is_served_only_while_a_sample_has_the_column(
+    api: JsonApi, people: People, clock: SimpleNamespace, null_test: object
+) -> None:
+    fields = [CODE, SourceField("secret", "boolean")]
+    people[1]["secret"] = True
+    samples = [{"code": "SYN-1"}, {"code": "SYN-2"}]
+    source = api.create_source(**SETTINGS | {"sample": samples}, optional=["secret"])
+    assert serve(source, fields, code="SYN-3", secret=null_test) == [("SYN-3", None)]
+    people[1]["renamed"] = people[1].pop("secret")
+    clock.ahead_s += 60
+    with pytest.raises(SourceDataError, match="secret cannot be tested for null"):
+        serve(source, fields, code="SYN-2", secret=null_test)
+
+
+def test_identifier_that_no_sample_uses_is_reported(api: JsonApi) -> None:
+    source = api.create_source(**SETTINGS | {"filters": {"code": ["="], "id": ["="]}})
+    assert list(source.find_untested_fields([CODE, ID._replace(is_subject=True)])) == ["id"]
