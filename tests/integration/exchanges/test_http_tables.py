@@ -2,87 +2,25 @@
 
 import json
 import sqlite3
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Any
 
+import httpx2
 import pytest
+import yaml
 from support import population_register as register
-from support.api_caller import Caller
 from support.json_api import Call, JsonApi, Reply, json_api
-from support.node_pair import PURPOSE, Pair, catch_up, run
+from support.node_pair import run
+from support.prism import run_prism
 from support.runbook_commands import code_blocks
+from support.table_sharing import Departments, describe
 
 from node.server import source_monitor
 from node.sources import http_probe
 
 UNPROTECTED = [{"field": "protected", "operator": "=", "values": [None]}]
-
-
-class Departments:
-    """The registry's steward and the service desk, which use the HTTP API."""
-
-    def __init__(self, pair: Pair) -> None:
-        self.pair = pair
-        self.steward = Caller(pair.provider, "steward")
-        self._desk = Caller(pair.consumer, "steward")
-
-    async def post(self, caller: Caller, path: str, body: object) -> Any:
-        await catch_up(self.pair)
-        response = await caller.send("POST", path, json=body)
-        assert response.is_success, response.text
-        return response.json()
-
-    async def check(self, offer: dict[str, Any]) -> list[str]:
-        """Return the warnings at which the commands and the console stop."""
-        return list((await self.post(self.steward, "/v1/datasets?dry_run=true", offer))["warnings"])
-
-    async def publish(self, offer: dict[str, Any]) -> list[str]:
-        assert await self.check(offer) == []
-        return list((await self.post(self.steward, "/v1/datasets", offer))["warnings"])
-
-    async def grant(self, offer: dict[str, Any], **terms: Any) -> str:
-        now_ms = self.pair.consumer.node.ledger_clock.now_ms()
-        request = {
-            "provider": "registry",
-            "dataset": offer["name"],
-            "fields": [field["name"] for field in offer["fields"]],
-            "purpose": PURPOSE,
-            "legal_basis": "dpv:PublicInterest",
-            "valid_from_ms": now_ms,
-            "valid_until_ms": now_ms + 86_400_000,
-        }
-        grant: str = (await self.post(self._desk, "/v1/grants", request | terms))["record_id"]
-        await self.post(self.steward, f"/v1/grants/{grant}/approve?version=1", {})
-        await catch_up(self.pair)
-        return grant
-
-    async def query(self, grant: str, field: str, query: Mapping[str, Any]) -> Any:
-        """Return the values of one field, or the code of the error."""
-        body = {"grant_id": grant, "case": "A-1", "fields": [field], "query": query}
-        content = (await self._desk.send("POST", "/v1/exchanges", json=body)).json()
-        return [value for [value] in content["rows"]] if "rows" in content else content["code"]
-
-    async def where(self, grant: str, field: str, **conditions: Any) -> Any:
-        return await self.query(grant, field, {"where": conditions})
-
-    async def count_entries(self, identifier: str) -> int:
-        body = {"identifier": identifier, "reason": "a check"}
-        return len((await self.post(self.steward, "/v1/subject-accesses", body))["unindexed"])
-
-
-def describe(dataset: str = "people", /, **types: str) -> dict[str, Any]:
-    """Return the offer of a dataset whose first field identifies the person."""
-    return {
-        "name": dataset,
-        "title": dataset,
-        "fields": [{"name": name, "type": kind, "meaning": name} for name, kind in types.items()],
-        "subject_field": next(iter(types)),
-        "classification": "personal",
-        "sharing": "conditional",
-    }
 
 
 Scenario = Callable[[Departments], Awaitable[None]]
@@ -252,7 +190,7 @@ def test_recipe_searches_by_address_without_an_alarm(run_with: Runner) -> None:
 def test_drafts_have_the_fields_of_the_recipe(run_with: Runner) -> None:
     async def scenario(city: Departments) -> None:
         for offer in (PERSONS, json.loads(CHILDREN), OCCUPANTS):
-            draft = await city.steward.get(f"/v1/sources/{offer['name']}/draft")
+            draft = await city.steward.get(f"/v1/sources/{offer['name']}")
             drafted = {field["name"]: field["type"] for field in draft["offer"]["fields"]}
             assert drafted == {field["name"]: field["type"] for field in offer["fields"]}
 
@@ -267,3 +205,29 @@ def test_publishing_stops_at_an_optional_column_that_never_arrives(run_with: Run
         assert response.is_error and warning in response.json()["detail"]
 
     run_with(RECIPE.replace(', "overlijden.datum"]', "]"), scenario)
+
+
+@pytest.mark.interop
+def test_recipe_sends_valid_requests_for_the_published_interface(
+    api: JsonApi, run_with: Runner, shared: Path, tmp_path: Path
+) -> None:
+    async def scenario(city: Departments) -> None:
+        for name in ("persons", "children", "occupants"):
+            await city.steward.get(f"/v1/sources/{name}")
+
+    run_with(RECIPE, scenario)
+    bodies = [json.loads(body) for body in {call.body for call in api.calls if call.body}]
+    assert len(bodies) == 4
+    description = shared / "data/service-interfaces/nl-brp-personen/openapi.yaml"
+    document = yaml.safe_load(description.read_bytes())
+    # Prism ignores discriminators, so each type of request gets a path of its own.
+    for kind in {body["type"] for body in bodies}:
+        content = {"application/json": {"schema": {"$ref": f"#/components/schemas/{kind}"}}}
+        operation = {"requestBody": {"content": content}, "responses": {"204": {"description": ""}}}
+        document["paths"][f"/{kind}"] = {"post": operation}
+    (tmp_path / "mock.json").write_text(json.dumps(document, default=str))
+    with run_prism(tmp_path / "mock.json", tmp_path / "prism.log") as url:
+        for body in bodies:
+            post = partial(httpx2.post, f"{url}/{body['type']}", trust_env=False)
+            assert post(json=body).status_code == 204
+            assert post(json=body | {"fields": []}).status_code == 422
