@@ -26,6 +26,7 @@ from node.sources.base import (
     SAMPLE_BYTES,
     SAMPLE_ROWS,
     Column,
+    Row,
     Source,
     SourceDataError,
 )
@@ -92,7 +93,8 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
     deadline_s = time.monotonic() + SAMPLING_BUDGET_S
     candidates, left_out = _name_columns(source.describe(), columns)
     sampled_types = ("integer",) if isinstance(source, FileSource) else ("integer", None)
-    cells = _read_cells(source, [c.key for c in candidates if c.column.type in sampled_types])
+    undeclared = [each for each in candidates if not each.column.is_declared]
+    cells = _read_cells(source, [c.key for c in undeclared if c.column.type in sampled_types])
     types: dict[str, FieldType] = {}
     for candidate in candidates:
         column = candidate.column
@@ -160,24 +162,31 @@ def _infer_file_type(source: FileSource, candidate: _Candidate) -> FieldType:
     return kind if converts_without_loss(kind, strings, source.notations) else "text"
 
 
-def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
-    """Sample columns as text, without nulls. Columns that cannot be read as text are omitted.
-
-    Raises:
-        SourceUnavailable: The source is down or timed out.
-    """
-    fields = [SourceField(name, "text") for name in names]
-    query = next(iter(source.list_sample_queries(fields, SAMPLE_ROWS)), None)
-    if not fields or query is None:
-        return {}
-    try:
-        rows = source.read(
+def _read_sample(
+    source: Source, fields: Sequence[SourceField], published: Sequence[SourceField] = ()
+) -> list[Row]:
+    rows: list[Row] = []
+    for query in source.list_sample_queries(published or fields, SAMPLE_ROWS):
+        rows += source.read(
             fields=fields,
             query=query,
             rows_max=SAMPLE_ROWS,
             bytes_max=SAMPLE_BYTES,
             timeout_s=PROBE_TIMEOUT_S,
         ).rows
+    return rows
+
+
+def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
+    """Sample columns as text, without nulls. Columns that cannot be read as text are omitted.
+
+    Raises:
+        SourceUnavailable: The source is down or timed out.
+    """
+    if not names:
+        return {}
+    try:
+        rows = _read_sample(source, [SourceField(name, "text") for name in names])
     except (QueryRefused, SourceDataError):
         if len(names) == 1:
             return {}

@@ -151,12 +151,14 @@ class Column:
         type: The field type that the column maps to without conversion, or None if there is none.
         native: The source's own name for the column's type.
         is_key: Whether the column is part of the primary key.
+        is_declared: Whether the configuration determines the type, so that a draft must keep it.
     """
 
     name: str
     type: FieldType | None
     native: str
     is_key: bool = False
+    is_declared: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField
@@ -182,12 +182,13 @@ class HttpSource(Source):
         rows = [row for page in pages for row in page.rows[:SAMPLE_ROWS]]
         paths = [path for row in rows for path in list_paths(row.members)]
         paths += map(self._reader.get_column, [*self._columns, *self._optional])
-        # A placeholder that the responses omit has the type of its value in the sample.
-        given = {self._reader.get_column(c.field.name): c.value for c in queries[0].conditions}
-        return tuple(
-            Column(path, _get_type(rows, path) or _get_type([JsonRow(given)], path), "JSON")
-            for path in dict.fromkeys(paths)
-        )
+        columns = {
+            path: Column(path, _get_type(rows, path), "JSON") for path in dict.fromkeys(paths)
+        }
+        for field, _, _ in queries[0].conditions:  # the API may not find "1" for 1
+            path = self._reader.get_column(field.name)
+            columns[path] = Column(path, cast("FieldType", field.type), "JSON", is_declared=True)
+        return tuple(columns.values())
 
     def probe(self) -> None:
         """See `Source.probe`. This reads no rows, unlike `check_query` and `sample`."""
