@@ -102,7 +102,8 @@ class Console:
 
     def __init__(self, department: DepartmentContext) -> None:
         """Load templates, translations and static files. Takes a fraction of a second."""
-        self._department = department
+        self._node = department.node
+        self._owner = department  # only for requests without a session
         config = department.node.config
         sessions = Sessions(department)
         self._pseudonyms = Pseudonyms(config.path(config.node.spool), department.signer.identity)
@@ -188,15 +189,15 @@ class Console:
         translator = self._translators[tag]
         ctx = PageContext(
             request,
-            self._department,
+            self._owner,
             translator,
             self._pseudonyms,
             self._open_grants,
         )
-        ctx.is_halted = self._department.health.not_ready_reason() is not None
         session: Session | None = request.scope.get("state", {}).get("session")
         if session is not None and not is_my_data_request(request):
             _attach_session(ctx, session)
+        ctx.is_halted = ctx.department.health.not_ready_reason() is not None
         return ctx
 
     async def _serve_page(self, page: WebPage, request: Request) -> Response:
@@ -242,7 +243,7 @@ class Console:
             Problem: A check or the handler failed.
         """
         if ctx.request.method == "POST":
-            csrf.check_origin(ctx.request, self._department.node.config.console.public_url)
+            csrf.check_origin(ctx.request, self._node.config.console.public_url)
             content_type = ctx.request.headers.get("content-type", "").lower()
             if "multipart" not in content_type:
                 body = await ctx.request.body() if content_type.startswith(FORM_MEDIA_TYPE) else b""
@@ -300,7 +301,7 @@ class Console:
             response = Response(result.content, media_type=result.media_type)
         else:
             template = self._templates[ctx.translator.tag].get_template(result.template)
-            with open_snapshot(self._department) as view:
+            with open_snapshot(ctx.department) as view:
                 text = template.render(self._template_context(ctx, view) | result.context)
             body = strip_bidi_controls(text).encode()
             if ctx.session is not None and ctx.request.method == "POST":
@@ -331,7 +332,7 @@ class Console:
 
     def _template_context(self, ctx: PageContext, view: StateView) -> dict[str, Any]:
         """Return the variables that are available in every template."""
-        local_node = self._department.node
+        local_node = self._node
 
         def language_url(tag: str) -> str:
             return f"?{urlencode([*_page_query(ctx), ('lang', tag)])}"
@@ -377,7 +378,7 @@ class Console:
         """Return, for each current voting department by name, whether it signed a certificate."""
         signers = {signer.node_id for signer in certificate.signers}
         signatures: dict[str, bool] = {}
-        for node_id in self._department.node.tip().voters.voters:
+        for node_id in self._node.tip().voters.voters:
             voter = get_node(view, node_id)
             if voter is not None:
                 name = voter.department
@@ -427,9 +428,7 @@ class Console:
             number=translator.format_number,
             quoted=translator.quote,
             remedy=_problem_remedy,
-            term=lambda name: translator.format_term(
-                name, get_current_terms(self._department.node.view())
-            ),
+            term=lambda name: translator.format_term(name, get_current_terms(self._node.view())),
             time=translator.format_time,
             weekday=translator.format_weekday,
         )
@@ -512,6 +511,8 @@ def _attach_session(ctx: PageContext, session: Session) -> None:
     """Attach a session and its department to the context."""
     ctx.session = session
     ctx.department = session.department
+    if session.department.is_hosted:
+        ctx.pseudonyms = None
 
 
 def _problem_title(problem: Problem) -> str:

@@ -79,7 +79,8 @@ class PageContext:
     Attributes:
         department: The signed-in user's department, or else the node's own.
         translator: For the user's language. `ctx._("…")` is a shorthand.
-        pseudonyms: Maps the department's pseudonyms to names.
+        pseudonyms: Maps the department's pseudonyms to names. None for a hosted department,
+            because the node's identity provider and its users are the host's.
         session: None if the user is not signed in.
         form: The posted fields.
         submitted: Whether the view should act on the form, instead of only redisplaying it.
@@ -90,7 +91,7 @@ class PageContext:
     request: Request
     department: DepartmentContext
     translator: Translator
-    pseudonyms: Pseudonyms
+    pseudonyms: Pseudonyms | None
     open_grants: GrantCache
     session: Session | None = None
     form: FormData = field(default_factory=FormData)
@@ -155,12 +156,10 @@ class PageContext:
         return errors
 
     def display_name(self, actor: str) -> str:
-        """Resolve a pseudonym to a name for stewards and auditors. Other roles get the pseudonym.
-
-        The node's users belong to its host department, so hosted departments see no names.
-        """
-        may_see_names = self.token.role in ("steward", "auditor") and not self.department.is_hosted
-        return self.pseudonyms.name(actor) if may_see_names else actor
+        """Resolve a pseudonym to a name for stewards and auditors. Others get the pseudonym."""
+        if self.pseudonyms is None or self.token.role not in ("steward", "auditor"):
+            return actor
+        return self.pseudonyms.name(actor)
 
     def idempotency_key(self, problem: Problem | None) -> str:
         """Return the idempotency key for a form, so that resubmitting it has no further effect.

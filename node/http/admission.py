@@ -159,7 +159,7 @@ class AdmissionMiddleware:
     """Admits requests to the API and to the console.
 
     It stores `department` and `token` in the ASGI state of an authenticated API request, and
-    `session` in that of a console request.
+    `session` in that of a console request. An anonymous API request gets the node's department.
 
     Args:
         api: The application with the API routes.
@@ -201,9 +201,11 @@ class AdmissionMiddleware:
         if scope["method"] == "GET":
             check_backfilled(self._node, path)
         if path in HEALTH_PATHS:
+            scope["state"]["department"] = self._department
             await self._api(scope, receive, send)
             return
         if ANONYMOUS_PATHS.fullmatch(path) and not headers.get("authorization"):
+            scope["state"]["department"] = self._department
             with self._slot(scope, None):
                 await self._api(scope, receive, send)
             return

@@ -8,7 +8,6 @@ from starlette.exceptions import HTTPException
 from starlette.types import Scope
 
 from node.errors import StatsNotReady, Unavailable
-from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.handlers.service_grants import XRoadIndex
 from node.http.exception_handlers import (
@@ -48,11 +47,16 @@ from node.http.routes import (
     usage_stats,
     writes,
 )
+from node.runtime.node import Node
 from node.system import tracing
 
 
-def create_api(department: DepartmentContext) -> FastAPI:
-    """Create the application with all routes, but without the middleware."""
+def create_api(node: Node) -> FastAPI:
+    """Create the application with all routes, but without the middleware.
+
+    It serves all departments on the node, so it is built without any of them. A route gets the
+    department from its request, and state that depends on it belongs in `DepartmentContext`.
+    """
     app = FastAPI(
         title="Concordat node",
         version="1",
@@ -68,8 +72,7 @@ def create_api(department: DepartmentContext) -> FastAPI:
         redirect_slashes=False,  # a trailing slash makes a different URL
         telemetry=_configure_telemetry(),
     )
-    app.state.department = department
-    app.state.event_feed = events.EventFeed(department)
+    app.state.event_feed = events.EventFeed(node)
     app.state.proof_limiter = anyio.CapacityLimiter(1)
     app.state.dcat_cache = dcat.DcatCache()
     app.state.openapi_cache = api_docs.OpenApiCache()

@@ -18,9 +18,8 @@ from node.roles import READER_ROLES, ROLES
 
 
 def get_department(request: Request) -> DepartmentContext:
-    """Return the department of the request's token, or else the one that runs the node."""
-    state = request.scope.get("state", {})
-    department: DepartmentContext = state.get("department") or request.app.state.department
+    """Return the department for which `node.http.admission` admitted the request."""
+    department: DepartmentContext = request.scope["state"]["department"]
     return department
 
 

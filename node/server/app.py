@@ -19,7 +19,7 @@ def make_app(department: DepartmentContext) -> ASGIApp:
     """Build the application. The last middleware added here is the first to see a request."""
     console = department.config.console
     make_console = _load_console if console.enabled else None
-    app: ASGIApp = AdmissionMiddleware(create_api(department), department, make_console)
+    app: ASGIApp = AdmissionMiddleware(create_api(department.node), department, make_console)
     app = ConventionsMiddleware(app, has_console=console.enabled)
     app = GatewayErrorMiddleware(RequestMiddleware(app, department.node))
     return TrustedProxyMiddleware(SubPathMiddleware(app, console.root_path), department.node)

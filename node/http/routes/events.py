@@ -68,48 +68,65 @@ class EventBatch:
     next_position: Position
 
 
+@dataclass(frozen=True, slots=True)
+class _BatchQuery:
+    """Everything that a batch depends on, which makes it the batch's cache key.
+
+    Attributes:
+        viewer: A restricted token and its department, or None to see every record.
+    """
+
+    position: Position
+    kind: str | None
+    viewer: tuple[Token, str] | None
+
+
 class EventFeed:
     """Reads the certified ledger for all of a node's event streams."""
 
-    def __init__(self, department: DepartmentContext) -> None:
-        self._department = department
+    def __init__(self, node: Node) -> None:
+        self._node = node
         self._limiter = anyio.CapacityLimiter(1)
-        self._cache: LRUCache[tuple[Position, str | None, Token | None], asyncio.Task[EventBatch]]
-        self._cache = LRUCache(BATCHES_CACHED)
+        self._cache: LRUCache[_BatchQuery, asyncio.Task[EventBatch]] = LRUCache(BATCHES_CACHED)
 
-    async def read(self, position: Position, kind: str | None, token: Token) -> EventBatch:
-        """Read the batch that starts at `position`, which must be in a certified block."""
-        key = (position, kind, token if token.is_restricted else None)
-        task = self._cache.get(key)
+    async def read(
+        self, position: Position, kind: str | None, token: Token, department: str
+    ) -> EventBatch:
+        """Read a batch for a token of `department`. `position` must be in a certified block."""
+        query = _BatchQuery(position, kind, (token, department) if token.is_restricted else None)
+        task = self._cache.get(query)
         if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
-            task = asyncio.create_task(self._read(position, kind, token))
-            self._cache[key] = task
+            task = asyncio.create_task(self._read(query))
+            self._cache[query] = task
         return await asyncio.shield(task)
 
-    async def _read(self, position: Position, kind: str | None, token: Token) -> EventBatch:
-        node = self._department.node
-        render = partial(self._render, token)
+    async def _read(self, query: _BatchQuery) -> EventBatch:
         return await anyio.to_thread.run_sync(
             read_batch,
-            node.store,
-            position,
-            node.events.certified_height,
-            kind,
-            render,
+            self._node.store,
+            query.position,
+            self._node.events.certified_height,
+            query.kind,
+            partial(self._render, query),
             limiter=self._limiter,
         )
 
-    def _render(self, token: Token, leaf: bytes, index: int, height: int) -> RecordView | None:
+    def _render(
+        self, query: _BatchQuery, leaf: bytes, index: int, height: int
+    ) -> RecordView | None:
         """Return the record with only the lines that the token may see, or None if it is hidden."""
-        name, state = self._department.name, self._department.node.view()
-        if not may_see_record(token, name, state, leaf):
+        if query.viewer is None:
+            return record_view(leaf, leaf_index=index, height=height, raw=None)
+        token, department = query.viewer
+        state = self._node.view()
+        if not may_see_record(token, department, state, leaf):
             return None
         record = record_view(leaf, leaf_index=index, height=height, raw=None)
-        if token.is_restricted and "lines" in record.body:
+        if "lines" in record.body:
             record.body["lines"] = [
                 line
                 for line in record.body["lines"]
-                if may_see_grant_id(token, name, state, bytes.fromhex(line["grant_id"]))
+                if may_see_grant_id(token, department, state, bytes.fromhex(line["grant_id"]))
             ]
         return record
 
@@ -161,7 +178,7 @@ async def _stream(
             if not await _wait_for_block(node, position.height):
                 return
         else:
-            batch = await feed.read(position, kind, token)
+            batch = await feed.read(position, kind, token, department.name)
             position = batch.next_position
             if batch.text:
                 yield batch.text

@@ -122,7 +122,8 @@ async def check_application_sees_only_its_grants(harness: Harness, grants: Grant
     assert (await namesake.get("/v1/grants"))["items"] == []
     token = harness.consumer.tokens.find(parking.secret)
     assert token is not None
-    batch = await EventFeed(harness.consumer).read(Position(1, 0), None, token)
+    feed = EventFeed(harness.consumer.node)
+    batch = await feed.read(Position(1, 0), None, token, harness.consumer.name)
     events = [json.loads(line[6:]) for line in batch.text.splitlines() if line[:6] == "data: "]
     kinds = {event["kind"] for event in events} - {"exchange.acknowledgements"}
     assert kinds == {"grant.request", "grant.approve", "exchange.receipts"}

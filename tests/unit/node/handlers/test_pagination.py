@@ -189,9 +189,9 @@ def test_failed_batch_read_is_not_cached(monkeypatch: pytest.MonkeyPatch) -> Non
     async def scenario() -> None:
         steps, token = streams.EventFeed(MagicMock()), Token("desk", "auditor", "", 0)
         with pytest.raises(OSError, match="the disk"):
-            await steps.read(Position(1, 0), None, token)
-        assert await steps.read(Position(1, 0), None, token) is step
-        assert await steps.read(Position(1, 0), None, token) is step
+            await steps.read(Position(1, 0), None, token, "housing")
+        assert await steps.read(Position(1, 0), None, token, "housing") is step
+        assert await steps.read(Position(1, 0), None, token, "housing") is step
 
     asyncio.run(scenario())
     assert reading.call_count == 2
@@ -207,7 +207,8 @@ def test_stream_ends_when_token_is_revoked_or_expires(
     token = tokens.find(tokens.add(name="desk", role="auditor", expires_at_ms=5))
     clock.now_ms.return_value = 4
     events = Notifier(height=9, certified_height=9 if flows else 0)
-    service: Any = SimpleNamespace(node=SimpleNamespace(clock=clock, events=events), tokens=tokens)
+    node = SimpleNamespace(clock=clock, events=events)
+    service: Any = SimpleNamespace(name="housing", node=node, tokens=tokens)
     steps: Any = SimpleNamespace(read=AsyncMock(return_value=EventBatch("text", Position(1, 0))))
 
     async def scenario() -> None:

@@ -107,7 +107,8 @@ def test_each_role_reaches_only_its_routes(role: Role) -> None:
     """The application has no node, so a request that passes the role check fails later."""
 
     async def with_token(scope: Scope, receive: Receive, send: Send) -> None:
-        await APP({**scope, "state": {"token": Token("tester", role, "", 0)}}, receive, send)
+        state = {"token": Token("tester", role, "", 0), "department": None}
+        await APP({**scope, "state": state}, receive, send)
 
     async def list_forbidden() -> set[str]:
         transport = httpx2.ASGITransport(app=with_token, raise_app_exceptions=False)

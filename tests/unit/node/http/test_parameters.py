@@ -24,7 +24,7 @@ PAGE = Path(__file__).resolve().parents[4] / "docs/reference/http-api.md"
 async def routes(scope: Scope, receive: Receive, send: Send) -> None:
     """Serve a request with a token that has no role on any route."""
     token = Token("nobody", "none", "", expires_at_ms=0)
-    await APP({**scope, "state": {"token": token}}, receive, send)
+    await APP({**scope, "state": {"token": token, "department": None}}, receive, send)
 
 
 def send_request(verb: str, path: str, *, logged: bool = False) -> httpx2.Response:
