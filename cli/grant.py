@@ -77,14 +77,25 @@ def _mode_option(help_text: str) -> Callable[..., Any]:
 
 
 def request_options(
-    command: Callable[..., None], *, days: int = 365, unlimited: str = "0 for no limit"
+    command: Callable[..., None],
+    *,
+    days: int = 365,
+    unlimited: str = "0 for no limit",
+    is_amendment: bool = False,
 ) -> Callable[..., None]:
     """Add the options of a grant request to a command.
 
     Args:
         days: Default validity period.
         unlimited: Help text that explains an exchange limit of 0.
+        is_amendment: Whether the purpose and the legal basis default to those of a grant.
     """
+
+    def term(name: str, noun: str, example: str) -> Callable[..., Any]:
+        if is_amendment:
+            return click.option(name, help=f"The grant's {noun}, which cannot change.")
+        help_text = f'A {noun} from the vocabulary, such as "{example}".'
+        return click.option(name, required=True, help=help_text)
 
     def limit(name: str, noun: str, zero: str = "0 for no limit") -> Callable[..., Any]:
         help_text = f"Maximum number of {noun}; {zero}."
@@ -104,17 +115,9 @@ def request_options(
             "A service has no modes to choose from."
         ),
         _where_option("Request only the rows that match a condition"),
-        click.option(
-            "--purpose",
-            required=True,
-            help='A purpose from the vocabulary, such as "Service provision".',
-        ),
-        click.option("--description", default="", help="Free-text description of the purpose."),
-        click.option(
-            "--legal-basis",
-            required=True,
-            help='A legal basis from the vocabulary, such as "Legal obligation".',
-        ),
+        term("--purpose", "purpose", "Service provision"),
+        click.option("--description", help="Free-text description of the purpose."),
+        term("--legal-basis", "legal basis", "Legal obligation"),
         click.option(
             "--application",
             "applications",
@@ -123,7 +126,7 @@ def request_options(
             "stewards can, or unchanged in an amendment.",
         ),
         click.option("--no-applications", is_flag=True, help="Let only stewards use the grant."),
-        click.option("--legal-reference", default="", help="The law and its section."),
+        click.option("--legal-reference", help="The law and its section."),
         click.option(
             "--days",
             type=click.IntRange(0, 3650),
@@ -336,7 +339,7 @@ def grant_request(
 @grant.command("amend")
 @click.argument("grant_id", type=normalize_id)
 @click.argument("dataset_name", metavar="PUBLISHER/DATASET")
-@request_options
+@partial(request_options, is_amendment=True)
 @click.option("--all-rows", is_flag=True, help="Remove the grant's row filter.")
 @write_command
 def grant_amend(
@@ -348,14 +351,16 @@ def grant_amend(
 ) -> None:
     """Request an amendment or a renewal, as the consumer.
 
-    Without --mode and --where, the access modes and the row filter stay as they are. Limits are not
-    kept: repeat those that the new version should have.
+    The access modes, the row filter and the free texts stay as they are unless you give new ones.
+    Limits are not kept: repeat those that the new version should have. The purpose and the legal
+    basis cannot change: for others, use `concordat grant request`.
 
     \b
-    concordat grant amend $GRANT civil-affairs/residents --field name \\
-        --purpose "Requested service provision" \\
-        --legal-basis "Legal obligation" --days 730
+    concordat grant amend $GRANT civil-affairs/residents --field name --days 730
     """
+    if omitted := [name for name in ("purpose", "legal_basis") if options[name] is None]:
+        current = writer.client.get(f"/v1/grants/{grant_id}")
+        options |= {name: current[name] for name in omitted}
     body = _build_request_body(writer.client, dataset_name, options)
     if all_rows:
         if options["row_filter"]:
@@ -720,6 +725,6 @@ def _build_request_body(
         or ([] if options["no_applications"] else None),
         "valid_for_ms": options["days"] * DAY_MS + options["hours"] * HOUR_MS,
         "limits": {key: options[key] for key in limit_keys},
-        **{key: options[key] for key in plain_keys},
+        **{key: options[key] for key in plain_keys if options[key] is not None},
         **disclosure,
     }

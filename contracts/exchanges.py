@@ -91,8 +91,8 @@ class ReceiptLine(Format, frozen=True):
 
     Attributes:
         version: The current grant version, under which all these exchanges were made.
-        purpose: The purpose of that version.
-        legal_basis: The legal basis of that version.
+        purpose: The grant's purpose.
+        legal_basis: The grant's legal basis.
         count: Number of exchanges.
         rows: Total rows, as stated by the author. Not checked against the items.
         size_bytes: Total content size, as stated by the author. Not checked against the items.

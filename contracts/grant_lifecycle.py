@@ -35,6 +35,7 @@ from contracts.grants import (
     get_approvers,
     get_grant,
     intersect_approval,
+    is_narrowing,
     put_grant,
 )
 from contracts.limits import Limits
@@ -111,7 +112,7 @@ def build_grant(
 
     An emergency grant has no pending version, because it bypasses the ordinary approval process.
     """
-    dataset = _validate_request(context, body, deferred_until_ms=None)
+    dataset = _validate_request(context, body, amended=None)
     if isinstance(dataset, Refusal):
         return dataset
     pending = None if emergency is not None else _build_pending(context, None, dataset, version=1)
@@ -155,13 +156,9 @@ def amend(context: Context, body: GrantAmend) -> Refusal | None:
     if isinstance(grant, Refusal):
         return grant
     amendment = body.request
-    if (amendment.provider, amendment.dataset) != (grant.request.provider, grant.request.dataset):
-        return Refusal("dataset-mismatch", f"{amendment.provider}/{amendment.dataset}")
-    if any(getattr(amendment, name) != getattr(grant.request, name) for name in DISCLOSURE_FIELDS):
-        current = _describe_disclosure(grant.request)
-        return Refusal(
-            "disclosure-mismatch", f"it is {current}, not {_describe_disclosure(amendment)}"
-        )
+    refusal = _check_fixed_terms(grant.request, amendment)
+    if refusal is not None:
+        return refusal
     if grant.status not in ("approved", "suspended") or grant.emergency is not None:
         status = "an emergency" if grant.emergency is not None else grant.status
         return Refusal("already-decided", f"the grant is {status}")
@@ -170,7 +167,7 @@ def amend(context: Context, body: GrantAmend) -> Refusal | None:
     if amendment.valid_from_ms > context.time_ms + context.setting("record-skew-ms"):
         start = format_time(amendment.valid_from_ms)
         return Refusal("invalid-validity", f"it starts at {start}, which is in the future")
-    dataset = _validate_request(context, amendment, deferred_until_ms=grant.deferred_until_ms)
+    dataset = _validate_request(context, amendment, amended=grant)
     if isinstance(dataset, Refusal):
         return dataset
     version = grant.versions + 1
@@ -178,6 +175,20 @@ def amend(context: Context, body: GrantAmend) -> Refusal | None:
     if isinstance(pending, Refusal):
         return pending
     update_grant(context, msgspec.structs.replace(grant, versions=version, pending=pending))
+    return None
+
+
+def _check_fixed_terms(current: GrantRequest, amendment: GrantRequest) -> Refusal | None:
+    """Return a refusal if an amendment changes a term that a grant keeps for life."""
+    if amendment.dataset_name != current.dataset_name:
+        return Refusal("dataset-mismatch", amendment.dataset_name)
+    if amendment.purpose != current.purpose:
+        return Refusal("purpose-mismatch", f"the grant is for {current.purpose}")
+    if amendment.legal_basis != current.legal_basis:
+        return Refusal("legal-basis-mismatch", f"the grant's legal basis is {current.legal_basis}")
+    if any(getattr(amendment, name) != getattr(current, name) for name in DISCLOSURE_FIELDS):
+        detail = f"it is {_describe_disclosure(current)}, not {_describe_disclosure(amendment)}"
+        return Refusal("disclosure-mismatch", detail)
     return None
 
 
@@ -256,6 +267,7 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
     approved = msgspec.structs.replace(
         grant,
         request=allowed,
+        earlier_terms=None if grant.status == "requested" else grant.lifetime_terms,
         original_request=None if partial is None else grant.latest_request,
         version=pending.version,
         co_approvers=tuple(name for name in approvers if name != grant.request.provider),
@@ -575,12 +587,12 @@ def _build_pending(
 
 
 def _validate_request(
-    context: Context, body: GrantRequest, *, deferred_until_ms: int | None
+    context: Context, body: GrantRequest, *, amended: Grant | None
 ) -> Dataset | Refusal:
     """Validate a request, an emergency, an amendment or a renewal, and return its dataset.
 
     Args:
-        deferred_until_ms: That of the amended grant, or None for a new grant.
+        amended: The grant of which `body` is a new version, or None for a new grant.
     """
     dataset_name = f"{body.provider}/{body.dataset}"
     dataset = get_dataset(context.state, body.provider, body.dataset)
@@ -608,12 +620,13 @@ def _validate_request(
     problem = find_row_filter_error(body.row_filter, dataset)
     if problem is not None:
         return Refusal("invalid-row-filter", problem)
-    refusal = check_terms(context.state, purpose=body.purpose, legal_basis=body.legal_basis)
+    refusal = _check_vocabulary(context.state, body, amended)
     if refusal is not None:
         return refusal
     problem = _find_invalid_limit(body.limits, dataset)
     if problem is not None:
         return Refusal("invalid-limits", problem)
+    deferred_until_ms = None if amended is None else amended.deferred_until_ms
     return (
         check_requested_modes(body, dataset)
         or _check_validity_period(context, body)
@@ -621,6 +634,17 @@ def _validate_request(
         or _check_disclosure(context, body, dataset, deferred_until_ms)
         or dataset
     )
+
+
+def _check_vocabulary(view: View, body: GrantRequest, amended: Grant | None) -> Refusal | None:
+    """Refuse terms that are not in the vocabulary, except to narrow a grant that has them."""
+    refusal = check_terms(view, purpose=body.purpose, legal_basis=body.legal_basis)
+    if refusal is None or amended is None:
+        return refusal
+    if is_narrowing(amended.request, body):
+        return None
+    remedy = "so this grant can only be narrowed; to extend or widen it, request a new grant"
+    return Refusal(refusal.code, f"{refusal.detail}, {remedy}")
 
 
 def check_still_shared(view: View, body: GrantRequest) -> Refusal | None:

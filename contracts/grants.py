@@ -10,7 +10,8 @@
 A grant's id is the record id of its request. An amendment or renewal is a new version of the same
 grant, and the current version applies until the new one is approved. The approvers are the provider
 and the dataset's current co-approvers, even for a grant that is older than they are. Approval must
-be unanimous, so one refusal rejects the version.
+be unanimous, so one refusal rejects the version. All versions have the same dataset, purpose, legal
+basis and disclosure.
 
 The state stores only decisions. Given a time, `find_grant_refusal` computes whether a grant allows
 an exchange and `is_overdue` whether a decision is late, so a grant expires without any record.
@@ -38,7 +39,7 @@ from contracts.consortium import check_department_active, is_retired
 from contracts.limits import Counts, Limits
 from contracts.refusals import Refusal
 from contracts.row_filters import RowFilter
-from contracts.services import USE_HTTP_TABLE
+from contracts.services import OPERATIONS_MAX, USE_HTTP_TABLE
 from contracts.state import Context, View, grant_key, read, setting_key, subjects_key
 from contracts.vocabularies import TermName, is_consent
 from ledger.codec import Decoder, Format
@@ -57,7 +58,7 @@ APPLICATIONS_MAX = 32
 Applications = Annotated[tuple[Identifier, ...], Meta(max_length=APPLICATIONS_MAX)]
 
 DISCLOSURE_FIELDS = ("disclosure", "deferred_until_ms")
-"""The request fields that must be identical in all versions of a grant."""
+"""The request fields that determine what data subjects see, and when."""
 
 
 class GrantRequest(Format, frozen=True):
@@ -115,12 +116,46 @@ class GrantRequest(Format, frozen=True):
         return tuple(sorted({*self.fields, *(condition.field for condition in self.row_filter)}))
 
 
+class CombinedTerms(Format, frozen=True):
+    """Terms that cover every exchange under one or more versions of a grant.
+
+    Attributes:
+        fields: Those that any version allowed, or revealed through a condition that is not in
+            `row_filter`. Sorted. A dataset never loses a field, so it has all of them.
+        row_filter: The conditions that all versions have.
+        description: Empty unless all versions have the same.
+        legal_reference: Empty unless all versions have the same.
+    """
+
+    fields: Annotated[tuple[FieldName, ...], Meta(min_length=1, max_length=OPERATIONS_MAX)]
+    row_filter: RowFilter
+    description: Explanation
+    legal_reference: Explanation
+
+    @property
+    def revealed_fields(self) -> tuple[str, ...]:
+        """The fields that any version allowed or had in its row filter, sorted."""
+        return tuple(sorted({*self.fields, *(condition.field for condition in self.row_filter)}))
+
+
+def _combine_terms(first: CombinedTerms | GrantRequest, second: GrantRequest) -> CombinedTerms:
+    common = tuple(each for each in second.row_filter if each in first.row_filter)
+    filtered = [each.field for each in first.row_filter + second.row_filter if each not in common]
+    has_same_reference = first.legal_reference == second.legal_reference
+    return CombinedTerms(
+        fields=tuple(sorted({*first.fields, *second.fields, *filtered})),
+        row_filter=common,
+        description=first.description if first.description == second.description else "",
+        legal_reference=first.legal_reference if has_same_reference else "",
+    )
+
+
 class GrantAmend(Format, frozen=True):
     """Body of `grant.amend`. The author is the consumer.
 
     Attributes:
-        request: The new version, with the same dataset and disclosure. A renewal changes only the
-            validity period and the limits.
+        request: The new version, with the same dataset, purpose, legal basis and disclosure. A
+            renewal changes only the validity period and the limits.
     """
 
     grant_id: Hash
@@ -372,6 +407,7 @@ class Grant(Format, frozen=True):
         holds: The legal holds, at most one per party, oldest first.
         margin_ms: How long disclosure waits after the end of a deferral, or 0 if the grant is not
             deferred. Stored so that the grant alone proves when its exchanges are disclosed.
+        earlier_terms: Those of the approved versions before the current one, or None.
     """
 
     grant_id: Hash
@@ -407,6 +443,18 @@ class Grant(Format, frozen=True):
     expiry: Expiry | None = None
     holds: Annotated[tuple[LegalHold, ...], Meta(max_length=2)] = ()
     margin_ms: Natural = 0
+    earlier_terms: CombinedTerms | None = None
+
+    @property
+    def lifetime_terms(self) -> CombinedTerms:
+        """The terms to show beside a count that spans the grant's versions."""
+        return _combine_terms(self.earlier_terms or self.request, self.request)
+
+    def get_terms(self, version: int) -> CombinedTerms | GrantRequest:
+        """Return the terms to show beside an exchange under an approved version."""
+        if version == self.version or self.earlier_terms is None:
+            return self.request
+        return self.earlier_terms
 
     @property
     def calls(self) -> int:
@@ -505,7 +553,7 @@ class Grant(Format, frozen=True):
         )
 
 
-_GRANT: Decoder[Grant] = Decoder(Grant, what="grant", bytes_max=128 * 1024, cache_size=64)
+_GRANT: Decoder[Grant] = Decoder(Grant, what="grant", bytes_max=256 * 1024, cache_size=64)
 
 
 def parse_grant(value: bytes) -> Grant:
@@ -596,6 +644,16 @@ def find_excess(request: GrantRequest, part: PartialApproval) -> str | None:
         return limits
     wider = [name for name in Limits.__struct_fields__ if _limit_differs(name, limits, part.limits)]
     return f"{', '.join(wider)}: wider than requested" if wider else None
+
+
+def is_narrowing(current: GrantRequest, amendment: GrantRequest) -> bool:
+    """Return True if no term of an amendment is wider than that of the current version."""
+    terms = {name: getattr(amendment, name) for name in PartialApproval.__struct_fields__}
+    return (
+        find_excess(current, PartialApproval(**terms)) is None
+        and set(current.row_filter) <= set(amendment.row_filter)
+        and set(amendment.applications) <= set(current.applications)
+    )
 
 
 def _limit_differs(name: str, first: Limits, second: Limits) -> bool:

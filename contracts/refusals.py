@@ -416,12 +416,12 @@ REFUSALS: dict[str, Explanation] = {
         "Ask the publisher to renew the grant from which the dataset is derived.",
     ),
     "legal-basis-mismatch": Explanation(
-        "The exchange's legal basis does not match the grant.",
-        "Use the grant's legal basis.",
+        "The legal basis is not that of the grant, which no amendment can change.",
+        "Use the grant's legal basis, or request a new grant on the other legal basis.",
     ),
     "purpose-mismatch": Explanation(
-        "The exchange's purpose does not match the grant.",
-        "Use the grant's purpose, or request a grant for the other purpose.",
+        "The purpose is not that of the grant, which no amendment can change.",
+        "Use the grant's purpose, or request a new grant for the other purpose.",
     ),
     "exchanges-exhausted": Explanation(
         "The grant's quota of exchanges is used up.",

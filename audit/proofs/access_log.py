@@ -183,7 +183,7 @@ def _describe_accesses(grant: Grant, accesses: Sequence[IndexedAccess]) -> list[
                 "mode": terms.mode,
                 "purpose": terms.purpose,
                 "legal_basis": terms.legal_basis,
-                "description": grant.request.description if terms.version == grant.version else "",
+                "description": grant.get_terms(terms.version).description,
                 "fields": [],
                 "records": [],
             },
@@ -195,18 +195,18 @@ def _describe_accesses(grant: Grant, accesses: Sequence[IndexedAccess]) -> list[
 
 
 def _describe_notice(grant: Grant) -> _Facts:
-    request = grant.request
+    terms = grant.lifetime_terms
     return _describe_parties(grant) | {
-        "purpose": request.purpose,
-        "description": request.description,
+        "purpose": grant.request.purpose,
+        "description": terms.description,
         "searches": grant.searches,
         "exports": grant.exports,
         "exported_ms": grant.exported_ms,
         "calls": grant.calls,
-        "fields": list(request.fields),
+        "fields": list(terms.fields),
         "row_filter": [
             {"field": each.field, "operator": each.operator, "values": list(each.values)}
-            for each in request.row_filter
+            for each in terms.row_filter
         ],
         "amended": grant.version > 1,
     }
@@ -288,7 +288,8 @@ def _format_notice(notice: _Facts) -> str:
     conditions = (RowCondition(**condition) for condition in notice["row_filter"])
     rows = f"rows where {format_row_filter(conditions)}" if notice["row_filter"] else "all rows"
     latest = f", the latest at {format_time(notice['exported_ms'])}" if notice["exports"] else ""
-    amended = " The grant was amended, so earlier terms may differ." if notice["amended"] else ""
+    amended = " These terms cover all versions of the amended grant." if notice["amended"] else ""
+    verb = "was allowed at most to" if notice["amended"] else "may"
     fields = ", ".join(notice["fields"])
     if notice["calls"]:
         scope, counts = f"call {fields}", f"Calls: {notice['calls']}."
@@ -296,7 +297,7 @@ def _format_notice(notice: _Facts) -> str:
         scope = f"read {fields} in {rows}"
         counts = f"Searches: {notice['searches']}. Exports: {notice['exports']}{latest}."
     return (
-        f"{notice['consumer']} may {scope} of {notice['provider']}/{notice['dataset']} for "
+        f"{notice['consumer']} {verb} {scope} of {notice['provider']}/{notice['dataset']} for "
         f"{notice['description'] or term_title(notice['purpose'])}. "
         f"{counts} These are totals for all periods.{amended}"
     )

@@ -13,14 +13,15 @@ import networkx as nx
 from audit.reports.lineage import Lineage
 
 DATASET_COLUMNS = ("title", "classification", "sharing", "status", "fields")
-GRANT_COLUMNS = ("purpose", "legal_basis", "fields", "status", "onward", "exchanges")
+GRANT_COLUMNS = ("purpose", "legal_basis", "status", "onward", "exchanges")
 """Columns of `audit.reports.tables` that become attributes of nodes and edges."""
 
 
 def build_sharing_graph(lineage: Lineage) -> "nx.MultiDiGraph":
     """Build the full graph. Attributes are strings and numbers, as GraphML requires.
 
-    Grant edges are keyed by grant id, so each grant is a separate edge.
+    Grant edges are keyed by grant id, so each grant is a separate edge. Its counts span all
+    versions, so its fields are those of the current version and of every version that was used.
     """
     graph = nx.MultiDiGraph()
     for name in lineage.departments:
@@ -31,8 +32,14 @@ def build_sharing_graph(lineage: Lineage) -> "nx.MultiDiGraph":
         for grant_id in lineage.origin_grants(name):
             origin = lineage.grants[grant_id]["dataset"]
             graph.add_edge(origin, name, key=grant_id, kind="derived")
+    fields = {key: set(grant["fields"].split(",")) for key, grant in lineage.grants.items()}
+    for flow in lineage.flows:
+        fields[flow.grant_id].update(
+            name for dataset, name in flow.exposed_fields if dataset == flow.dataset
+        )
     for grant_id, grant in lineage.grants.items():
         attributes = {column: grant[column] for column in GRANT_COLUMNS} | {
+            "fields": ",".join(sorted(fields[grant_id])),
             "rows_at_most": grant["rows_at_most"],
             "active": lineage.is_active(grant_id),
         }

@@ -29,7 +29,9 @@ from contracts.catalogue import parse_dataset
 from contracts.grants import Grant, get_subject_tag_key, parse_grant
 from contracts.periods import Period, get_cutoff_ms, get_provider_periods
 from contracts.retention import get_due_ms, get_holds
+from contracts.row_filters import format_row_filter
 from contracts.usage_index import get_index, is_disclosed
+from contracts.vocabularies import term_title
 from ledger.errors import LedgerError, ProofMismatch
 from ledger.store_keys import find_record, prefix_end, state_key
 from ledger.timestamps import format_time
@@ -40,9 +42,7 @@ Evidence = Literal["proven", "stated", "everybody"]
 _SYNC = "run `concordat audit sync` and ask again"
 
 _TERMS_SQL = """
-    SELECT grant_id, version, purpose_title, description, legal_basis_title, legal_reference,
-        row_filter
-    FROM grant_versions
+    SELECT grant_id, version, description, legal_reference, row_filter FROM grant_versions
 """
 _EXPORTS_SQL = """
     SELECT grant_id, version, fields, line.time_ms, application, exchange_id
@@ -62,7 +62,7 @@ class Access(NamedTuple):
     Attributes:
         time_ms: Unix time of the receipt's block, or None for a count.
         fields: The fields about the person, or the operation of a call. If the evidence is
-            `everybody`, all granted ones.
+            `everybody`, all granted ones, and for a count those of all versions.
     """
 
     time_ms: int | None
@@ -327,16 +327,27 @@ class SubjectAudit:
         if not dataset.needs_tags:  # it has no subject field, or a gateway reports its exchanges
             counts["lookup"] = grant.lookups
         for mode in filter(counts.get, counts):
-            row = self._describe(grant, grant.version, mode, grant.request.fields, "everybody")
-            amended = grant.version > 1 and "earlier terms may differ"
+            row = self._describe(grant, None, mode, grant.lifetime_terms.fields, "everybody")
+            amended = grant.version > 1 and "terms of all versions combined"
             yield row._replace(remark=_join(f"{counts[mode]} in total", amended, row.remark))
 
     def _describe(
-        self, grant: Grant, version: int, mode: str, fields: Sequence[str], evidence: Evidence
+        self,
+        grant: Grant,
+        version: int | None,
+        mode: str,
+        fields: Sequence[str],
+        evidence: Evidence,
     ) -> Access:
+        """Describe exchanges under one version of a grant or, with None, under all."""
         name, grant_id = grant.request.dataset_name, grant.grant_id.hex()
         dataset = self._datasets[name]
-        purpose, description, legal_basis, reference, row_filter = self._terms[grant_id, version]
+        if version is None:
+            terms = grant.lifetime_terms
+            description, reference = terms.description, terms.legal_reference
+            row_filter = format_row_filter(terms.row_filter)
+        else:
+            description, reference, row_filter = self._terms[grant_id, version]
         remark = _join(
             evidence == "everybody" and row_filter and f"rows where {row_filter}",
             dataset.subject_field is None and "the dataset has no subject field",
@@ -351,8 +362,8 @@ class SubjectAudit:
             dataset=name,
             mode=mode,
             fields=tuple(fields),
-            purpose=_join(description, purpose),
-            law=_join(reference, legal_basis),
+            purpose=_join(description, term_title(grant.request.purpose)),
+            law=_join(reference, term_title(grant.request.legal_basis)),
             evidence=evidence,
             remark=remark,
             exchange_id=None,

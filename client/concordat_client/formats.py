@@ -115,6 +115,13 @@ LIMITS = fields(
 NORMALIZATION = array(literal("lowercase", "trim", "unpad", "uppercase"), maximum=3)
 _ACCESS_MODE = literal("call", "export", "lookup", "search")
 _RECEIPT_MODE = literal("export", "lookup", "read", "search", "write")
+_ROW_FILTER = array(
+    fields(
+        field=FIELD_NAME,
+        operator=literal("=", "<", "<=", ">", ">=", "in"),
+        values=array(optional(text())),
+    )
+)
 REQUEST = fields(
     provider=NAME,
     dataset=NAME,
@@ -130,13 +137,7 @@ REQUEST = fields(
     disclosure=literal("open", "folded", "deferred"),
     deferred_until_ms=natural,
     modes=array(_ACCESS_MODE),
-    row_filter=array(
-        fields(
-            field=FIELD_NAME,
-            operator=literal("=", "<", "<=", ">", ">=", "in"),
-            values=array(optional(text())),
-        )
-    ),
+    row_filter=_ROW_FILTER,
     applications=array(NAME),
 )
 _RECEIPT_LINE = fields(
@@ -224,6 +225,14 @@ GRANT = fields(
     expiry=optional(fields(period=natural, epoch=natural, until_ms=natural, event=_EVENT)),
     holds=array(fields(reason=REASON, event=_EVENT), maximum=2),
     margin_ms=natural,
+    earlier_terms=optional(
+        fields(
+            fields=array(FIELD_NAME, minimum=1, maximum=1024),
+            row_filter=_ROW_FILTER,
+            description=text(maximum=300),
+            legal_reference=text(maximum=300),
+        )
+    ),
 )
 NODE_STATE = fields(
     department=NAME, description=NODE, since_height=natural, retired_height=optional(natural)

@@ -138,7 +138,7 @@ class _CertifiedBlock:
         """Verify and return a grant. `entry` has its `grant_id` and its `state` proof."""
         key = b"grant/" + bytes.fromhex(entry["grant_id"])
         value = verify_state_value(self._header, key, entry["state"])
-        grant = unpack(value, formats.GRANT, bytes_max=128 * 1024)
+        grant = unpack(value, formats.GRANT, bytes_max=256 * 1024)
         for head in (grant["events"], grant["receipts"]):
             _validate_list_head(head)
         return grant

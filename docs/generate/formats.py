@@ -385,7 +385,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.governance:Proposal CastVote",
         "contracts.catalogue:Dataset",
         "contracts.grants:Grant GrantEvent PendingVersion Emergency Review Deferral Suspension",
-        "contracts.grants:TagEpoch Expiry LegalHold",
+        "contracts.grants:TagEpoch Expiry LegalHold CombinedTerms",
         "contracts.limits:Counts",
         "contracts.policies:Policy",
         "contracts.policy_pauses:PolicyPause",

@@ -69,17 +69,19 @@ class CellBuilder:
         more = f" {self._ctx._('and %(count)s more', count=hidden)}" if hidden > 0 else ""
         return Cell(join(titles), join(titles[:FIELDS_SHOWN_MAX]) + more)
 
-    def purpose(self, grant: Grant, past_terms: Set[str] = frozenset()) -> Cell:
+    def purpose(self, grant: Grant, versions: Set[int] = frozenset()) -> Cell:
         """Return a grant's purpose and the consumer's own words, with a link for stewards.
 
         Args:
-            past_terms: The purposes in some receipts, which are shown instead if they differ.
+            versions: The versions to describe, by default the current one. The words are shown
+                only if these versions agree on them.
         """
         _, request = self._ctx.translator, grant.request
-        terms = sorted(past_terms or {request.purpose})
-        text = _(", ").join(_.format_term(term, self._terms) for term in terms)
-        if request.description and past_terms <= {request.purpose}:
-            text += _(": ") + _.quote(request.description)
+        text = _.format_term(request.purpose, self._terms)
+        descriptions = {grant.get_terms(version).description for version in versions}
+        description, *others = descriptions or {request.description}
+        if description and not others:
+            text += _(": ") + _.quote(description)
         return Cell(text, url=grant_url(self._ctx, grant.grant_id.hex()))
 
     def _link(self, text: str, path: str) -> Cell:

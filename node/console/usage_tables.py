@@ -18,7 +18,7 @@ def build_usage_table(
 ) -> Table:
     """Return the selected requests by grant and application, most served first.
 
-    Fields and purposes are those of the grant's versions that were used in the period. Columns that
+    Fields and texts are those of the grant's versions that were used in the period. Columns that
     the selection fixes are left out.
     """
     _ = ctx.translator
@@ -59,7 +59,7 @@ def _build_usage_row(
         cells.dataset(request.dataset_name),
         cells.department(request.provider),
         cells.fields(request.dataset_name, sorted(fields or request.fields)),
-        cells.purpose(grant, {version.purpose for version in versions}),
+        cells.purpose(grant, {each.version for each in versions}),
         cells.application(group.key[1]),
         group.totals.served,
         group.figures["served"].previous,

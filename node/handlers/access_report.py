@@ -45,16 +45,11 @@ def build_access_report(
     ]
     gaps = []
     for grant in grants.values():
-        request = grant.request
-        terms = AccessTerms(
-            grant.version, request.purpose, request.legal_basis, "search", request.revealed_fields
-        )
         rows += (
-            _describe(view, grant, text, terms, titles, _)
-            for text in _iter_untagged(view, grant, _)
+            _describe(view, grant, text, None, titles, _) for text in _iter_untagged(view, grant, _)
         )
         if gap := _describe_gap(found, grant, _):
-            gaps.append(_describe(view, grant, gap, terms, titles, _))
+            gaps.append(_describe(view, grant, gap, None, titles, _))
     headings = (_("Accessed by"), _("Access"), _("Data"), _("Fields"), _("Purpose"))
     notes = _list_notes(view, provider, _, now_ms=now_ms)
     if gaps:
@@ -93,13 +88,15 @@ def _describe(
     view: StateView,
     grant: Grant,
     access: str,
-    terms: AccessTerms,
+    terms: AccessTerms | None,
     titles: Mapping[str, Mapping[str, str]],
     _: Language,
 ) -> tuple[str, ...]:
+    """Return the row of one access or, without `terms`, of accesses under any version."""
     request = grant.request
-    is_current = terms.version == grant.version  # the state has no texts of earlier versions
-    if terms.mode == "write":
+    granted = grant.lifetime_terms if terms is None else grant.get_terms(terms.version)
+    fields = granted.revealed_fields if terms is None else terms.fields
+    if terms is not None and terms.mode == "write":
         access = _("%(time)s: %(sender)s sent data to %(recipient)s") % {
             "time": access,
             "sender": get_department_title(view, grant.consumer, _),
@@ -109,10 +106,10 @@ def _describe(
         get_department_title(view, grant.consumer, _),
         access,
         _.localize(get_grant_dataset(view, grant)),
-        ", ".join(titles[request.dataset_name].get(each, each) for each in terms.fields)
+        ", ".join(titles[request.dataset_name].get(each, each) for each in fields)
         or _("Asked; nothing was released"),
-        describe_term(view, _, terms.purpose, request.description if is_current else ""),
-        describe_term(view, _, terms.legal_basis, request.legal_reference if is_current else ""),
+        describe_term(view, _, request.purpose, granted.description),
+        describe_term(view, _, request.legal_basis, granted.legal_reference),
         describe_retention(view, grant, _),
     )
 

@@ -58,8 +58,8 @@ async def amend_grant(
 
     def body(first_attempt: contract.GrantAmend | None) -> contract.GrantAmend:
         first_request = None if first_attempt is None else first_attempt.request
-        request = build_grant_request(department, payload, first_request)
         grant_state = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
+        request = build_grant_request(department, payload, first_request, amended=grant_state)
         if grant_state is not None:
             request = _keep_omitted_terms(request, payload, grant_state)
         return contract.GrantAmend(bytes.fromhex(grant_id), request)
@@ -126,6 +126,7 @@ def _keep_omitted_terms(
     omitted = [
         name for name in ("modes", "row_filter", "applications") if getattr(payload, name) is None
     ]
+    omitted.extend({"description", "legal_reference"} - payload.model_fields_set)
     disclosure = (payload.disclosure, payload.deferred_until_ms)
     current_disclosure = (current.disclosure, grant.deferred_until_ms)  # as `GET` returns it
     if disclosure in ((None, 0), current_disclosure):
@@ -138,19 +139,24 @@ def build_grant_request(
     department: DepartmentContext,
     payload: GrantRequestBody,
     first_attempt: contract.GrantRequest | None,
+    *,
+    amended: contract.Grant | None = None,
 ) -> contract.GrantRequest:
     """Convert a request body to the contract's type, filling in defaults.
 
     Args:
         first_attempt: The first attempt of a retried request. Its start time is reused, unless that
             is in the future, which means that this is a different request.
+        amended: The grant to amend. Its purpose and legal basis may have left the vocabulary.
 
     Raises:
         Problem: The purpose or legal basis is not in the vocabulary.
     """
     terms = get_current_terms(department.node.view())
-    check_term("unknown-purpose", payload.purpose, terms.purposes)
-    check_term("unknown-legal-basis", payload.legal_basis, terms.legal_bases)
+    if amended is None or payload.purpose != amended.request.purpose:
+        check_term("unknown-purpose", payload.purpose, terms.purposes)
+    if amended is None or payload.legal_basis != amended.request.legal_basis:
+        check_term("unknown-legal-basis", payload.legal_basis, terms.legal_bases)
     from_ms = payload.valid_from_ms
     if from_ms is None:
         from_ms = department.node.ledger_clock.now_ms()

@@ -591,7 +591,9 @@ def _build_entries(
             # Merging would hide on which side of a withdrawal each access lies.
             if access.grant.request.disclosure == "folded" and entry.consent is None:
                 source = (entry.consumer, entry.provider, entry.dataset)
-                day = (entry.time_ms // DAY_MS, *source, entry.purpose, entry.mode)
+                purpose = (entry.purpose, entry.description)
+                law = (entry.legal_basis, entry.legal_reference)
+                day = (entry.time_ms // DAY_MS, source, purpose, law, entry.mode)
                 if day in days:
                     days[day].count += 1
                     days[day].named_in_request &= entry.named_in_request
@@ -671,7 +673,7 @@ def _build_entry(view: StateView, access: _Access, *, is_named: bool) -> AccessL
     grant, indexed, receipt = access
     request = grant.request
     terms = indexed.terms
-    is_current = terms.version == grant.version
+    granted = grant.get_terms(terms.version)
     dataset = get_dataset(view, request.provider, request.dataset)
     consent: Literal["relied-on", "missing"] | None = None
     if is_consent(view, terms.legal_basis):
@@ -686,9 +688,9 @@ def _build_entry(view: StateView, access: _Access, *, is_named: bool) -> AccessL
         reported=dataset is not None and dataset.offer.delivery == "external",
         fields=list(terms.fields),
         purpose=terms.purpose,
-        description=request.description if is_current else "",
+        description=granted.description,
         legal_basis=terms.legal_basis,
-        legal_reference=request.legal_reference if is_current else "",
+        legal_reference=granted.legal_reference,
         consent=consent,
         by=None,
         case=None,
@@ -716,17 +718,17 @@ def _build_notices(view: StateView, logs: Iterable[VerifiableAccessLog]) -> list
         GrantNotice(
             **_name_parties(view, grant),
             purpose=grant.request.purpose,
-            description=grant.request.description,
+            description=grant.lifetime_terms.description,
             searches=grant.searches,
             exports=grant.exports,
             exported_ms=grant.exported_ms or None,
             calls=grant.calls,
-            fields=list(grant.request.fields),
+            fields=list(grant.lifetime_terms.fields),
             row_filter=[
                 RowFilterCondition(
                     field=each.field, operator=each.operator, values=list(each.values)
                 )
-                for each in grant.request.row_filter
+                for each in grant.lifetime_terms.row_filter
             ],
             amended=grant.version > 1,
             grant_id=grant.grant_id.hex(),

@@ -46,7 +46,7 @@ def build_recipient_list(
         row = (
             get_department_title(view, grant.consumer, _),
             _.localize(dataset),
-            describe_term(view, _, request.purpose, request.description),
+            describe_term(view, _, request.purpose, grant.lifetime_terms.description),
             " ".join(reasons),
             _describe_disclosure(grant, _, now_ms=now_ms),
             grant.grant_id.hex()[:16],

@@ -59,7 +59,7 @@ DISCONNECT_CHECK_STEPS = 500_000
 """SQLite instructions between two checks whether the client still waits: some tens of ms."""
 
 Dimension = Literal["consumer", "provider", "application", "dataset", "purpose", "grant_id"]
-"""What totals can be grouped by. The purpose is that of the grant's current version."""
+"""What totals can be grouped by."""
 
 _RANGES = """
     SELECT json_extract(value, '$[0]') AS span, json_extract(value, '$[1]') AS first,

@@ -11,7 +11,12 @@ import msgpack
 import msgspec
 import pytest
 from click.testing import CliRunner
-from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register
+from support.access_logs import (
+    UNTIL_MS,
+    PatientRegister,
+    build_amended_register,
+    build_sample_register,
+)
 from support.mutations import mutate
 from support.reference_vrf import (
     BASE,
@@ -29,6 +34,7 @@ from audit.usage_index import VerifiableAccessLog
 from cli.main import main
 from contracts.calendars import DAY_MS
 from contracts.periods import CLOCK_JUMP_MS_MAX
+from contracts.row_filters import RowCondition
 from ledger.vrf import VrfKey, verify_proof
 
 pytestmark = pytest.mark.slow
@@ -249,6 +255,31 @@ def test_searches_and_exports_are_shown_to_everybody(
     assert facts["is_complete"], "the index skips the export, so it needs no tags"
     sentences = " ".join(check_proof(data, register.branch.genesis).sentences)
     assert "rows where district = Hill" in sentences and "Searches: 2. Exports: 1" in sentences
+
+
+@pytest.mark.parametrize(
+    ("amendment", "expected"),
+    [
+        ({"fields": ("id_number",), "modes": ("lookup",)}, ("id_number name", 1, "benefit fraud")),
+        ({"description": "address labels"}, ("id_number name", 1, "")),
+        (
+            {"row_filter": (RowCondition("district", "=", ("Lake",)),)},
+            ("district id_number name", 0, "benefit fraud"),
+        ),
+    ],
+)
+def test_counts_cover_all_versions_of_a_grant(
+    project: Path, amendment: dict[str, object], expected: tuple[str, int, str]
+) -> None:
+    register = build_amended_register(**amendment)
+    facts = show_in_both(project, register, register.prove(register.build_log("ADA")))
+    [notice], [access] = facts["notices"], facts["accesses"]
+    assert (
+        " ".join(notice["fields"]),
+        len(notice["row_filter"]),
+        notice["description"],
+    ) == expected
+    assert access["description"] == "benefit fraud"
 
 
 def test_identifiers_are_normalized_and_counted_once(

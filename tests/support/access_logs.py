@@ -34,7 +34,7 @@ from contracts.exchanges import (
     group_tags,
     subjects_root,
 )
-from contracts.grants import GrantApprove, get_grant
+from contracts.grants import GrantAmend, GrantApprove, get_grant
 from contracts.periods import get_period, period_end_ms, period_of
 from contracts.registry import CONTRACTS
 from contracts.retention import RetentionExpire
@@ -116,6 +116,14 @@ class PatientRegister:
         self._write("health", "subjects.key", SubjectsKey(grant_id, 1, key.public_key))
         self._write("health", "grant.approve", GrantApprove(grant_id, 1))
         return grant_id
+
+    def amend(self, grant_id: bytes, **terms: Any) -> None:
+        """Request and approve a new version. `exchange` works only under the first."""
+        grant = get_grant(self.branch.replay.view(), grant_id)
+        assert grant is not None
+        request = msgspec.structs.replace(grant.request, **terms)
+        self._write("housing", "grant.amend", GrantAmend(grant_id, request))
+        self._write("health", "grant.approve", GrantApprove(grant_id, grant.versions + 1))
 
     def add_service_grant(self) -> bytes:
         """Publish the service `persons`, and return the id of a grant on `get` and `move`."""
@@ -216,5 +224,21 @@ def build_sample_register() -> PatientRegister:
     register.exchange(grant_id, {"ADA": ("district",)}, "search")
     register.exchange(grant_id, {"BEN": ("district",)}, "search")
     register.exchange(grant_id, {}, "export", opened=False)
+    register.publish_index()
+    return register
+
+
+def build_amended_register(**terms: Any) -> PatientRegister:
+    """Build a ledger with a search and an export of one district, followed by this amendment."""
+    register = PatientRegister()
+    grant_id = register.add_grant(
+        description="benefit fraud",
+        fields=("id_number", "name"),
+        modes=("export", "lookup", "search"),
+        row_filter=(RowCondition("district", "=", ("Hill",)),),
+    )
+    register.exchange(grant_id, {"ADA": ("name",)}, "search")
+    register.exchange(grant_id, {}, "export")
+    register.amend(grant_id, **terms)
     register.publish_index()
     return register

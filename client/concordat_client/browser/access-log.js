@@ -148,7 +148,7 @@ function describeAccesses({ grant, items }, termsByDigest) {
     require(terms, "missing-use");
     const { version, mode, purpose, legal_basis } = terms;
     const key = grant.request.disclosure === "folded" ? `${[Math.floor(time / DAY_MS), version, mode]}` : i;
-    const description = version === grant.version ? grant.request.description : "";
+    const { description } = version === grant.version ? grant.request : grant.earlier_terms ?? grant.request;
     const empty = { ...describeParties(grant), mode, purpose, legal_basis, description, fields: [], records: [] };
     const entry = entries.get(key) ?? empty;
     entry.records.push(item.slice(0, 32));
@@ -158,11 +158,22 @@ function describeAccesses({ grant, items }, termsByDigest) {
   return [...entries.values()];
 }
 
+/** Returns terms that cover all versions of a grant, like `Grant.lifetime_terms` in `contracts/grants.py`. */
+function getLifetimeTerms({ request, earlier_terms }) {
+  const versions = [earlier_terms ?? request, request];
+  const isCommon = (condition) =>
+    versions.every(({ row_filter }) => row_filter.some((each) => JSON.stringify(each) === JSON.stringify(condition)));
+  const filtered = versions.flatMap((each) => each.row_filter).filter((each) => !isCommon(each)).map(([field]) => field);
+  return {
+    description: versions[0].description === request.description ? request.description : "",
+    fields: [...new Set([...versions.flatMap((each) => each.fields), ...filtered])].sort(),
+    row_filter: request.row_filter.filter(isCommon).map(fields("field operator values")),
+  };
+}
+
 function describeNotice(grant) {
   const { searches, exports, exported_ms, request } = grant;
-  const { purpose, description } = request;
-  const row_filter = request.row_filter.map(fields("field operator values"));
-  const terms = { purpose, description, fields: request.fields, row_filter, amended: grant.version > 1 };
+  const terms = { purpose: request.purpose, ...getLifetimeTerms(grant), amended: grant.version > 1 };
   const calls = request.modes.includes("call") ? grant.total.exchanges : 0;
   return { ...describeParties(grant), ...terms, searches, exports, exported_ms, calls };
 }

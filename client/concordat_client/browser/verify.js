@@ -140,10 +140,11 @@ export const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
     "pending emergency total before window in_window acknowledged voided denied " +
     "events receipts original_request subjects_epoch deferral also_suspended " +
-    "searches exports exported_ms normalization tag_epochs expiry holds margin_ms",
+    "searches exports exported_ms normalization tag_epochs expiry holds margin_ms earlier_terms",
   {
     request: REQUEST, requested: EVENT, decided: EVENT, total: COUNTS, before: COUNTS,
     expiry: fields("period epoch until_ms event"),
+    earlier_terms: fields("fields row_filter description legal_reference"),
     events: ([count]) => count, receipts: ([count]) => count,
   },
 );

@@ -140,7 +140,7 @@ def list_exports(ctx: PageContext, view: StateView, selected: AlertFilter) -> Ta
                     cells.department(grant.consumer),
                     cells.dataset(request.dataset_name),
                     cells.department(request.provider),
-                    purpose_cell(ctx, grant),
+                    purpose_cell(ctx, grant, grant.lifetime_terms.description),
                     time_cell(ctx, export.last_ms),
                     export.exports,
                     export.rows,

@@ -60,7 +60,7 @@ def _show_retention(ctx: PageContext) -> PageResponse:
                 Cell(_.localize(dataset), url=f"/console/catalogue/{grant.request.dataset_name}"),
                 cells.department(grant.request.provider),
                 cells.department(grant.consumer),
-                purpose_cell(ctx, grant),
+                purpose_cell(ctx, grant, grant.lifetime_terms.description),
                 dataset.offer.retention_ms / DAY_MS,
                 last_day_cell(ctx, grant.expired_until_ms) if grant.expiry else None,
                 _("; ").join(

@@ -14,11 +14,11 @@ from contracts.grants import (
     serves_my_data,
 )
 from contracts.issuers import get_portal
+from contracts.vocabularies import get_current_terms
 from node.console import dashboard
 from node.console.cells import CellBuilder, grant_url
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table, is_download, time_cell
-from node.console.views.grant_history import grant_purpose
 from node.errors import LocalizedText
 from node.handlers.grant_descriptions import get_grant_dataset
 from node.handlers.ledger_reads import open_snapshot
@@ -74,9 +74,10 @@ def is_lagging(ctx: PageContext) -> bool:
     return dashboard.get_status(ctx, Selection()).unknown is not None
 
 
-def purpose_cell(ctx: PageContext, grant: Grant) -> Cell:
-    """Return a grant's purpose, with a link to its page."""
-    purpose = grant_purpose(ctx.department.node.view(), ctx.translator, grant.grant_id.hex())
+def purpose_cell(ctx: PageContext, grant: Grant, description: str) -> Cell:
+    """Return a description of a grant's purpose, or else its term, with a link to its page."""
+    vocabulary = get_current_terms(ctx.department.node.view())
+    purpose = description or ctx.translator.format_term(grant.request.purpose, vocabulary)
     if grant.emergency is not None:
         purpose = ctx._("Emergency: %(purpose)s", purpose=purpose)
     return Cell(purpose, url=grant_url(ctx, grant.grant_id.hex()))
@@ -183,7 +184,7 @@ def _build_row(
         label += ctx._("; ") + ctx._(VERDICTS[verdict])
         is_warning = is_warning or verdict == "unjustified"
     return [
-        purpose_cell(ctx, grant),
+        purpose_cell(ctx, grant, request.description),
         cells.department(grant.consumer),
         cells.dataset(request.dataset_name),
         cells.department(request.provider),

@@ -68,9 +68,9 @@ class ConsentView(ConsentOffer):
 
     Attributes:
         status: Only `active` allows lookups. `withdrawing` is not certified yet. `outdated`: the
-            grant now has further fields or another purpose. `replaced`: she later gave or withdrew
-            another consent to this grant. `needs-renewal`: a restored portal or provider could not
-            verify it, and has withdrawn it. `ended`: its portal or identity provider was
+            grant now has further fields or another description. `replaced`: she later gave or
+            withdrew another consent to this grant. `needs-renewal`: a restored portal or provider
+            could not verify it, and has withdrawn it. `ended`: its portal or identity provider was
             deregistered.
         valid_until_ms: Earlier than in the terms if a representation ends before them.
         withdrawal_record: The record that proves when it was withdrawn.

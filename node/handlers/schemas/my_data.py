@@ -123,7 +123,7 @@ class AccessLogEntry(BaseModel):
         fields: The requested fields that are about the person, sorted. For folded accesses, all
             fields that any of them requested.
         description, legal_reference: The grant's purpose in plain language, and its law. Empty if
-            the grant has been amended since the access.
+            the access was under an earlier version, and the earlier versions differ in them.
         consent: `relied-on` if the legal basis is consent, or `missing` if the lookup was refused
             for lack of it and released nothing. Null under any other legal basis.
         by, case, outcome: Reported by the consumer, and null if it did not respond. They are not
@@ -166,15 +166,15 @@ class GrantNotice(BaseModel):
     The counts are lifetime totals. A grant is listed in each period in which it was used.
 
     Attributes:
+        description: The purpose in plain language. Empty if the grant's versions differ in it.
         searches: Number of searches, whether or not they returned the person's record.
         exports: Number of copies of the whole dataset, within the row filter.
         exported_ms: Time of the latest export, or null if there was none.
         calls: Number of calls of a service. Any of them may have concerned the person, even if she
             has no entry for it. A write may be counted twice.
-        fields: The fields or operations that the grant allows.
-        row_filter: The conditions that limit the grant to some rows. Empty means all rows.
-        amended: The terms have changed, so earlier searches and exports may have had another
-            purpose, or covered other fields and rows.
+        fields: The fields or operations that any version of the grant allowed.
+        row_filter: The conditions on rows that all versions have. Empty means all rows.
+        amended: The grant has had several versions, each of which may have allowed less.
     """
 
     consumer: str

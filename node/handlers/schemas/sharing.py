@@ -349,8 +349,9 @@ class GrantRequestBody(RequestModel):
 
     Attributes:
         fields: Of a service, the operations. Each is granted whole.
-        purpose, legal_basis: Vocabulary terms, which this node validates first.
-        description, legal_reference: Free text.
+        purpose, legal_basis: Vocabulary terms, which this node validates first. An amendment must
+            repeat the grant's.
+        description, legal_reference: Free text. An amendment that omits them keeps the grant's.
         applications: The department's applications that may use the grant. Without any, only its
             stewards can. Null means none, or unchanged in an amendment.
         valid_from_ms: Null means now.

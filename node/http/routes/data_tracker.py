@@ -133,8 +133,7 @@ def _describe_access(entry: AccessLogEntry) -> str:
 
 
 def _describe_export(notice: GrantNotice) -> str:
-    is_limited = notice.row_filter and not notice.amended
-    rows = f" (rows where {format_row_filter(notice.conditions)})" if is_limited else ""
+    rows = f" (rows where {format_row_filter(notice.conditions)})" if notice.row_filter else ""
     purpose = notice.description or term_title(notice.purpose)
     return f"Copied {notice.dataset_title}{rows}: {purpose}"
 

@@ -172,7 +172,8 @@ async def amend_grant(
 ) -> WriteResult | DryRunResult:
     """Request a new version of a grant as its consumer, to change or renew it.
 
-    The version takes effect on approval, so `valid_from_ms` may not be in the future.
+    The version takes effect on approval, so `valid_from_ms` may not be in the future. `purpose`
+    and `legal_basis` cannot change: request a new grant for others.
     """
     return await grants.amend_grant(department, token, grant_id, payload, options)
 

@@ -65,10 +65,12 @@ async def parts_of_a_response_cannot_be_granted(harness: ServicePair) -> None:
 async def terms_that_need_a_table_are_refused(harness: ServicePair) -> None:
     steward = Caller(harness.pair.consumer, "steward")
     refusals: list[tuple[dict[str, Any], str, str]] = [
-        ({"legal_basis": "dpv:Consent"}, "consent-not-applicable", "HTTP table"),
         ({"limits": {"subjects_max": 5}}, "invalid-limits", "HTTP table"),
         ({"modes": ["lookup"]}, "invalid-modes", "granted whole"),
     ]
+    by_consent = REQUEST | {"legal_basis": "dpv:Consent"}
+    problem = (await steward.send("POST", "/v1/grants", json=by_consent)).json()
+    assert problem["code"] == "consent-not-applicable" and "HTTP table" in problem["detail"]
     for path in ("/v1/grants", f"/v1/grants/{harness.grant_id.hex()}/amend"):
         for terms, code, remedy in refusals:
             problem = (await steward.send("POST", path, json=REQUEST | terms)).json()

@@ -376,6 +376,10 @@ class Oracle:
             codes.add("not-the-consumer")
         if (request.provider, request.dataset) != (grant.request.provider, grant.request.dataset):
             codes.add("dataset-mismatch")
+        if request.purpose != grant.request.purpose:
+            codes.add("purpose-mismatch")
+        if request.legal_basis != grant.request.legal_basis:
+            codes.add("legal-basis-mismatch")
         if grant.status not in ("approved", "suspended") or grant.emergency:
             codes.add("already-decided")
         if grant.pending is not None:

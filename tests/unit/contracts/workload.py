@@ -364,7 +364,12 @@ class Workload:
             grant_id, grant = chosen
             request = self._random_request(grant.request.provider, grant.request.dataset)
             if self.rng.random() < 0.9:
-                request = replace(request, valid_from_ms=self.ledger.time_ms)
+                request = replace(
+                    request,
+                    purpose=grant.request.purpose,
+                    legal_basis=grant.request.legal_basis,
+                    valid_from_ms=self.ledger.time_ms,
+                )
             self._send(grant.consumer, "grant.amend", GrantAmend(grant_id, request))
 
     def _stop(self) -> None:

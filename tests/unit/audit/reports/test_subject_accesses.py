@@ -6,7 +6,12 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register
+from support.access_logs import (
+    UNTIL_MS,
+    PatientRegister,
+    build_amended_register,
+    build_sample_register,
+)
 from support.aged_history import quarter_of
 from support.forged_ledgers import Branch, write_store
 
@@ -199,3 +204,12 @@ def test_expiry_is_no_finding_but_outdates_the_index(tmp_path: Path) -> None:
     assert too_early.is_finding
     assert not not_synced.is_finding and "may have expired" in not_synced.gaps[0]
     assert not synced.is_finding and "predates an expiry" in synced.gaps[0]
+
+
+def test_count_covers_all_versions_and_export_keeps_its_own_terms(tmp_path: Path) -> None:
+    register = build_amended_register(fields=("id_number",), description="address labels")
+    with open_branch_mirror(register.branch, tmp_path) as mirror:
+        export, searches = audit_ada(mirror).list_accesses()
+    assert export.fields == searches.fields == ("id_number", "name")
+    assert export.purpose == "benefit fraud; Service provision"
+    assert searches.purpose == "Service provision"
