@@ -104,7 +104,7 @@ from node.system.files import (
 )
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
 
-VERSION = 3
+VERSION = 4
 """Version of the backup format. Other versions are rejected."""
 
 FILES_BYTES_MAX = 16 * 1024 * 1024

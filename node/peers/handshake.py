@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from node.peers.frames import OLDEST_VERSION, Goodbye, Hello, Purpose
 
-SOFTWARE = "concordat/0.3"
+SOFTWARE = "concordat/0.4"
 
 
 @dataclass(frozen=True, slots=True)

@@ -94,7 +94,7 @@ def test_newer_block_version_prompts_upgrade() -> None:
 @pytest.mark.parametrize("name", ["proof", "genesis"])
 def test_newer_file_version_prompts_upgrade(name: str) -> None:
     content = GENESIS if name == "genesis" else (GOLDEN / "record.json").read_bytes()
-    later = content.replace(b"proof/1", b"proof/2").replace(b"genesis/3", b"genesis/4")
+    later = content.replace(b"proof/1", b"proof/2").replace(b"genesis/4", b"genesis/5")
     assert later != content
     with pytest.raises(InvalidProof) as refused:
         READERS[name](later)

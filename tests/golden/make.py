@@ -4,7 +4,7 @@
 
 The tests read them to catch accidental changes (`test_current_data.py`). Run this again only for a
 release, or after a deliberate break that the changelog lists. It replaces the files in `current/`.
-The data in `0.2.0/` is never recorded again: it has to be refused (`test_older_data.py`).
+The data of earlier versions is never recorded again: it must be refused (`test_older_data.py`).
 
 `interfaces.json` lists the formats, routes, commands, settings and error codes
 (`interfaces.py`). `data.tar.xz` contains:

@@ -1,4 +1,4 @@
-"""The files that version 0.2.0 wrote are refused with a clear error, and left untouched."""
+"""The files that earlier versions wrote are refused with a clear error, and left untouched."""
 
 import json
 import subprocess
@@ -19,10 +19,12 @@ def read_tree(directory: Path) -> dict[Path, bytes | None]:
     return {path: path.read_bytes() if path.is_file() else None for path in directory.rglob("*")}
 
 
-@pytest.fixture(autouse=True)
-def older_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+@pytest.fixture(autouse=True, params=["0.2.0", "0.3.0"])
+def older_data(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[None]:
     """Run a test inside a copy of the data, and assert that it changes nothing."""
-    unpack_golden("0.2.0", tmp_path)
+    unpack_golden(request.param, tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("CONCORDAT_AUDIT_STATE_DIR", str(tmp_path / "memory"))
     before = read_tree(tmp_path)

@@ -422,9 +422,9 @@ def test_backup_from_newer_version_is_rejected(
     node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as later:
-        later.setattr(backup, "VERSION", 4)
+        later.setattr(backup, "VERSION", 5)
         file = make_backup(node_dir)
-    assert "its format version is 4; this release supports 3" in run_failing(
+    assert "its format version is 5; this release supports 4" in run_failing(
         "backup", "--verify", file
     )
 
