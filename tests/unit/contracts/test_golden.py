@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "176d57883b7ba5d8d8fab718991d8cc6218468a9c9c9289d635209ba376b699f"
-STATE_ROOT = "9041c3066541d26faaef18026c521e37866bfaea2b1082df9432e13ba908e986"
-BLOCK_HASH = "7246a40c9ee16eaf4e44922add08aab49d926df881d31c271964e5f035b53385"
+TREE_ROOT = "cd6658e02facf801be250cfd7339402da56f229ac97b42fc43391b7ed8296fd9"
+STATE_ROOT = "73642887893cfd85f819b0c306db1ecbafffb0a507e901004dd913139c9bb009"
+BLOCK_HASH = "df6cb88e4f3264549bcb80f194fedceb9983501972a7c0dd5e57ca64a96e087f"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:

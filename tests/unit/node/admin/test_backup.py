@@ -381,7 +381,7 @@ def forge_backup(
     ("part", "content"),
     [
         ("backup.json", b"[" * 100_000),
-        ("backup.json", b'{"version": 3, "more": ' + b"[" * 100_000),
+        ("backup.json", b'{"version": 4, "more": ' + b"[" * 100_000),
         ("backup.json", b'{"version": 1e999}'),
         ("secret.key", b"00"),
         ("files/node.toml", b"a = " + b"[" * 100_000),
