@@ -54,12 +54,15 @@ INPUTS: dict[str, Any] = {
     "utc_offset": "+08:00",
     "verdict": "justified",
     "weekend": [],
+    "x-original-length": "0",
+    "x-original-method": "GET",
+    "x-original-uri": "/",
     "purposes": [{"name": PURPOSE}],
     "legal_bases": [{"name": "dpv:LegalObligation"}],
     **dict.fromkeys(("key", "holder"), "1" * 64),
     **dict.fromkeys(("signature", "recovery_signature"), "1" * 128),
     **dict.fromkeys(("case", "reason", "title", "situation", "findings", "id_token"), "a test"),
-    **dict.fromkeys(("identifier", "userCode"), "SYN-0001"),
+    **dict.fromkeys(("identifier", "userCode", "X-Road-UserId", "Concordat-ID-Token"), "SYN-0001"),
     **dict.fromkeys(("version", "start", "old", "new", "until_ms", "signed_ms"), 1),
     "terms": {
         **dict.fromkeys(("consent_id", "grant_id", "blinding"), "1" * 64),
@@ -139,13 +142,15 @@ def fill_path(path: str, pair: Pair) -> str:
 
 def build_inputs(operation: dict[str, Any], pair: Pair) -> dict[str, Any]:
     """Return the required parameters and body of an OpenAPI operation, as options of a request."""
-    values = INPUTS | {"grant_id": pair.grant_id.hex()}
+    values = INPUTS | dict.fromkeys(("grant_id", "concordat-grant"), pair.grant_id.hex())
     required = [each for each in operation.get("parameters", ()) if each["required"]]
     options = {
         "params": {
             each["name"]: values[each["name"]] for each in required if each["in"] == "query"
         },
-        "headers": {each["name"]: "1" * 64 for each in required if each["in"] == "header"},
+        "headers": {
+            each["name"]: values[each["name"]] for each in required if each["in"] == "header"
+        },
     }
     content = operation.get("requestBody", {}).get("content", {})
     if reference := content.get("application/json", {}).get("schema", {}).get("$ref"):

@@ -307,7 +307,10 @@ def test_consent_and_a_limit_on_persons_are_refused(
     request = scenario.sign(CONSUMER, "grant.request", grant_request(**EVERYTHING | terms))
     assert_points_to_http_tables(scenario, request, code)
     change = amendment(scenario, grant_id=grant_everything(scenario), **EVERYTHING | terms)
-    assert_points_to_http_tables(scenario, change, code)
+    if "legal_basis" in terms:
+        assert scenario.codes(change) == ["legal-basis-mismatch"]
+    else:
+        assert_points_to_http_tables(scenario, change, code)
 
 
 @pytest.mark.usefixtures("persons")

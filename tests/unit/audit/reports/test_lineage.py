@@ -20,6 +20,7 @@ from audit.reports.lineage import Lineage
 from audit.reports.tables import Tables
 from cli.main import main
 from common.charts import _format_count
+from contracts.grants import GrantAmend, GrantApprove
 from contracts.registry import CONTRACTS
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import Record, parse_leaf
@@ -282,3 +283,15 @@ def test_graph_commands_read_mirror(network: SampleLedger, tmp_path: Path) -> No
     written = json.loads((tmp_path / "sharing.json").read_text(encoding="utf-8"))
     assert written["verified"]["height"] == network.branch.checkpoint.height
     assert run(main, ["audit", "graph", "draw", *of, "-o", str(tmp_path / "x.gif")]).exit_code == 2
+
+
+def test_graph_keeps_the_fields_that_were_read_before_an_amendment() -> None:
+    network = SampleLedger()
+    network.publish("health/patients", "id_number ward")
+    network.grant("it", "housing", "health/patients", "id_number ward")
+    network.read("it", "health")
+    grant_id, narrowed = network.grants["it"], network.request("health/patients", "id_number")
+    network.send("housing", "grant.amend", GrantAmend(grant_id, narrowed))
+    network.send("health", "grant.approve", GrantApprove(grant_id, 2))
+    graph = build_sharing_graph(Lineage(build_tables(network.branch, network.branch.genesis)))
+    assert graph.edges["health/patients", "housing", grant_id.hex()]["fields"] == "id_number,ward"
