@@ -53,7 +53,9 @@ class Departments:
         content = (
             await self._desk.send("POST", f"/v1/exchanges?timeout_ms={timeout_ms}", json=body)
         ).json()
-        return [value for [value] in content["rows"]] if "rows" in content else content["code"]
+        if "rows" not in content:
+            return content.get("code") or content["type"].rpartition(":")[2]
+        return [value for [value] in content["rows"]]
 
     async def where(self, grant: str, field: str, **conditions: Any) -> Any:
         return await self.query(grant, field, {"where": conditions})

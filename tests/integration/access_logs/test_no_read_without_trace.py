@@ -6,6 +6,7 @@ it gets the same status and rows from both, or she has an entry or a count in bo
 
 import csv
 import json
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -30,7 +31,7 @@ from node.exchange.provider.query_adapter import QueryAdapter
 from node.sources.config import SourceSettings, load_sources
 
 ANNA, FAILING = "2001", "9999"
-"""The APIs respond with an error when they are asked for `FAILING`."""
+"""The APIs are slow and then fail when they are asked for `FAILING`."""
 
 SPELLINGS = ["02001", "002001", "+2001", "2001.0", "2001 ", "\uff12001"]
 TYPES = {"code": "text", "result": "text", "income": "integer", "district": "text"}
@@ -40,6 +41,7 @@ VALUES: dict[str, list[Any]] = {
     "district": ["hill", "lake"],
 }
 ROW_FILTERS = [[], [{"field": "district", "operator": "in", "values": ["hill", "sea"]}]]
+DEADLINE_MIN_MS = 100
 TIMING_ERRORS = ("deadline-exceeded", "source-overloaded")
 
 Rows = list[dict[str, Any]]
@@ -88,6 +90,7 @@ def serve_api(shape: str, rows: Rows, _: Path, stack: ExitStack) -> Settings:
         filters = dict(call.query)
         page = int(filters.pop("page", 1))
         if filters.get("code") == FAILING:
+            time.sleep(DEADLINE_MIN_MS / 1000)
             return Reply(status=504)
         found = [row for row in rows if all(matches(row[k], v) for k, v in filters.items())]
         found = [{k: v for k, v in row.items() if v is not None} for row in found]
@@ -155,7 +158,7 @@ def create_request(rng: Random) -> Request:
         where[name] = {operator: rng.choice(VALUES[name])}
     query: dict[str, Any] = {"where": where} if where else {"all": True}
     query |= rng.choice([{}, {"limit": 1}, {"limit": 2}])
-    timeout_ms = rng.choice([30_000, 30_000, 30_000, rng.randint(1, 100)])
+    timeout_ms = rng.choice([30_000, 30_000, 30_000, DEADLINE_MIN_MS])
     return Request(rng.choice(sorted(TYPES)), query, timeout_ms)
 
 
