@@ -70,12 +70,14 @@ class HealthEvent(NamedTuple):
         fault: One of `PROVIDER_FAULTS`, or None for receipts.
         receipts: The number of new receipts, or -1 if one was voided. A request for consent has a
             receipt too, but does not show that the source works.
+        is_acknowledged: Whether the consumer has confirmed that the receipt's data arrived.
     """
 
     dataset: str
     time_ms: int
     fault: str | None = None
     receipts: int = 0
+    is_acknowledged: bool = False
 
 
 @dataclass(slots=True)
@@ -194,6 +196,10 @@ class RequestCounter:
             self.counts.health.append(HealthEvent(dataset, request.receipt_ms, receipts=-1))
             if item.reason in INTERRUPTIONS or item.delivered_bytes:
                 self._count_unserved(request.key, item.reason in DENIED_CODES, 1)
+        else:
+            event = HealthEvent(dataset, request.receipt_ms, receipts=1, is_acknowledged=True)
+            if self.counts.health[-1:] != [event]:
+                self.counts.health.append(event)
 
     def _reload_receipts(self, record_id: bytes, now_ms: int) -> None:
         """Read the receipts of an earlier record back into the cache."""

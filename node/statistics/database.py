@@ -13,6 +13,8 @@ is `in_key_figures` unless it is an emergency or serves My data. Visits to My da
 `counts` and `codes`, where they are read for alerts alone.
 
 A dataset in `faults` has recovered if it has `receipts` since its last fault that were not voided.
+A failed read has a receipt too, so they count only once they are acknowledged, unless the fault was
+that the source could not be reached.
 """
 
 import sqlite3

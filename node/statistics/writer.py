@@ -110,7 +110,8 @@ _ADD_FAULT = """
         receipts = 0"""
 _ADD_RECEIPTS = """
     UPDATE faults SET receipts = max(0, receipts + :receipts)
-    WHERE dataset = :dataset AND last_ms <= :time_ms"""
+    WHERE dataset = :dataset AND last_ms <= :time_ms
+        AND (:is_acknowledged OR code = 'source-unavailable')"""
 _SELECT_DAILY_EXPORTS = """
     SELECT max(time_ms), grant_id, sum(exports), CAST(total(rows) AS INTEGER) FROM exports
     WHERE time_ms >= ? AND time_ms < ? GROUP BY grant_id, (time_ms + ?) / ?"""

@@ -113,14 +113,16 @@ class UsageLedger:
         if not self.received[grant_id]:
             return
         if self.random.random() < 0.8:
-            exchange_id, record_id = self.received[grant_id].pop()
-            item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
-            body = exchanges.Acknowledgements(
-                (exchanges.SummaryLine(grant_id, 1, items_root([item])),)
-            )
-            self.put(self.grants[grant_id], "exchange.acknowledgements", body, (item,))
+            self.acknowledge(grant_id)
         else:
             self.void(grant_id, "release-window-expired")
+
+    def acknowledge(self, grant_id: bytes) -> None:
+        """Acknowledge the latest exchange that is not settled."""
+        exchange_id, record_id = self.received[grant_id].pop()
+        item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
+        body = exchanges.Acknowledgements((exchanges.SummaryLine(grant_id, 1, items_root([item])),))
+        self.put(self.grants[grant_id], "exchange.acknowledgements", body, (item,))
 
     def void(self, grant_id: bytes, reason: str, *, delivered_bytes: int = 0) -> None:
         """Void the latest exchange that is not settled."""

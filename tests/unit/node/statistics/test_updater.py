@@ -199,6 +199,21 @@ def test_service_is_failing_from_a_fault_until_a_request_is_served(ledger: Usage
     assert list_failing() == []
 
 
+def test_receipts_of_failing_reads_are_no_recovery(ledger: UsageLedger) -> None:
+    def list_codes() -> list[str]:
+        failing = ledger.count().failing(ALL, (), (), 0, ledger.recorder.clock.time_ms)
+        return [each.code for each in failing]
+
+    grant_id = next(iter(ledger.grants))
+    ledger.deny(grant_id, "source-timeout")
+    ledger.exchange(grant_id, number=1)
+    assert list_codes() == ["source-timeout"], "its void may follow"
+    ledger.void(grant_id, "source-timeout")
+    ledger.exchange(grant_id, number=1)
+    ledger.acknowledge(grant_id)
+    assert list_codes() == []
+
+
 def test_denial_under_another_providers_grant_is_ignored(ledger: UsageLedger) -> None:
     item = encode(exchanges.Denial(bytes(32), "housing", bytes(32), "source-unavailable", 1))
     line = exchanges.DenialLine(next(iter(ledger.grants)), 1, items_root([item]), 1)
