@@ -58,7 +58,7 @@ from ledger.codec import encode
 from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
 from node.credentials.identity import Identity
-from node.errors import StoreMissing, VaultTooOld
+from node.errors import StoreMissing, Unavailable, VaultTooOld
 from node.exchange.access_table import AccessTable
 from node.exchange.messages import SubjectProofs
 from node.storage.group_commit import GroupCommitWriter
@@ -67,6 +67,7 @@ from node.storage.scope_schedule import Scope as Scope
 from node.storage.scoped_store import Cipher, ScopedStore
 from node.system.alarms import Alarms
 from node.system.files import write_atomically
+from node.system.threads import in_thread
 
 
 @dataclass(frozen=True, slots=True)
@@ -355,6 +356,9 @@ class Vault:
         _check_format(path)
         self._identity = identity
         self._subject_count_lock = threading.Lock()
+        # The subjects of the exchanges in progress, and those of them who are in no receipt yet.
+        self._pending_subjects: dict[bytes, tuple[TagKey, set[bytes]]] = {}
+        self._refundable_subjects: set[bytes] = set()
         self._store = KeyValueStore(
             path,
             corruption_remedy=CORRUPTION_REMEDY,
@@ -579,19 +583,27 @@ class Vault:
         return self._store.get(b"x" + exchange_id) is not None
 
     def tag_subjects(
-        self, key: TagKey, identifiers: Sequence[str], *, proofs: bool, subjects_max: int = 0
+        self,
+        key: TagKey,
+        identifiers: Sequence[str],
+        *,
+        proofs: bool,
+        subjects_max: int = 0,
+        exchange_id: bytes | None = None,
     ) -> list[SubjectTag]:
         """Return each subject's tag, and count new subjects against the limit. Blocking.
 
         Tags are computed on first use. They and the count are on disk once the next `begin` has
         succeeded, and so before any receipt that depends on them. A subject counts from its first
-        response on, even if that was never released. If a new grant version lowers the limit below
+        receipt on, even if nothing was released. If a new grant version lowers the limit below
         the current count, all subjects are refused.
 
         Args:
             identifiers: Distinct subject identifiers.
             proofs: Whether the tags must include proofs.
             subjects_max: Maximum number of distinct subjects under the key; 0 for no limit.
+            exchange_id: Makes the count provisional. The caller must then end the exchange with
+                `confirm_subjects` or `refund_subjects`.
 
         Raises:
             SubjectLimitExceeded: The limit would be exceeded. No subject was counted.
@@ -599,40 +611,75 @@ class Vault:
         computed: dict[bytes, bytes] = {}
         tags: list[SubjectTag] = []
         scope = key.scope
-        public_key = key.prover.public_key
-        for identifier in identifiers:
-            name = public_key + identifier.encode()
+        names = [key.prover.public_key + identifier.encode() for identifier in identifiers]
+        with self._subject_count_lock:  # from here on, no other exchange refunds these subjects
+            if exchange_id is None:
+                self._refundable_subjects.difference_update(names)
+            else:
+                _, pending = self._pending_subjects.setdefault(exchange_id, (key, set()))
+                pending.update(names)
+        if subjects_max and names:  # before the tags are computed, which is slow
+            self._count_subjects(key, names, subjects_max)
+        for identifier, name in zip(identifiers, names, strict=True):
             tag = self._get_tag(scope, name)
             if tag is None or (proofs and not tag.proof):
                 tag = key.compute_tag(identifier, proof=proofs)
                 computed[name] = b"".join(tag)
             tags.append(tag)
-        if identifiers and (computed or subjects_max):
+        if computed:
             with self._subject_count_lock:
-                count = self._count_subjects(key, computed, subjects_max)
-                if computed:
-                    stored = {public_key: count.to_bytes(8, "big")}
-                    self._scoped.stage(
-                        self._scoped.prepare(scope, "subject", computed)
-                        | self._scoped.prepare(scope, "subject-count", stored)
-                    )
+                new, count = self._count_subjects(key, computed, subjects_max)
+                self._stage_subjects(key, computed, count)
+                if exchange_id is None:
+                    self._refundable_subjects.difference_update(names)
+                else:
+                    self._refundable_subjects.update(new)
         return tags
 
-    def check_subject_limit(
-        self, key: TagKey, identifiers: Iterable[str], subjects_max: int
-    ) -> None:
-        """Raise `SubjectLimitExceeded` if the subjects exceed the limit. Counts none. Blocking."""
-        if subjects_max:
-            names = [key.prover.public_key + identifier.encode() for identifier in identifiers]
-            self._count_subjects(key, names, subjects_max)
+    def confirm_subjects(self, exchange_id: bytes) -> None:
+        """Count the subjects of an exchange for good, because it has or may get a receipt."""
+        # The event loop must not wait for the lock. `_refund_subjects` reads in the reverse order.
+        if exchange_id in self._pending_subjects:
+            _, names = self._pending_subjects[exchange_id]
+            self._refundable_subjects.difference_update(names)
+            del self._pending_subjects[exchange_id]
 
-    def _count_subjects(self, key: TagKey, names: Iterable[bytes], subjects_max: int) -> int:
-        """Return the key's subject count including these, or raise `SubjectLimitExceeded`."""
+    async def refund_subjects(self, exchange_id: bytes) -> None:
+        """Stop counting the subjects that only an exchange without a receipt has added.
+
+        Otherwise the remaining quota would tell the consumer whom its read had found.
+        """
+        if exchange_id in self._pending_subjects:
+            with suppress(Unavailable):  # the store raises an alarm
+                await in_thread(self._refund_subjects, exchange_id)
+
+    def _refund_subjects(self, exchange_id: bytes) -> None:
+        with self._subject_count_lock:
+            key, names = self._pending_subjects.pop(exchange_id)
+            for _, others in list(self._pending_subjects.values()):
+                names -= others
+            names &= self._refundable_subjects
+            self._refundable_subjects.difference_update(names)
+            count = max(0, self._get_subject_count(key) - len(names))  # the scope may be destroyed
+            self._stage_subjects(key, dict.fromkeys(names, b""), count)
+
+    def _count_subjects(
+        self, key: TagKey, names: Iterable[bytes], subjects_max: int
+    ) -> tuple[list[bytes], int]:
+        """Return the new subjects and the count including them, or raise `SubjectLimitExceeded`."""
         seen = self._get_subject_count(key)
-        count = seen + sum(self._get_tag(key.scope, name) is None for name in names)
-        if subjects_max and count > subjects_max:
+        new = [name for name in names if self._get_tag(key.scope, name) is None]
+        if subjects_max and seen + len(new) > subjects_max:
             raise SubjectLimitExceeded(f"the grant allows {subjects_max} subjects per period")
-        return count
+        return new, seen + len(new)
+
+    def _stage_subjects(self, key: TagKey, tags: Mapping[bytes, bytes], count: int) -> None:
+        if tags:
+            stored = {key.prover.public_key: count.to_bytes(8, "big")}
+            self._scoped.stage(
+                self._scoped.prepare(key.scope, "subject", tags)
+                | self._scoped.prepare(key.scope, "subject-count", stored)
+            )
 
     def _get_subject_count(self, key: TagKey) -> int:
         stored = self._scoped.get(key.scope, "subject-count", key.prover.public_key)
@@ -647,7 +694,9 @@ class Vault:
 
     def _get_tag(self, scope: Scope, name: bytes) -> SubjectTag | None:
         content = self._scoped.get(scope, "subject", name)
-        return None if content is None else SubjectTag(content[:TAG_BYTES], content[TAG_BYTES:])
+        if not content:  # a refunded subject has an empty value
+            return None
+        return SubjectTag(content[:TAG_BYTES], content[TAG_BYTES:])
 
     def get_tags(self, exchange_id: bytes) -> ExchangeTags | None:
         """Return the tags of an exchange that this node served or has copied, or None."""

@@ -24,6 +24,9 @@ from node.system.threads import DelayedCall
 CONNECT_TIMEOUT_S = 2.5
 """Seconds that an address has to accept a connection. One lost packet delays that by a second."""
 
+CONNECTION_ERRORS = (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.ProxyError)
+"""The errors after which the server has certainly not received the request."""
+
 KEEPALIVE_S = 5.0
 """Seconds that an idle connection is kept for the next request."""
 
@@ -195,9 +198,11 @@ class _Pool(httpx2.HTTPTransport):
         try:
             return super().handle_request(request)
         except (httpx2.RemoteProtocolError, httpx2.ReadError, httpx2.WriteError):
-            if self._sends_once:
-                raise
-            return super().handle_request(request)
+            if not self._sends_once:
+                # A failure to reconnect must not hide that the first request may have arrived.
+                with suppress(*CONNECTION_ERRORS):
+                    return super().handle_request(request)
+            raise
 
 
 class _Transport(httpx2.BaseTransport):

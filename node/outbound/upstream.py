@@ -24,7 +24,7 @@ from authlib.oauth2.rfc6749 import OAuth2Token
 from authlib.oauth2.rfc6749.parameters import prepare_token_request
 
 from node.errors import ConfigInvalid
-from node.outbound.deadline_client import SEND_ONCE, DeadlineClient
+from node.outbound.deadline_client import CONNECTION_ERRORS, SEND_ONCE, DeadlineClient
 from node.outbound.failures import FailureCause
 from node.outbound.http import Outgoing
 from node.system import tracing
@@ -40,8 +40,6 @@ TOKEN_LEEWAY_S = 10
 
 RETRY_DELAY_MIN_S = 0.1
 """Shortest wait before a retry, so that `Retry-After: 0` cannot cause a busy loop."""
-
-_CONNECTION_ERRORS = (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.ProxyError)
 
 
 class UpstreamUnavailable(Exception):
@@ -249,7 +247,7 @@ class UpstreamClient:
             raise UpstreamUnavailable(
                 str(error) or type(error).__name__,
                 cause=_classify(error) if was_sent else "other",  # the token endpoint failed
-                may_have_arrived=was_sent and not isinstance(error, _CONNECTION_ERRORS),
+                may_have_arrived=was_sent and not isinstance(error, CONNECTION_ERRORS),
             ) from None
 
     def _send_traced(self, request: httpx2.Request) -> httpx2.Response:
@@ -399,7 +397,7 @@ def _create_http_client(
 
 
 def _classify(error: httpx2.HTTPError) -> FailureCause:
-    if isinstance(error, _CONNECTION_ERRORS):
+    if isinstance(error, CONNECTION_ERRORS):
         return "unreachable"
     if isinstance(error, httpx2.TimeoutException):
         return "timeout"

@@ -85,13 +85,9 @@ class SourceUnavailable(Exception):
 
 
 class SourceNotReached(SourceUnavailable):
-    """The source certainly got no part of the read, for example because there is no connection."""
+    """The source certainly got no part of the read, for example because there is no connection.
 
-
-class SourceQueryFailed(SourceUnavailable):
-    """The source answered a query with an error that the requested rows may have caused.
-
-    A register may withhold protected persons, for example. So this failure gets a receipt.
+    This is the only failure of a read that leaves no receipt.
     """
 
 
@@ -136,11 +132,7 @@ class AmbiguousSourceData(SourceDataError):
 
 
 class SourceConfigError(SourceDataError):
-    """The source fails regardless of which rows match, for example because a column is missing.
-
-    Such a failure reveals nothing about the data, so it gets no receipt. When in doubt, raise
-    SourceDataError, which counts against the grant.
-    """
+    """The source does not match its configuration, for example because a column is missing."""
 
 
 @dataclass(frozen=True, slots=True)

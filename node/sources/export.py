@@ -26,7 +26,14 @@ from typing import Literal
 import duckdb
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
-from node.sources.base import Row, Source, SourceDataError, SourceUnavailable, required_fields
+from node.sources.base import (
+    Row,
+    Source,
+    SourceDataError,
+    SourceNotReached,
+    SourceUnavailable,
+    required_fields,
+)
 from node.sources.casts import (
     TIMESTAMPTZ,
     ZONED_TYPES,
@@ -317,11 +324,14 @@ def _open_stream(
         if file_format == "csv" or not undecided:
             yield plan
             return
-    with closing(stream(undecided)) as rows:
-        zones = _find_time_zones(rows, undecided, check)
-    zones |= {each.field.name: each.has_zone for each in timestamps if each.has_zone is not None}
-    with closing(stream(fields)) as rows:
-        yield _plan_stream(rows, fields, path, check, zones=zones)
+    known = {each.field.name: each.has_zone for each in timestamps if each.has_zone is not None}
+    try:
+        with closing(stream(undecided)) as rows:
+            zones = _find_time_zones(rows, undecided, check)
+        with closing(stream(fields)) as rows:
+            yield _plan_stream(rows, fields, path, check, zones=zones | known)
+    except SourceNotReached as error:  # the first pass did reach it
+        raise SourceUnavailable(str(error), cause="interrupted") from None
 
 
 def _find_time_zones(

@@ -37,6 +37,7 @@ from node.sources.base import (
     Source,
     SourceConfigError,
     SourceDataError,
+    SourceNotReached,
     SourceUnavailable,
     convert_and_filter,
     fetch_pages,
@@ -123,6 +124,11 @@ class FileSource(Source):
         self._lock = threading.Lock()
         self._cached: _OpenFile | None = None
         self._failure: tuple[object, str] | None = None
+
+    def check_query(self, query: Query) -> None:
+        """Load the file, so that a missing or invalid one uses up no grant."""
+        with self._open(DESCRIBE_TIMEOUT_S):
+            pass
 
     def stream(
         self,
@@ -298,25 +304,22 @@ class FileSource(Source):
         """Provide the current version of the file, and translate the errors of reading it."""
         if not self._path.is_file():
             reason = "a directory; specify a file" if self._path.is_dir() else "missing"
-            raise SourceUnavailable(f"{self.name}: {self._path.name} is {reason}")
+            raise SourceNotReached(f"{self.name}: {self._path.name} is {reason}")
         version = self.version()
-        error_type: type[SourceDataError] = SourceConfigError
         try:
-            file = self._get_file(version, timeout_s)
-            error_type = SourceDataError  # from here on, errors may depend on which rows match
-            yield file
+            yield self._get_file(version, timeout_s)
         except duckdb.InterruptException:
             raise SourceUnavailable(f"{self.name}: the query timed out", cause="timeout") from None
         except duckdb.IOException:
             raise SourceUnavailable(f"{self.name}: the file cannot be read") from None
         except InvalidFile as error:
             self._check_unchanged(version)
-            raise error_type(
+            raise SourceConfigError(
                 f"{self.name}: the file cannot be read as {self._kind}: {error}"
             ) from None
         except (duckdb.Error, UnicodeError):  # their messages may quote the file
             self._check_unchanged(version)
-            raise error_type(
+            raise SourceDataError(
                 f"{self.name}: the file is not valid {self._kind}, or its rows are too large"
             ) from None
 
@@ -326,7 +329,7 @@ class FileSource(Source):
         Loading may outlast an exchange's timeout. The next exchange then uses the result.
         """
         if not self._lock.acquire(timeout=timeout_s):
-            raise SourceUnavailable(
+            raise SourceNotReached(
                 f"{self.name}: the file is being loaded; try again", cause="timeout"
             )
         try:
@@ -344,7 +347,7 @@ class FileSource(Source):
             raise
         except OSError as error:
             reason = error.strerror or "the file cannot be read"
-            raise SourceUnavailable(f"{self.name}: {reason}") from None
+            raise SourceNotReached(f"{self.name}: {reason}") from None
         finally:
             self._lock.release()
 

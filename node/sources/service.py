@@ -11,7 +11,7 @@ from typing import Annotated, Any, get_args
 import httpx2
 from msgspec import Meta
 
-from contracts.catalogue import ServiceFieldType, SourceField
+from contracts.catalogue import Query, ServiceFieldType, SourceField
 from contracts.services import SAFE_METHODS, Call
 from node.outbound.http import Outgoing
 from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, parse_url
@@ -23,7 +23,7 @@ from node.sources.base import (
     Source,
     SourceConfigError,
     SourceDataError,
-    SourceQueryFailed,
+    SourceNotReached,
     SourceUnavailable,
 )
 
@@ -135,8 +135,8 @@ class ServiceSource(Source):
             context: Headers that tell the service about the exchange.
 
         Raises:
-            SourceUnavailable: The request was not sent.
-            SourceQueryFailed: The request may have arrived, but no complete response did.
+            SourceNotReached: The request was not sent.
+            SourceUnavailable: The request may have arrived, but no complete response did.
             SourceDataError: The body cannot be decompressed.
         """
         headers = httpx2.Headers(
@@ -163,7 +163,7 @@ class ServiceSource(Source):
                     self._client.list_secrets(response.request),
                 )
         except UpstreamUnavailable as error:
-            failure = SourceQueryFailed if error.may_have_arrived else SourceUnavailable
+            failure = SourceUnavailable if error.may_have_arrived else SourceNotReached
             raise failure(f"{self.name}: {error}", cause=error.cause) from None
 
     def list_replaced_headers(self, call: Call) -> list[str]:
@@ -226,6 +226,10 @@ class ServiceSource(Source):
         """Return a mismatch for each field of a table, without contacting the service."""
         columns = [each.name for each in fields if each.type not in get_args(ServiceFieldType)]
         return dict.fromkeys(columns, FieldMismatch(str(self._not_a_table())))
+
+    def check_query(self, query: Query) -> None:
+        """Raise SourceConfigError, because a service takes no queries."""
+        raise self._not_a_table()
 
     def stream(self, **_: Any) -> Generator[Row, None, None]:
         """Raise SourceConfigError, because a service has no rows."""

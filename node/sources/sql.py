@@ -37,13 +37,14 @@ from node.sources.base import (
     Row,
     Source,
     SourceDataError,
+    SourceNotReached,
     SourceUnavailable,
     convert_and_filter,
     describe_row,
     find_column,
     required_fields,
 )
-from node.sources.drivers.base import Driver, Password, Select
+from node.sources.drivers.base import ConnectionFailed, Driver, Password, Select
 from node.sources.drivers.sqlite import SqliteDriver
 from node.sources.lookup_keys import quote_name
 from node.sources.snapshots import CsvSnapshot, SnapshotColumn
@@ -140,6 +141,11 @@ class SqlSource(Source):
         self._is_closed = False
         self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
 
+    def check_query(self, query: Query) -> None:
+        """Read the schema unless it is cached, so that a missing table uses up no grant."""
+        self._check_circuit_breaker()
+        self._get_table()
+
     def stream(
         self,
         *,
@@ -150,9 +156,7 @@ class SqlSource(Source):
         timeout_s: float,
     ) -> Generator[Row, None, None]:
         """Yield the matching rows in the database's order."""
-        if self._reconnecting.locked():
-            text = f"{self.name}: connections to the database time out"
-            raise SourceUnavailable(text, cause="unreachable")
+        self._check_circuit_breaker()
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
         by_field = self._find_columns(table, required_fields(fields, query))
@@ -255,13 +259,18 @@ class SqlSource(Source):
         self._is_closed = True
         self._driver.close()
 
+    def _check_circuit_breaker(self) -> None:
+        if self._reconnecting.locked():
+            text = f"{self.name}: connections to the database time out"
+            raise SourceNotReached(text, cause="unreachable")
+
     def _get_table(self, *, refresh: bool = False) -> Table:
         """Return the table's schema, from the cache unless it has expired."""
         earlier_failure = self._reflection_failure
         with self._cache_lock:
             # Those who waited for an attempt share its failure, or each would time out in turn.
             if (failure := self._reflection_failure) and failure is not earlier_failure:
-                raise SourceUnavailable(str(failure), cause=failure.cause)
+                raise SourceNotReached(str(failure), cause=failure.cause)
             table = self._table
             if table is None or refresh or time.monotonic() - table.reflected_s > SCHEMA_TTL_S:
                 previous, table = table, self._reflect_table()
@@ -273,7 +282,7 @@ class SqlSource(Source):
     def _reflect_table(self) -> Table:
         engine = self._driver.reflection_engine
         try:
-            with self._translate_errors():
+            with self._translate_errors(reads_rows=False):
                 return sql_columns.reflect_table(
                     self.name, self._dialect, engine, self._table_name, self._schema
                 )
@@ -354,7 +363,10 @@ class SqlSource(Source):
 
     @contextmanager
     def _open_advisor(self) -> Iterator[indexes.IndexAdvisor]:
-        with self._translate_errors(), self._driver.reflection_engine.connect() as connection:
+        with (
+            self._translate_errors(reads_rows=False),
+            self._driver.reflection_engine.connect() as connection,
+        ):
             yield indexes.IndexAdvisor(connection, self._dialect, self._table_name, self._schema)
 
     @contextmanager
@@ -439,14 +451,18 @@ class SqlSource(Source):
         return ".".join(quote(name) for name in (self._schema, self._table_name) if name)
 
     @contextmanager
-    def _translate_errors(self) -> Iterator[None]:
+    def _translate_errors(self, *, reads_rows: bool = True) -> Iterator[None]:
         """Convert the database's errors to SourceUnavailable and SourceDataError."""
         started_s = time.monotonic()
         try:
             yield
-        except (exc.SQLAlchemyError, self._driver_error) as error:
+        except (ConnectionFailed, exc.SQLAlchemyError, self._driver_error) as error:
             self._table = None
+            if isinstance(error, ConnectionFailed):
+                error, reads_rows = error.error, False
             failure = sql_errors.translate_error(self.name, error)
+            if isinstance(failure, SourceUnavailable) and not reads_rows:
+                failure = SourceNotReached(str(failure), cause=failure.cause)
             is_unreachable = (
                 isinstance(failure, SourceUnavailable) and failure.cause == "unreachable"
             )

@@ -33,7 +33,7 @@ from node.exchange.errors import ExchangeRefused
 from node.exchange.provider import denials
 from node.exchange.provider.query_adapter import QueryAdapter
 from node.oidc import issuer_keys
-from node.sources.base import SourceUnavailable
+from node.sources.base import SourceNotReached
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +59,7 @@ async def make_requests(pair: Pair) -> Counter[str]:
     lookups_only = await create_grant(pair, modes=("lookup",))
     by_consent = await create_grant(pair, **BY_CONSENT)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(QueryAdapter, "fetch", Mock(side_effect=SourceUnavailable("it is down")))
+        patch.setattr(QueryAdapter, "fetch", Mock(side_effect=SourceNotReached("it is down")))
         await send({"where": {"id_number": ADA}})
     while not pair.items("exchange.denials"):
         await asyncio.sleep(0.05)

@@ -16,6 +16,7 @@ def export_warning(source: Source, field_type: str, *row_filter: Condition) -> s
     adapter = ExportAdapter(
         source,
         fields=[SourceField("id", "integer")],
+        published=(SourceField("id", "integer"), changed),
         row_filter=row_filter,
         since=Condition(changed, ">=", SINCE[field_type]),
         file_format="csv",

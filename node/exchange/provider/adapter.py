@@ -8,7 +8,7 @@ from contracts.catalogue import ReceiptMode
 from node.exchange.provider.bulkhead import Workload
 from node.exchange.spool import SpooledResult
 from node.peers.rpc import RpcError
-from node.sources.base import Source, SourceQueryFailed, SourceUnavailable
+from node.sources.base import Source, SourceUnavailable
 
 Interruption = Literal["disconnect", "close", "stop", "grant-change"]
 """The consumer disconnects or closes the exchange, the node stops, or the grant ends or changes."""
@@ -20,8 +20,7 @@ class Adapter(ABC):
     Everything else is the same for all content: authorization, tags, spool, receipt and release.
 
     Attributes:
-        interrupted_by: What cancels a running `fetch`. It then gets no receipt, so a read that tags
-            persons for a consumer must not be interruptible.
+        interrupted_by: What ends a running `fetch`, which then fails like any other read.
         timeout_s: How long the source may take.
         abandon_after_s: When the pipeline stops waiting for `fetch`, or None for never.
         workload: How `fetch` counts in the source's bulkhead.
@@ -29,7 +28,6 @@ class Adapter(ABC):
         subjects: The accessed fields about each data subject found so far, by identifier. Before
             `fetch`, it has what the request alone determines, which the consumer verifies.
         may_find_others: Whether a request that names persons can have further data subjects.
-        has_data: Whether the source has returned data, after which a failure needs a receipt.
         warnings: What the consumer should know about the content. They are released with it.
     """
 
@@ -47,8 +45,13 @@ class Adapter(ABC):
         self.named: frozenset[str] = frozenset()
         self.subjects: Mapping[str, frozenset[str]] = {}
         self.may_find_others = False
-        self.has_data = False
         self.warnings: tuple[str, ...] = ()
+
+    def check(self) -> None:  # noqa: B027 - only tables have such a check
+        """Refuse the request before `fetch`, and so without a receipt. Blocking.
+
+        The outcome must not depend on the requested data.
+        """
 
     @abstractmethod
     def fetch(self, result: SpooledResult) -> int:
@@ -60,22 +63,23 @@ class Adapter(ABC):
     def cancel(self) -> None:  # noqa: B027 - a short read simply runs to its end
         """Ask a running or future call of `fetch` to fail soon. Thread-safe."""
 
-    def describe_failure(self, error: SourceUnavailable) -> RpcError:
+    def describe_failure(self, error: SourceUnavailable, *, is_reached: bool) -> RpcError:
         """Tell the consumer why the source failed. Its own message can name hosts and data."""
         match error.cause:
             case "timeout":
                 return RpcError("source-timeout", error.public_detail or self._describe_timeout())
             case "interrupted":
                 detail = "the connection to the source closed without a complete response"
-                return RpcError("source-interrupted", detail)
             case "unreachable":
                 detail = "the source refused the connection, or cannot be reached"
-            case _ if isinstance(error, SourceQueryFailed):  # another node would fare no better
+            case "rejected" if is_reached:
                 detail = error.public_detail or "the source answered this query with an error"
                 return RpcError("source-error", detail)
             case _:
                 detail = error.public_detail or "the provider's node could not read from the source"
-        return RpcError("source-interrupted" if self.has_data else "source-unavailable", detail)
+        if is_reached:
+            return RpcError("source-interrupted", detail)
+        return RpcError("source-unavailable", detail)
 
     def _describe_timeout(self) -> str:
         return describe_node_timeout("source_timeout_ms", round(1000 * self.timeout_s))

@@ -19,7 +19,7 @@ from node.protocols.headers import build_response_head
 from node.protocols.messages import InvalidResponse, ParsedRequest, ReleasedResponse
 from node.protocols.responses import find_subjects
 from node.protocols.urls import UrlRewriter
-from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable
+from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
 from node.sources.service import ServiceResponse, ServiceSource
 from node.system import tracing
 
@@ -81,19 +81,15 @@ class CallAdapter(Adapter):
         self.may_have_arrived = True
         try:
             self._fetch(result)
-        except SourceUnavailable as error:
-            self.may_have_arrived = self.has_data or isinstance(error, SourceQueryFailed)
+        except SourceNotReached:
+            self.may_have_arrived = False
             raise
         return 1
 
-    def describe_failure(self, error: SourceUnavailable) -> RpcError:
+    def describe_failure(self, error: SourceUnavailable, *, is_reached: bool) -> RpcError:
         """Use `source-unavailable` exactly if another node may send the call without harm."""
-        failure = super().describe_failure(error)
-        if not self.may_have_arrived:
-            return RpcError("source-unavailable", failure.detail)
-        if failure.code in ("source-error", "source-unavailable"):
-            return RpcError("source-interrupted", failure.detail)
-        return failure
+        failure = super().describe_failure(error, is_reached=is_reached)
+        return failure if is_reached else RpcError("source-unavailable", failure.detail)
 
     def _describe_timeout(self) -> str:
         return (
@@ -110,7 +106,6 @@ class CallAdapter(Adapter):
         is_write = self.parsed.operation.effect == "write"
         writer = FileWriter(result)
         with self._source.call(call, body, context=self._context, is_write=is_write) as response:
-            self.has_data = True
             self.status = response.status if 200 <= response.status <= 599 else None
             try:
                 released = self._read(response)
@@ -148,10 +143,10 @@ class CallAdapter(Adapter):
             size_bytes += len(data)
             if size_bytes > FILE_CHUNK_BYTES and self._stopping.is_set():
                 detail = "the provider's node is stopping"
-                raise SourceQueryFailed(detail, public_detail=detail)
+                raise SourceUnavailable(detail, public_detail=detail)
             if time.monotonic() > deadline_s:
                 detail = describe_node_timeout("export_timeout_ms", self._limits.export_timeout_ms)
-                raise SourceQueryFailed(detail, cause="timeout", public_detail=detail)
+                raise SourceUnavailable(detail, cause="timeout", public_detail=detail)
             yield data
 
 

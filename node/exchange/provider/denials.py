@@ -2,6 +2,7 @@
 
 import msgspec
 
+from audit.reports.request_counter import INTERRUPTIONS
 from contracts.exchanges import (
     Denial,
     ExchangeRequest,
@@ -85,8 +86,11 @@ class DenialRecorder:
         """Record that a request was refused or failed, unless it is only left to another node."""
         if code == "not-ready":
             return
-        if has_receipt or code not in FAILURE_CODES:
+        if has_receipt and code in INTERRUPTIONS:  # reports count the void
+            return
+        if code not in FAILURE_CODES:
             self.denied += 1
+        if has_receipt or code not in FAILURE_CODES:
             delay_s = DENIAL_DELAY_S
         else:
             delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S

@@ -18,6 +18,7 @@ class ExportAdapter(Adapter):
     """Cuts the file into chunks. It has no data subjects, because an export is shown to everybody.
 
     Args:
+        published: All fields of the dataset.
         row_filter: The conditions of the grant.
         since: The condition on the change column, or None for a complete export.
     """
@@ -29,6 +30,7 @@ class ExportAdapter(Adapter):
         source: Source,
         *,
         fields: Sequence[SourceField],
+        published: tuple[SourceField, ...],
         row_filter: tuple[Condition, ...],
         since: Condition | None,
         file_format: FileFormat,
@@ -40,8 +42,14 @@ class ExportAdapter(Adapter):
         self._fields = fields
         self._row_filter = row_filter
         self._since = since
+        conditions = row_filter if since is None else (*row_filter, since)
+        self._query = Query(conditions, published=published, select_all=True)
         self._file_format: FileFormat = file_format
         self._cancelled = threading.Event()
+
+    def check(self) -> None:
+        """Let the source refuse the export."""
+        self.source.check_query(self._query)
 
     @tracing.traced("export source")
     def fetch(self, result: SpooledResult) -> int:
@@ -49,17 +57,12 @@ class ExportAdapter(Adapter):
         deadline_s = time.monotonic() + self.timeout_s
         since = self._since
         writer = FileWriter(result)
-
-        def write(data: bytes) -> None:
-            self.has_data = True
-            writer.write(data)
-
         rows = write_export(
             self.source,
             fields=self._fields,
-            conditions=self._row_filter if since is None else (*self._row_filter, since),
+            conditions=self._query.conditions,
             file_format=self._file_format,
-            write=write,
+            write=writer.write,
             cancelled=self._cancelled,
             timeout_s=self.timeout_s,
         )

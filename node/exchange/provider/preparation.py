@@ -13,14 +13,15 @@ from node.peers.rpc import RpcError
 class Preparation:
     """Lets an exchange run in a task that outlives the consumer's connection.
 
-    Until the read starts, anything may cancel the task. From then on only what the adapter allows
-    does: otherwise a consumer could infer from the grant's limits what was read for it, without a
-    trace on the ledger.
+    Until the exchange gets a slot of its source, anything may cancel the task. From then on the
+    task runs to its end, because a read needs a receipt. Only the read itself can be interrupted,
+    if its adapter allows that.
 
     Attributes:
         sender: Id of the consumer's node.
         call: The rest of the request, if it is a service call.
-        interrupted_by: What may cancel `task` now.
+        interrupted_by: What may interrupt the exchange now.
+        interruption: The error that ends a running read.
         has_started: Whether the exchange has got a slot of its source.
         is_closed: Whether the consumer has said that it will not resume.
         error: What the consumer was told, if that happened before the task ended.
@@ -39,6 +40,7 @@ class Preparation:
         self._loop = asyncio.get_running_loop()
         self._deadline_s = self._loop.time() + request.timeout_ms / 1000
         self._dismissed: asyncio.Future[None] = self._loop.create_future()
+        self.interruption: asyncio.Future[RpcError] = self._loop.create_future()
         self._waiters = 0
 
     @property
@@ -67,6 +69,11 @@ class Preparation:
             self._dismissed.set_result(None)
 
     def interrupt(self, cause: Interruption, code: str, detail: str) -> None:
-        """Cancel the task and dismiss the consumer, if this cause may do so now."""
-        if cause in self.interrupted_by and self.task.cancel():
+        """End the read, or cancel a task that has not started one, if this cause may do so."""
+        if cause not in self.interrupted_by:
+            return
+        if self.has_started:
+            self.interrupted_by = ()
+            self.interruption.set_result(RpcError(code, detail))
+        elif self.task.cancel():
             self.dismiss(code, detail)

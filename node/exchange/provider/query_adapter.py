@@ -64,6 +64,12 @@ class QueryAdapter(Adapter):
     def _get_timeout_s(self, limits: LimitsSection) -> float:
         return limits.source_timeout_ms / 1000
 
+    def check(self) -> None:
+        """Let the source refuse the query."""
+        self.source.check_query(self._filtered_query)
+        if self._collector.widened_query is not None:  # it may name more persons than can match
+            self.source.check_query(self._collector.widened_query)
+
     @tracing.traced("query source")
     def fetch(self, result: SpooledResult) -> int:
         """Spool the rows, collect their subjects, and return the number of rows. Blocking."""
@@ -88,7 +94,7 @@ class QueryAdapter(Adapter):
     def _stream(
         self, query: Query, row_filter: tuple[Condition, ...]
     ) -> Generator[Row, None, None]:
-        rows = stream_filtered(
+        return stream_filtered(
             self.source,
             row_filter,
             fields=self._collector.columns,
@@ -97,10 +103,6 @@ class QueryAdapter(Adapter):
             bytes_max=self._limits.result_bytes_max,
             timeout_s=self.timeout_s,
         )
-        with closing(rows):
-            for row in rows:
-                self.has_data = True
-                yield row
 
     def _write_chunks(self, rows: Iterable[Row], result: SpooledResult) -> None:
         """Spool the requested fields, with which each row starts, and finish the result."""

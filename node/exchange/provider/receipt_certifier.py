@@ -122,6 +122,7 @@ class ReceiptCertifier:
         if isinstance(outcome, CertifiedItem):
             return outcome
         if not isinstance(outcome, ports.Rejected):  # the node is stopping; recovery settles it
+            self._vault.confirm_subjects(prepared.receipt.exchange_id)
             raise RpcError(TIMED_OUT.code, TIMED_OUT.detail)
         self._vault.end(prepared.receipt.exchange_id)
         raise RpcError(outcome.code, outcome.detail)

@@ -1,30 +1,28 @@
 """Builds a provider's response: reads the granted data, spools it, and prepares the receipt.
 
-An `Adapter` fetches the content and identifies its data subjects. What the ledger records for an
-exchange without data depends on the cause:
+An `Adapter` fetches the content and identifies its data subjects. The rules:
 
-| cause                                 | recorded                                           |
-|---------------------------------------|----------------------------------------------------|
-| refused before the source is read     | a denial                                           |
-| refused because of the data           | a denial, and a receipt that counts and is voided  |
-| a named person has not consented      | the same, with tags that list no fields            |
-| any failure after the first data      | the same, because it reveals that data exists      |
-| an error response to this query       | the same, because a row may have caused it         |
-| source down, broken or overloaded     | no receipt; only an aggregated count of failures   |
+1. A read that reached the source gets a receipt, whatever its outcome. If it failed or is refused,
+   the receipt still counts against the grant, and is voided.
+2. The persons whom a request names are tagged before the read, so no failure can omit them.
+3. A request ends without a receipt only before the read, or with `SourceNotReached`.
+4. A lookup that lacks a consent reads nothing, but gets a receipt whose tags list no fields.
 
-So every response that depends on the data has a receipt and counts against the grant's limits. A
-refusal's message states the limit, but never an amount that depends on the data.
+The consumer learns the outcome only once the receipt is certified. A refusal's message states the
+limit, but never an amount that depends on the data.
 """
 
 import asyncio
 import secrets
 import sys
 import threading
+import time
+import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import structlog
 
@@ -69,10 +67,10 @@ from node.exchange.vault import (
 from node.peers.rpc import RpcError
 from node.runtime.node import Node
 from node.sources.base import (
+    PROBE_TIMEOUT_S,
     Source,
-    SourceConfigError,
     SourceDataError,
-    SourceQueryFailed,
+    SourceNotReached,
     SourceRegistry,
     SourceUnavailable,
 )
@@ -80,17 +78,11 @@ from node.system import tracing
 
 log = structlog.get_logger("concordat.exchange")
 
+CHECK_TIMEOUT_S_MIN = PROBE_TIMEOUT_S + 1.0
+"""`Adapter.check` may take as long as the read, and always long enough for a probe."""
 
-_EXPECTED_ERRORS = (
-    RpcError,
-    QueryRefused,
-    SpoolFull,
-    SubjectLimitExceeded,
-    SourceUnavailable,
-    SourceDataError,
-    TimeoutError,
-    Unavailable,
-)
+TAGGING_POLL_S = 0.05
+"""Interval at which a read that is to be abandoned is checked while it tags subjects."""
 
 
 @dataclass(slots=True)
@@ -103,7 +95,7 @@ class PreparedResponse:
         subjects: None if the dataset has no subject field, and once the release is open.
         vault_entry: Persisted before the receipt is submitted. None once the receipt is queued.
         subject_proofs: Proofs of the tags of the data subjects that the query names, if any.
-        denied: A refusal caused by the data. The result is then empty and is not released.
+        denied: Why the read failed or was refused. The result is then empty and is not released.
         consents: The consents that the release gate must check.
     """
 
@@ -136,8 +128,9 @@ class ReadJob:
         key: The key of the subject tags, or None if the dataset needs none.
         named: The fields that the request alone shows to be about each person whom it names.
         subjects: The tagged subjects, or None until they are tagged.
-        claim: A lock that is never released. The reading thread acquires it before it counts
-            subjects, and the caller on timeout. So an abandoned read counts nobody.
+        read_started_s: When the read began on the monotonic clock, or None if it has not.
+        claim: The reading thread holds this lock while it tags subjects. The caller takes it for
+            good to abandon the job, which then neither starts its read nor counts anybody.
     """
 
     authorized: AuthorizedRequest
@@ -146,10 +139,40 @@ class ReadJob:
     consents: ConsentSet = NO_CONSENTS
     named: Mapping[str, frozenset[str]] = field(init=False)
     subjects: "_Subjects | None" = field(init=False, default=None)
-    claim: "threading.RLock" = field(init=False, default_factory=threading.RLock)
+    read_started_s: float | None = field(init=False, default=None)
+    claim: "threading.Lock" = field(init=False, default_factory=threading.Lock)
 
     def __post_init__(self) -> None:
         self.named = dict(self.adapter.subjects)
+
+    def acquire_claim(self) -> None:
+        """Take `claim` in the reading thread. Raises TimeoutError if the job was abandoned."""
+        if not self.claim.acquire(blocking=False):
+            raise TimeoutError
+
+    async def wait(
+        self,
+        thread: asyncio.Future[PreparedResponse],
+        interruption: asyncio.Future[RpcError] | None,
+    ) -> PreparedResponse:
+        """Return the thread's result, or abandon it and raise TimeoutError or the interruption."""
+        timeout_s = self.adapter.abandon_after_s
+        if timeout_s is None:
+            return await thread
+        events: list[asyncio.Future[Any]] = [thread, interruption] if interruption else [thread]
+        deadline_s = time.monotonic() + max(timeout_s, CHECK_TIMEOUT_S_MIN)
+        while not thread.done():
+            if self.read_started_s is not None:
+                deadline_s = self.read_started_s + timeout_s
+            wait_s = min(timeout_s, deadline_s - time.monotonic())
+            error = interruption.result() if interruption and interruption.done() else None
+            if error is None and wait_s > 0:
+                await asyncio.wait(events, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+            elif self.claim.acquire(blocking=False):
+                raise error or TimeoutError()
+            else:
+                await asyncio.wait([thread], timeout=TAGGING_POLL_S)
+        return thread.result()
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +233,10 @@ class _MissingConsent(Adapter):
         )
         self.named = lookup.named
         self.subjects = dict.fromkeys(lookup.named, frozenset())
+        self._lookup = lookup
+
+    def check(self) -> None:
+        self._lookup.check()  # or its errors, which have no receipt, would reveal a consent
 
     def fetch(self, result: SpooledResult) -> int:
         del result
@@ -239,10 +266,9 @@ class ResponseBuilder:
         self._vault = vault
         self._spool = spool
         self._export_spool = export_spool
-        # The refusal of an export or a call must not fail where its result would succeed, or a
-        # consumer who fills a spool learns the outcome without a receipt. The concurrency slots
-        # bound the number of these refusals, and each is small enough to stay in memory.
-        self._export_refusals = Spool(Path(), bytes_max=sys.maxsize)
+        # A refusal must not fail, or a consumer who fills a spool learns the outcome without a
+        # receipt. The concurrency slots bound their number, and each is small enough for memory.
+        self._refusals = Spool(Path(), bytes_max=sys.maxsize)
         self._limits = node.config.limits
 
     async def create_adapter(self, authorized: AuthorizedRequest) -> Adapter:
@@ -269,7 +295,7 @@ class ResponseBuilder:
                 source = await self._access_log.source(request, named_subjects(query))
             except SignInRefused as error:
                 raise RpcError(error.code, error.detail) from None
-        elif request.access_log_period is not None:  # or a consumer could cancel without a receipt
+        elif request.access_log_period is not None:
             raise RpcError("query-refused", f"{name} is not an access log")
         assert source is not None, "checked above"
         published = {field.name: field for field in query.published}
@@ -278,6 +304,7 @@ class ResponseBuilder:
             return ExportAdapter(
                 source,
                 fields=fields,
+                published=query.published,
                 row_filter=row_filter,
                 since=query.conditions[0] if query.conditions else None,
                 file_format=query.file_format,
@@ -329,14 +356,16 @@ class ResponseBuilder:
         self,
         job: ReadJob,
         run: Callable[[Callable[[], PreparedResponse]], Awaitable[PreparedResponse]],
+        interruption: asyncio.Future[RpcError] | None = None,
     ) -> PreparedResponse:
         """Read the data, and return the response or a refusal that needs a receipt.
 
         Args:
             run: Starts a function in a thread at once, like `Slot.run`.
+            interruption: Makes the read fail with this error.
 
         Raises:
-            RpcError: The read was refused or failed for a reason that does not depend on the data.
+            RpcError: The request did not reach the source.
         """
         adapter = job.adapter
         # Files must not take the spool space of rows.
@@ -344,38 +373,29 @@ class ResponseBuilder:
         result = spool.begin(owner=(job.authorized.request.consumer,))
         future = asyncio.ensure_future(run(partial(self._run_job, job, result)))
         try:
-            await asyncio.wait([future], timeout=adapter.abandon_after_s)
-            if not future.done() and job.claim.acquire(blocking=False):
-                raise TimeoutError
-            return await future
+            return await job.wait(future, interruption)
         except BaseException as error:
             adapter.cancel()
             # The thread may run on, and keeps its slot. Nobody needs its error.
             future.add_done_callback(lambda done: done.cancelled() or done.exception())
             result.discard()
-            if not isinstance(error, _EXPECTED_ERRORS):
+            if not isinstance(error, Exception):
                 raise
             return self._handle_failure(job, error)
 
     def replace_with_refusal(
         self, prepared: PreparedResponse, refusal: RpcError
     ) -> PreparedResponse:
-        """Discard a response that exceeds its grant's limits, and prepare a refusal that counts.
-
-        Raises:
-            RpcError: The spool is full or its disk is unavailable.
-        """
+        """Discard a response that exceeds its grant's limits, and prepare a refusal that counts."""
         prepared.result.discard()
         request, grant, mode = prepared.request, prepared.grant, prepared.terms.mode
-        return self._prepare_refusal(
-            request, grant, mode, prepared.media_type, refusal, prepared.subjects
-        )
+        return self._prepare_refusal(request, grant, mode, refusal, prepared.subjects)
 
     def _handle_failure(self, job: ReadJob, error: Exception) -> PreparedResponse:
-        """Return a refusal if a failed read needs a receipt. Otherwise raise `RpcError`."""
+        """Return a refusal if the read reached the source. Otherwise raise `RpcError`."""
         (request, grant, dataset), adapter = job.authorized, job.adapter
         name = dataset.offer.name
-        needs_receipt = _needs_receipt(error, adapter)
+        is_reached = job.read_started_s is not None and not isinstance(error, SourceNotReached)
         if isinstance(error, TimeoutError):
             error = SourceUnavailable("the read did not finish", cause="timeout")
         if isinstance(error, SourceUnavailable | SourceDataError):
@@ -383,42 +403,30 @@ class ResponseBuilder:
         if isinstance(error, SourceUnavailable):
             event = "source timed out" if error.cause == "timeout" else "source unavailable"
             log.warning(event, dataset=name, error=str(error))
-            failure = adapter.describe_failure(error)
+            failure = adapter.describe_failure(error, is_reached=is_reached)
         else:
             failure = _translate_error(error, name)
-        if not needs_receipt or (adapter.named and job.subjects is None):
+        if not is_reached:
             raise failure from None
-        subjects = job.subjects or (None if job.key is None else _Subjects(job.key))
-        return self._prepare_refusal(
-            request, grant, adapter.mode, adapter.media_type, failure, subjects
-        )
+        return self._prepare_refusal(request, grant, adapter.mode, failure, job.subjects)
 
     def _prepare_refusal(
         self,
         request: ExchangeRequest,
         grant: Grant,
         mode: ReceiptMode,
-        refused_media_type: str,
         denied: RpcError,
         subjects: "_Subjects | None",
     ) -> PreparedResponse:
-        """Prepare an empty response for a refusal that the data caused.
+        """Prepare an empty response for a read that failed or is refused.
 
         Its receipt counts like any other, so refused requests cannot be used to probe the data. A
         request that names persons keeps its tags, because the refusal reveals something about them.
-
-        Raises:
-            RpcError: The spool is full or its disk is unavailable.
         """
-        spool = self._spool if refused_media_type == ROWS_MEDIA_TYPE else self._export_refusals
-        result = spool.begin(owner=(request.consumer,))
-        try:
-            for chunk in encode_chunks(request.fields, ()):
-                result.add(chunk)
-            result.finish()
-        except (SpoolFull, Unavailable) as error:
-            result.discard()
-            raise _translate_error(error, grant.request.dataset) from None
+        result = self._refusals.begin(owner=(request.consumer,))
+        for chunk in encode_chunks(request.fields, ()):
+            result.add(chunk)
+        result.finish()
         if subjects is not None and mode != "lookup" and not subjects.named:
             subjects = _Subjects(subjects.key)
         prepared = self._build_response(
@@ -431,23 +439,25 @@ class ResponseBuilder:
         """Read the data, tag its subjects and prepare the receipt. Blocking.
 
         The caller checks all limits except the one on subjects. A query that names too many
-        subjects is refused regardless of the data, usually without reading it. Errors of the source
-        and the spool propagate.
+        subjects is refused before the read. Errors of the source and the spool propagate.
 
         Raises:
             SubjectLimitExceeded: The response has more data subjects than the grant allows.
         """
         (request, grant, dataset), adapter, key = job.authorized, job.adapter, job.key
-        if key is not None and adapter.named:
-            self._vault.check_subject_limit(key, adapter.named, grant.request.limits.subjects_max)
+        adapter.check()
+        job.acquire_claim()
+        self._tag_subjects(grant, key, job)
+        job.read_started_s = time.monotonic()
+        job.claim.release()
         try:
             with self._node.metrics.source_read.labels(dataset.offer.name).time():
                 row_count = adapter.fetch(result)
-        except _EXPECTED_ERRORS as error:
-            if adapter.named and _needs_receipt(error, adapter):
-                self._tag_subjects(grant, key, job)
+        except Exception:
+            if adapter.named:
+                self._tag_found_subjects(job)
             raise
-        self._tag_subjects(grant, key, job)
+        self._tag_found_subjects(job)
         amount = Counts(1, round_up_count(row_count), round_up_bytes(result.size_bytes))
         prepared = self._build_response(
             request, grant, adapter.mode, result, adapter.media_type, amount, job.subjects
@@ -457,25 +467,31 @@ class ResponseBuilder:
         prepared.warnings = adapter.warnings
         return prepared
 
+    def _tag_found_subjects(self, job: ReadJob) -> None:
+        job.acquire_claim()
+        if job.adapter.subjects != job.named:
+            self._tag_subjects(job.authorized.grant, job.key, job)
+
     def _tag_subjects(self, grant: Grant, key: TagKey | None, job: ReadJob) -> None:
-        """Tag the exchange's data subjects and count them against the grant. Blocking.
+        """Tag the data subjects known so far, and count them against the grant. Blocking.
 
         Raises:
             SubjectLimitExceeded: The grant's limit on subjects would be exceeded.
-            TimeoutError: The caller has already timed out.
         """
-        if not job.claim.acquire(blocking=False):
-            raise TimeoutError
         if key is None:
             return
         adapter = job.adapter
-        subjects_max = grant.request.limits.subjects_max
         identifiers = sorted(adapter.subjects)
-        tag = partial(self._vault.tag_subjects, key, subjects_max=subjects_max)
         try:
-            tags = tag(identifiers, proofs=bool(adapter.named))
+            tags = self._vault.tag_subjects(
+                key,
+                identifiers,
+                proofs=bool(adapter.named),
+                subjects_max=grant.request.limits.subjects_max,
+                exchange_id=job.authorized.request.exchange_id,
+            )
         except SubjectLimitExceeded:
-            if adapter.may_find_others:
+            if adapter.mode == "lookup" and job.read_started_s is not None:
                 # The refusal reveals that the rows have further persons. They are tagged, but only
                 # the named ones count.
                 found = {
@@ -483,7 +499,6 @@ class ResponseBuilder:
                     for identifier, fields in adapter.subjects.items()
                 }
                 job.subjects = _Subjects(key, group_tags(found))
-                tag(sorted(adapter.named), proofs=True)
             raise
         tagged = dict(zip(identifiers, tags, strict=True))
         groups = group_tags(
@@ -577,19 +592,11 @@ class ResponseBuilder:
         )
 
 
-def _needs_receipt(error: Exception, adapter: Adapter) -> bool:
-    """Return True if a failure reveals that data exists, or if a row may have caused it."""
-    if isinstance(error, TimeoutError):
-        return False
-    refusals = RpcError | SubjectLimitExceeded | QueryRefused | SourceDataError | SourceQueryFailed
-    return adapter.has_data or (
-        isinstance(error, refusals) and not isinstance(error, SourceConfigError)
-    )
-
-
 def _translate_error(error: Exception, dataset_name: str) -> RpcError:
     """Convert an error to the one that the consumer receives. Details are only logged."""
     match error:
+        case RpcError():
+            return error
         case QueryRefused():
             return RpcError("query-refused", str(error))
         case SpoolFull():
@@ -599,11 +606,9 @@ def _translate_error(error: Exception, dataset_name: str) -> RpcError:
             return RpcError(*describe_unavailable(error))
         case SubjectLimitExceeded():
             return RpcError("subjects-exhausted", str(error))
-        case SourceConfigError():
-            log.error("source broken", dataset=dataset_name, error=str(error))
-            return RpcError("source-invalid-data", error.public_detail)
         case SourceDataError():
             log.error("source returned invalid data", dataset=dataset_name, error=str(error))
             return RpcError("source-invalid-data", error.public_detail)
-    assert isinstance(error, RpcError), "no other error is expected"
-    return error
+    stack = "".join(traceback.format_tb(error.__traceback__))  # the message may quote data
+    log.error("read failed", dataset=dataset_name, error=type(error).__name__, stack=stack)
+    return RpcError("internal-error", "the read failed unexpectedly; see the provider's log")

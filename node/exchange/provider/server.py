@@ -2,7 +2,7 @@
 
 `Provider._prepare` is the pipeline, which is the same for queries, exports, access logs and calls.
 An `Adapter` supplies what differs between them. Any step can end the exchange with an `RpcError`,
-which is recorded as a denial. If the data caused it, it needs a receipt as data does. If the
+which is recorded as a denial. Once the source was reached, it needs a receipt as data does. If the
 release does not complete, the `ExchangeTable` has the receipt voided.
 """
 
@@ -215,8 +215,8 @@ class Provider:
     async def stop(self) -> None:
         """Void the releases in progress, and wait until all records are submitted.
 
-        Running queries and calls finish first, because they need receipts. Running exports, and
-        exchanges that have not started, are cancelled.
+        Running queries and calls finish first, and running exports are interrupted. All of them
+        get receipts. Exchanges that have not started are cancelled.
         """
         self._calls.stop()
         self._tasks.request_stop()
@@ -286,9 +286,9 @@ class Provider:
             raise RpcError("malformed-request", str(error)) from None
         speaks_for_consumer = partial(self._authorizer.speaks_for, sender)
         preparation = self._preparations.get(resume.exchange_id)
-        if preparation is not None and speaks_for_consumer(preparation.request.consumer):
-            await preparation.wait()
         exchange = self._table.get(resume.exchange_id)
+        if preparation is not None and speaks_for_consumer(preparation.request.consumer):
+            exchange = await preparation.wait()
         if exchange is None or not speaks_for_consumer(exchange.prepared.request.consumer):
             raise RpcError(
                 "unknown-exchange", "this node does not have the exchange; send a new request"
@@ -299,7 +299,7 @@ class Provider:
     async def close(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `close` RPC: discard a transfer that its consumer will not resume.
 
-        The read of an export is cancelled, and an incomplete release is voided.
+        The read of an export is interrupted, and the receipt of an incomplete release is voided.
 
         Args:
             sender: Id of the calling node.
@@ -360,13 +360,16 @@ class Provider:
                 if adapter.mode == "write":  # its receipt comes before the call
                     exchange = await self._writes.execute(preparation, job, slot)
                     return exchange
-                prepared = await self._builder.prepare(job, slot.run)
-                preparation.interrupted_by = ()
+                prepared = await self._builder.prepare(job, slot.run, preparation.interruption)
             on_stall = partial(preparation.dismiss, TIMED_OUT.code, TIMED_OUT.detail)
             exchange = await self._certifier.certify(prepared, on_stall)
             return exchange
         finally:
             self._reservations.end(grant.grant_id, has_receipt=exchange is not None)
+            if exchange is None:
+                await self._vault.refund_subjects(preparation.request.exchange_id)
+            else:
+                self._vault.confirm_subjects(preparation.request.exchange_id)
 
     async def _open_adapter(
         self, preparation: Preparation, authorized: AuthorizedRequest, held: AsyncExitStack

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import sqlalchemy
+from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.pool import QueuePool
 
 from node.system.threads import DelayedCall
@@ -32,6 +33,14 @@ CANCEL_POLL_S = 0.1
 
 RawRows = Iterable[Sequence[Any]]
 Password = Callable[[], str] | None
+
+
+class ConnectionFailed(Exception):
+    """A statement was not sent, because there is no connection. `error` is the library's."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(error)
+        self.error = error
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +135,11 @@ class Driver:
     @contextmanager
     def _connect(self, select: Select) -> Iterator[Any]:
         """Provide a pooled connection, and interrupt it if the statement is cancelled."""
-        with closing(self.engine.raw_connection()) as connection:
+        try:
+            connection = self.engine.raw_connection()
+        except (SQLAlchemyError, self.engine.dialect.loaded_dbapi.Error) as error:
+            raise ConnectionFailed(error) from None
+        with closing(connection):
             cancelled, native = select.cancelled, connection.driver_connection
             if cancelled is None:
                 yield connection

@@ -522,7 +522,9 @@ def test_outage_fills_only_affected_consumers_slots(
     run(tmp_path, scenario)
 
 
-def test_timed_out_read_counts_no_subject(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeout_before_the_read_counts_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario(pair: Pair) -> None:
         provider, vault = pair.provider.provider, pair.provider.vault
         proceed, ended = threading.Event(), threading.Event()
@@ -543,6 +545,7 @@ def test_timed_out_read_counts_no_subject(tmp_path: Path, monkeypatch: pytest.Mo
         assert grant is not None
         key = await provider.tag_keys.get_or_create(grant)
         assert vault.get_tag_proof(key.prover.public_key, "SYN-0001") is None
+        assert not pair.receipts()
 
     run(tmp_path, scenario)
 

@@ -30,7 +30,7 @@ from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import FILE_CHUNK_BYTES, RESUME
 from node.peers.rpc import PeerUnavailable
-from node.sources.base import SourceDataError, SourceUnavailable
+from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
 
 pytestmark = pytest.mark.slow
 
@@ -197,23 +197,27 @@ def test_long_read_blocks_no_lookup_and_is_cancelled(
         assert await asyncio.to_thread(abandoned.started.wait, 50)
         given_up.cancel()
         assert await asyncio.to_thread(abandoned.stopped.wait, 50)
+        assert await wait_for_voids(pair, 1) == ["cancelled"]
 
         monkeypatch.setattr(WRITE_EXPORT, source := EndlessSource())
         refusal = asyncio.create_task(refusal_of(pair))
         assert await asyncio.to_thread(source.started.wait, 50)
         (await pair.exchange(ONE)).close()
-        await wait_for_counters(pair, 1)
         if code == "grant-revoked":
             await _submit(pair.provider, "grant.revoke", GrantDecision(pair.grant_id, "over"), None)
         else:
             await pair.provider.provider.stop()
         assert (await refusal).code == code and source.stopped.is_set()
-        assert len(pair.receipts()) == 1, "only the lookup has one"
+        if code == "grant-revoked":
+            assert len(pair.receipts()) == 2, "the ledger accepts none after a revocation"
+        else:
+            assert await wait_for_voids(pair, 2) == ["cancelled", "out-of-service"]
+            assert not pair.items("exchange.denials"), "reports would count each failure twice"
 
     run(tmp_path, scenario)
 
 
-def test_failure_that_depends_on_data_has_voided_receipt(
+def test_failure_after_reaching_the_source_has_voided_receipt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail_with(error: Exception, data: bytes) -> Callable[..., int]:
@@ -226,7 +230,7 @@ def test_failure_that_depends_on_data_has_voided_receipt(
 
     async def scenario(pair: Pair) -> None:
         with monkeypatch.context() as patch:
-            patch.setattr(WRITE_EXPORT, fail_with(SourceUnavailable("down"), b""))
+            patch.setattr(WRITE_EXPORT, fail_with(SourceNotReached("down"), b""))
             assert (await refusal_of(pair)).code == "source-unavailable"
             assert not pair.receipts()
             midway = bytes(3 * FILE_CHUNK_BYTES)

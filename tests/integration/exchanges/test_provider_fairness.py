@@ -140,7 +140,7 @@ def test_abandoned_read_keeps_its_slot_until_its_thread_ends(tmp_path: Path) -> 
             assert await pair.refused(ONE, timeout_s=2) == "source-overloaded"
         assert pair.provider.node.metrics.source_errors.labels("residents")._value.get() == 1
         (await pair.exchange(ONE)).close()
-        assert len(pair.receipts()) == 1
+        assert len(pair.receipts()) == 2, "the request that was shed has none"
 
     run(tmp_path, scenario, prepare=lambda folder: set_limits(folder, source_timeout_ms=500))
 

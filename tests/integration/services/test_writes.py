@@ -37,7 +37,7 @@ from node.exchange.vault import ProviderEntry
 from node.handlers.context import DepartmentContext
 from node.runtime.node import Node
 from node.server.wiring import run_node
-from node.sources.base import SourceUnavailable
+from node.sources.base import SourceNotReached
 from node.sources.service import ServiceSource
 
 pytestmark = pytest.mark.slow
@@ -304,7 +304,7 @@ async def _unknown_is_repeated_only_if_idempotent(harness: CrashableCluster) -> 
 
 async def _unsent_write_is_repeated(harness: CrashableCluster) -> None:
     def refuse_connection(*_: Any, **__: Any) -> None:
-        raise SourceUnavailable("connection refused")
+        raise SourceNotReached("connection refused")
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ServiceSource, "call", refuse_connection)

@@ -96,6 +96,29 @@ def test_subjects_are_counted_per_key_against_current_limit(tmp_path: Path) -> N
     vault.close()
 
 
+@pytest.mark.parametrize("has_receipt", [False, True])
+@pytest.mark.parametrize("order", [(b"a", b"b"), (b"b", b"a")])
+def test_subject_is_refunded_only_if_none_of_its_exchanges_has_a_receipt(
+    tmp_path: Path, order: tuple[bytes, bytes], has_receipt: bool
+) -> None:
+    with closing(Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))) as vault:
+        asyncio.run(store_tag_key(vault))
+        vault.tag_subjects(KEY, ["earlier"], proofs=True)
+        people = ["earlier", "shared", "own"]
+        vault.tag_subjects(KEY, people, proofs=True, exchange_id=b"a")
+        vault.tag_subjects(KEY, ["shared"], proofs=True, exchange_id=b"b")
+        for exchange_id in order:
+            if has_receipt and exchange_id == b"b":
+                vault.confirm_subjects(exchange_id)
+            else:
+                asyncio.run(vault.refund_subjects(exchange_id))
+        kept = [each for each in people if vault.get_tag_proof(KEY.prover.public_key, each)]
+        assert kept == (["earlier", "shared"] if has_receipt else ["earlier"])
+        vault.tag_subjects(KEY, ["new"], proofs=False, subjects_max=len(kept) + 1)
+        with pytest.raises(SubjectLimitExceeded):
+            vault.tag_subjects(KEY, ["own"], proofs=False, subjects_max=len(kept) + 1)
+
+
 def test_tags_and_their_count_are_synced_together_with_the_batch_of_receipts(
     tmp_path: Path,
 ) -> None:
@@ -117,9 +140,9 @@ def test_tags_and_their_count_are_synced_together_with_the_batch_of_receipts(
     with closing(Vault(tmp_path / "after-crash", identity)) as restarted:
         proofs = [restarted.get_tag_proof(KEY.prover.public_key, person) for person in people]
         assert proofs == [tag.proof for tag in tags]
-        restarted.check_subject_limit(KEY, people, len(people))
+        restarted.tag_subjects(KEY, people, proofs=False, subjects_max=len(people))
         with pytest.raises(SubjectLimitExceeded):
-            restarted.check_subject_limit(KEY, ["SYN-new"], len(people))
+            restarted.tag_subjects(KEY, ["SYN-new"], proofs=False, subjects_max=len(people))
 
 
 def test_tag_is_stable_and_proof_is_computed_on_demand(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """`node.sources.service`: what is sent to a service and how often, and how its body is read."""
 
 import gzip
+import socket
 import threading
 import time
 import zlib
@@ -18,9 +19,13 @@ from contracts.catalogue import SourceField, source_fields
 from contracts.services import Call, Method
 from node.errors import ConfigInvalid
 from node.server.source_monitor import find_source_errors
-from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable
+from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
 from node.sources.config import load_sources
 from node.sources.service import PROGRESS_BYTES, ServiceSource
+
+
+def may_have_arrived(error: SourceUnavailable) -> bool:
+    return not isinstance(error, SourceNotReached)
 
 
 @pytest.fixture
@@ -91,7 +96,7 @@ def test_only_a_read_with_a_safe_method_is_ever_sent_again(
             and len(service.received) == 1 + times
         )
         service.respond = lambda _: None
-        with pytest.raises(SourceQueryFailed):
+        with pytest.raises(SourceUnavailable, check=may_have_arrived):
             send(source, method=method, is_write=is_write)
         assert len(service.received) == 1 + 2 * times
 
@@ -142,7 +147,23 @@ def test_failure_says_whether_the_request_may_have_arrived(tmp_path: Path) -> No
                 pytest.raises(SourceUnavailable) as failed,
             ):
                 send(source, is_write=True)
-            assert not isinstance(failed.value, SourceQueryFailed)
+            assert isinstance(failed.value, SourceNotReached)
+
+
+def test_read_has_arrived_although_its_retry_finds_the_service_down(tmp_path: Path) -> None:
+    def crash_after_request() -> None:
+        with listener.accept()[0] as connection, listener:
+            connection.recv(4096)
+
+    listener = socket.create_server(("127.0.0.1", 0))
+    thread = threading.Thread(target=crash_after_request)
+    thread.start()
+    with (
+        load(tmp_path, f"http://127.0.0.1:{listener.getsockname()[1]}") as source,
+        pytest.raises(SourceUnavailable, check=may_have_arrived),
+    ):
+        send(source, method="GET")
+    thread.join()
 
 
 def test_compressed_body_is_expanded_in_bounded_pieces_or_refused(
@@ -184,7 +205,7 @@ def test_timeout_restarts_only_after_real_progress(
 
     with load(tmp_path, service.url, timeout_ms=100_000) as source:
         read(50)
-        with pytest.raises(SourceQueryFailed):
+        with pytest.raises(SourceUnavailable, check=may_have_arrived):
             read(200)
 
 

@@ -2,11 +2,12 @@
 
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
+from copy import copy
 from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from hypothesis import given, note, settings
@@ -14,10 +15,11 @@ from hypothesis import strategies as st
 from support.provider_pipeline import FIELDS, Outcome, Pipeline, write_source
 
 from contracts.access_modes import TABLE_MODES
+from contracts.catalogue import QueryRefused
 from contracts.limits import Limits
 from contracts.row_filters import RowCondition
-from node.exchange.spool import SpooledResult, SpoolFull
-from node.sources.base import Row, Source, SourceConfigError, SourceQueryFailed, SourceUnavailable
+from node.errors import Unavailable
+from node.sources.base import Row, Source, SourceConfigError, SourceNotReached, SourceUnavailable
 
 PEOPLE = ("AX", "BX", "CX", "DX")
 COUPLES = [("AX", "Hill", 1, "BX", 2), ("CX", "Lake", 3, "DX", 4)]
@@ -160,49 +162,105 @@ def test_lookup_finds_every_spelling(pipeline: Pipeline, directory: Path, suffix
     assert set(outcome.tagged) == {"AX"}
 
 
-@pytest.mark.parametrize("error", [SourceUnavailable("down"), SourceConfigError("broken")])
-@pytest.mark.parametrize("has_row", [False, True])
-def test_source_failure_has_receipt_once_a_row_was_read(
+QUERIES: dict[str, dict[str, Any]] = {
+    "lookup": {"where": {"person": "AX"}},
+    "search": {"where": {"income": 1}},
+    "export": {"all": True, "format": "csv"},
+}
+FAILURES = [
+    (SourceUnavailable("status 503"), "source-interrupted"),
+    (SourceUnavailable("second request", cause="unreachable"), "source-interrupted"),
+    (SourceUnavailable("reset", cause="interrupted"), "source-interrupted"),
+    (SourceUnavailable("slow", cause="timeout"), "source-timeout"),
+    (SourceUnavailable("status 403", cause="rejected"), "source-error"),
+    (SourceConfigError("broken"), "source-invalid-data"),
+    (QueryRefused("no time zone"), "query-refused"),
+    (KeyError("bug"), "internal-error"),
+]
+
+
+@pytest.mark.parametrize(("error", "code"), FAILURES)
+@pytest.mark.parametrize("mode", QUERIES)
+@pytest.mark.parametrize("rows", [0, 1])
+def test_every_failed_read_has_receipt(
     pipeline: Pipeline,
     directory: Path,
     monkeypatch: pytest.MonkeyPatch,
     error: Exception,
-    has_row: bool,
+    code: str,
+    mode: str,
+    rows: int,
 ) -> None:
     def stream(**_: Any) -> Generator[Row, None, None]:
-        yield from [("AX",)] * has_row
-        raise error
+        yield from [("AX",)] * rows
+        raise copy(error)  # its traceback must not outlive the test
+
+    source = new_source(directory)
+    monkeypatch.setattr(source, "stream", stream)
+    with pipeline.session(source, modes=TABLE_MODES) as session:
+        outcome = session.request(["person"], QUERIES[mode])
+    assert (error_code(outcome), outcome.mode, outcome.rows) == (code, mode, [])
+    assert set(outcome.tagged) == ({"AX"} if mode == "lookup" else set())
+
+
+@pytest.mark.parametrize("error", [error for error, _ in FAILURES])
+@pytest.mark.parametrize("mode", QUERIES)
+def test_failed_check_reads_nothing_and_has_no_receipt(
+    pipeline: Pipeline, error: Exception, mode: str
+) -> None:
+    source = Mock(check_query=Mock(side_effect=copy(error)))
+    hill = (RowCondition("district", "=", ("Hill",)),)
+    with pipeline.session(source, modes=TABLE_MODES, row_filter=hill) as session:
+        outcome = session.request(["person"], QUERIES[mode])
+        [(_, (query,), _)] = source.method_calls
+    assert outcome.mode is None
+    assert error_code(outcome) not in ("source-error", "source-interrupted")
+    assert query.conditions[0].field.name == "district" and len(query.published) == len(FIELDS)
+    assert query.select_all == (mode == "export")
+
+
+def test_failed_check_does_not_reveal_a_missing_consent(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.exchange.provider.response_builder.needs_consent", lambda *_: True)
+    monkeypatch.setattr(pipeline._builder._consents, "find_active", AsyncMock(return_value=None))
+    with pipeline.session(Mock(check_query=Mock(side_effect=SourceNotReached("down")))) as session:
+        assert error_code(session.request(["person"], QUERIES["lookup"])) == "source-unavailable"
+
+
+@pytest.mark.parametrize("suffix", ["db", "csv"])
+@pytest.mark.parametrize("mode", QUERIES)
+def test_source_that_vanishes_after_its_check_has_no_receipt(
+    pipeline: Pipeline, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, suffix: str, mode: str
+) -> None:
+    path = tmp_path / f"marriages.{suffix}"
+    source = write_source(path, COUPLES)
+    source.probe()
+    monkeypatch.setattr(source, "check_query", lambda _: path.unlink())
+    with pipeline.session(source, modes=TABLE_MODES) as session:
+        outcome = session.request(["person"], QUERIES[mode])
+    assert (error_code(outcome), outcome.mode) == ("source-unavailable", None)
+
+
+def test_named_person_is_tagged_although_the_vault_fails_after_the_read(
+    pipeline: Pipeline, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stream(**options: Any) -> Generator[Row, None, None]:
+        failing = Mock(side_effect=Unavailable("full", remedy="Free space."))
+        monkeypatch.setattr(pipeline._vault, "tag_subjects", failing)
+        return type(source).stream(source, **options)
 
     source = new_source(directory)
     monkeypatch.setattr(source, "stream", stream)
     with pipeline.session(source) as session:
-        outcome = session.request(["person"], {"where": {"person": "AX"}})
-    assert outcome.error is not None and not outcome.rows
-    assert set(outcome.tagged) == ({"AX"} if has_row else set())
-
-
-@pytest.mark.parametrize(
-    ("where", "mode"), [({"person": "AX"}, "lookup"), ({"income": 1}, "search")]
-)
-def test_error_response_of_source_has_receipt(
-    pipeline: Pipeline, directory: Path, monkeypatch: pytest.MonkeyPatch, where: Any, mode: str
-) -> None:
-    source = new_source(directory)
-    monkeypatch.setattr(source, "stream", Mock(side_effect=SourceQueryFailed("status 403")))
-    with pipeline.session(source, modes=TABLE_MODES) as session:
-        outcome = session.request(["person"], {"where": where})
-    assert (error_code(outcome), outcome.mode) == ("source-error", mode)
-    assert set(outcome.tagged) == ({"AX"} if mode == "lookup" else set())
+        outcome = session.request(["spouse"], QUERIES["lookup"])
+    assert (error_code(outcome), set(outcome.tagged)) == ("disk-unavailable", {"AX"})
 
 
 def test_result_that_overflows_spool_has_receipt(
     pipeline: Pipeline, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def overflow_once(*_: object) -> None:
-        monkeypatch.undo()
-        raise SpoolFull("the spool is full")
-
-    monkeypatch.setattr(SpooledResult, "add", overflow_once)
+    monkeypatch.setattr(pipeline._builder._spool._owner_quota, "total", 0)
     with pipeline.session(new_source(directory)) as session:
         outcome = session.request(["person"], {"where": {"person": "AX"}})
     assert (error_code(outcome), set(outcome.tagged)) == ("busy", {"AX"})
