@@ -203,6 +203,7 @@ def _quote(text: str | None) -> str:
 def _describe_release(facts: dict[str, Any]) -> Iterator[str]:
     provider, consumer, time = facts["provider"], facts["consumer"], format_time(facts["time_ms"])
     dataset = f"{_quote(facts['title'])} ({provider}/{facts['dataset']})"
+    recorded = f"On {time}, {provider} recorded a receipt for data from {dataset} for {consumer}."
     if facts["is_reported"]:
         yield f"On {time}, {provider} reported releasing data from {dataset} to {consumer}."
         yield "The exchange took place in another system. The ledger proves only the report."
@@ -211,10 +212,12 @@ def _describe_release(facts: dict[str, Any]) -> Iterator[str]:
         status = f" (HTTP status {write['status']})" if write["status"] else ""
         yield f"{provider} certified the outcome: {write['outcome']}{status}."
     elif facts["void"]:
-        yield f"On {time}, {provider} recorded a receipt for data from {dataset} for {consumer}."
+        yield recorded
     elif facts["is_service"] and facts["content"] != "matches":
         yield f"On {time}, {consumer} called the service {dataset}, under a receipt by {provider}."
         yield "If the call was a write, this file does not show its outcome."
+    elif facts["grant_voids"] and not facts["is_acknowledged"]:  # the read may have failed
+        yield recorded
     else:
         yield f"On {time}, {provider} released data from {dataset} to {consumer}."
     amount = f", up to {facts['rows']} rows" if facts["rows"] else ""

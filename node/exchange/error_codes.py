@@ -40,7 +40,8 @@ FAILURES: dict[str, Explanation] = {
         "Ask the provider's operator to add `[sources.…]` with this dataset.",
     ),
     "source-unavailable": Explanation(
-        "The provider's source cannot be reached, rejects the login, or reports an error.",
+        "The provider's source cannot be reached, rejects the login, or fails its check. It did "
+        "not get the request.",
         "Retry later. The provider's operator can find the cause in the node's log.",
     ),
     "source-overloaded": Explanation(
@@ -59,7 +60,7 @@ FAILURES: dict[str, Explanation] = {
         "have executed the request.",
     ),
     "source-interrupted": Explanation(
-        "The connection to the provider's source closed without a complete response.",
+        "The provider's source failed, or its connection closed, without a complete response.",
         "Retry if that is harmless: a service may have executed the request. If the error "
         "persists, contact the provider's operator.",
     ),

@@ -1,4 +1,4 @@
-"""The answer to a person's access request: who received her data from this department.
+"""The answer to a person's access request: who accessed her data from this department.
 
 It contains what Article 15(1) of the GDPR asks for, as far as the ledger knows it. Unlike an
 auditor's listing it is meant for the person, so it omits everything under a deferred grant.
@@ -73,9 +73,12 @@ def _iter_untagged(view: StateView, grant: Grant, _: Language) -> Iterator[str]:
     if not dataset.is_personal and dataset.subject_field is None:
         return
     lookups = 0 if dataset.needs_tags else grant.lookups
+    copies = _("Copies of the dataset that may include you: %(count)s, last on %(time)s")
+    if grant.voided:  # the state does not say which exchanges failed
+        copies = _("Requests for a copy that may include you: %(count)s, last on %(time)s")
     counts = {
         _("Searches that may concern you: %(count)s"): grant.searches,
-        _("Copies of the dataset that may include you: %(count)s, last on %(time)s"): grant.exports,
+        copies: grant.exports,
         _("Service calls that may concern you: %(count)s"): grant.calls,
         _("Lookups that do not record whom they concern: %(count)s"): lookups,
     }
@@ -122,6 +125,7 @@ def _list_notes(view: StateView, provider: str, _: Language, *, now_ms: int) -> 
             "Accesses whose retention period has ended, or whose disclosure is deferred by law, "
             "are never listed. This sentence is in every report."
         ),
+        _("A request that reached the source is listed even if it failed and released no data."),
         _(
             "This report does not contain the data itself, its origin, how long it is stored, or "
             "automated decisions based on it. The department provides these separately."

@@ -721,6 +721,7 @@ def _build_notices(view: StateView, logs: Iterable[VerifiableAccessLog]) -> list
             description=grant.lifetime_terms.description,
             searches=grant.searches,
             exports=grant.exports,
+            has_voids=grant.voided > 0,
             exported_ms=grant.exported_ms or None,
             calls=grant.calls,
             fields=list(grant.lifetime_terms.fields),

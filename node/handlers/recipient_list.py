@@ -74,7 +74,10 @@ def _iter_possible_releases(
     if not dataset.is_personal and dataset.subject_field is None:
         return
     if grant.exports:
-        yield _("Copied the dataset, last on %(time)s.") % {"time": format_time(grant.exported_ms)}
+        text = _("Copied the dataset, last on %(time)s.")
+        if grant.voided:  # the state does not say which exchanges failed
+            text = _("Requested a copy of the dataset, last on %(time)s.")
+        yield text % {"time": format_time(grant.exported_ms)}
     has_untagged_queries = not dataset.needs_tags and grant.exchanges > grant.exports
     if grant.calls or has_untagged_queries or grant.grant_id in found.unopened:
         yield _("Some accesses cannot be attributed to a person.")

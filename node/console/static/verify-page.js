@@ -59,7 +59,8 @@ async function checkBundle(...files) {
 function summarizeBundle(facts) {
   const { write, void: voided, is_acknowledged: acknowledged } = facts;
   const call = facts.is_service && facts.content !== "matches";
-  const events = { reported: facts.is_reported, write, receipt: voided, call, released: true };
+  const receipt = voided || (!call && facts.grant_voids && !acknowledged); // the read may have failed
+  const events = { reported: facts.is_reported, write, receipt, call, released: true };
   const applies = {
     [Object.keys(events).find((name) => events[name])]: true,
     [`write-${write?.outcome}`]: write,

@@ -170,6 +170,8 @@ class GrantNotice(BaseModel):
         searches: Number of searches, whether or not they returned the person's record.
         exports: Number of copies of the whole dataset, within the row filter.
         exported_ms: Time of the latest export, or null if there was none.
+        has_voids: Some receipts under the grant were voided, so the numbers may include requests
+            that failed.
         calls: Number of calls of a service. Any of them may have concerned the person, even if she
             has no entry for it. A write may be counted twice.
         fields: The fields or operations that any version of the grant allowed.
@@ -188,6 +190,7 @@ class GrantNotice(BaseModel):
     searches: int
     exports: int
     exported_ms: int | None
+    has_voids: bool
     calls: int
     fields: list[str]
     row_filter: list[RowFilterCondition]

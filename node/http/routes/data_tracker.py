@@ -135,7 +135,8 @@ def _describe_access(entry: AccessLogEntry) -> str:
 def _describe_export(notice: GrantNotice) -> str:
     rows = f" (rows where {format_row_filter(notice.conditions)})" if notice.row_filter else ""
     purpose = notice.description or term_title(notice.purpose)
-    return f"Copied {notice.dataset_title}{rows}: {purpose}"
+    action = "Requested a copy of" if notice.has_voids else "Copied"
+    return f"{action} {notice.dataset_title}{rows}: {purpose}"
 
 
 @router.get("/usagePeriod")

@@ -7,6 +7,7 @@ import time
 from html import unescape
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx2
 import pytest
@@ -17,6 +18,7 @@ from support import id_tokens
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO
 from support.subject_portal import TOKEN, Browsers, enable_portal, fetch_access_log
+from support.transfers import wait_for_voids
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
@@ -31,6 +33,7 @@ from node.exchange.consumer.client import DataRequest
 from node.handlers import my_data as handlers
 from node.http.routes import data_tracker
 from node.oidc.id_token import SIGN_IN_AGE_MS_MAX
+from node.sources.base import SourceUnavailable
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
@@ -115,6 +118,28 @@ def test_repeated_sign_ins_do_not_evict_other_sessions(
             assert await is_signed_in(other)
 
     run(tmp_path, scenario)
+
+
+def test_pages_do_not_claim_that_a_failed_read_released_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        timeout = Mock(side_effect=SourceUnavailable("slow", cause="timeout"))
+        with monkeypatch.context() as patch:
+            patch.setattr("node.sources.sql.SqlSource.stream", timeout)
+            for where in ({"id_number": ADA}, {}):
+                assert await pair.refused(where) == "source-timeout"
+        await wait_for_voids(pair, 2)
+        await publish_index(pair)
+        async with Browsers(pair, monkeypatch).sign_in(ADA) as browser:
+            page = (await browser.get("/my-data")).text
+            assert "Reported as failed" in page and "requested a copy of the register" in page
+            assert "copied" not in page
+            [url] = re.findall('href="(/my-data/access-log/[^"]+)"', page)
+            assert "no data received" in (await browser.get(url)).text
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
 def test_pages_list_every_field_and_report_searches_and_exports(

@@ -64,6 +64,7 @@ def test_bundle_states_the_version_in_force_and_what_followed_the_receipt() -> N
         assert words in acknowledged
     assert "health voided the receipt" in voided and "released data" not in voided
     assert "This file has no acknowledgement" in neither and "does not rule out" in neither
+    assert "released data" not in neither
 
 
 def test_reported_exchange_is_said_to_be_reported() -> None:
