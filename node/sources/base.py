@@ -213,7 +213,7 @@ class Source(ABC):
     name: str
     concurrency_max: int = LOCAL_CONCURRENCY
 
-    def check_query(self, query: Query) -> None:  # noqa: B027 - most sources take any query
+    def check_query(self, query: Query, *, timeout_s: float) -> None:  # noqa: B027 - optional
         """Refuse a query before it is sent. The outcome never depends on the requested rows.
 
         Args:

@@ -125,7 +125,7 @@ class FileSource(Source):
         self._cached: _OpenFile | None = None
         self._failure: tuple[object, str] | None = None
 
-    def check_query(self, query: Query) -> None:
+    def check_query(self, query: Query, *, timeout_s: float) -> None:
         """Load the file, so that a missing or invalid one uses up no grant."""
         with self._open(DESCRIBE_TIMEOUT_S):
             pass

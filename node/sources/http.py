@@ -41,6 +41,9 @@ ROW_OVERHEAD_BYTES = 4096
 EXPORT_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of the one response of an export, which is parsed in memory."""
 
+PROBE_TIMEOUT_S_MAX = 30.0
+"""An export may take an hour, but the lookups that wait for its probe may not."""
+
 _NO_SNAPSHOT = (
     "the source is an HTTP API whose rows do not come in one response, so it has no consistent "
     "snapshot to export; use queries"
@@ -94,10 +97,10 @@ class HttpSource(Source):
         sample = declaration.sample
         self._probe = Probe(self._reader, [sample] if isinstance(sample, dict) else sample)
 
-    def check_query(self, query: Query, timeout_s: float = PROBE_TIMEOUT_S) -> None:
+    def check_query(self, query: Query, *, timeout_s: float) -> None:
         """See `Source.check_query`. It runs the probe unless one has passed within a minute."""
         self._reader.plan(self._remove_unreliable_filters(query))
-        present = self._probe.check(query.published, timeout_s=timeout_s)
+        present = self._probe.check(query.published, timeout_s=min(timeout_s, PROBE_TIMEOUT_S_MAX))
         for condition in query.conditions:
             name = condition.field.name
             # A secrecy flag that is misspelt or was renamed would be null for everybody.

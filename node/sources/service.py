@@ -227,7 +227,7 @@ class ServiceSource(Source):
         columns = [each.name for each in fields if each.type not in get_args(ServiceFieldType)]
         return dict.fromkeys(columns, FieldMismatch(str(self._not_a_table())))
 
-    def check_query(self, query: Query) -> None:
+    def check_query(self, query: Query, *, timeout_s: float) -> None:
         """Raise SourceConfigError, because a service takes no queries."""
         raise self._not_a_table()
 

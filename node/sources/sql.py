@@ -141,7 +141,7 @@ class SqlSource(Source):
         self._is_closed = False
         self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
 
-    def check_query(self, query: Query) -> None:
+    def check_query(self, query: Query, *, timeout_s: float) -> None:
         """Read the schema unless it is cached, so that a missing table uses up no grant."""
         self._check_circuit_breaker()
         self._get_table()

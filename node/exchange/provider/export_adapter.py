@@ -49,7 +49,7 @@ class ExportAdapter(Adapter):
 
     def check(self) -> None:
         """Let the source refuse the export."""
-        self.source.check_query(self._query)
+        self.source.check_query(self._query, timeout_s=self.timeout_s)
 
     @tracing.traced("export source")
     def fetch(self, result: SpooledResult) -> int:

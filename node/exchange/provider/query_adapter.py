@@ -53,7 +53,7 @@ class QueryAdapter(Adapter):
         self._collector = SubjectCollector(fields, self._filtered_query, mode, accessed)
         self.named = self._collector.named
         self.subjects = self._collector.subjects
-        self.may_find_others = self._collector.widened_query is not None
+        self.may_find_others = self._collector.may_find_others
         # Without personal data, a lookup is a query for one value, such as a company number.
         is_key_lookup = not accessed and any(
             each.operator == "=" and not each.tests_null for each in query.conditions
@@ -66,9 +66,7 @@ class QueryAdapter(Adapter):
 
     def check(self) -> None:
         """Let the source refuse the query."""
-        self.source.check_query(self._filtered_query)
-        if self._collector.widened_query is not None:  # it may name more persons than can match
-            self.source.check_query(self._collector.widened_query)
+        self.source.check_query(self._filtered_query, timeout_s=self.timeout_s)
 
     @tracing.traced("query source")
     def fetch(self, result: SpooledResult) -> int:
@@ -78,12 +76,14 @@ class QueryAdapter(Adapter):
         limit_rows = partial(
             RowLimiter, rows_max=limits.result_rows_max, bytes_max=limits.result_bytes_max
         )
-        if collector.widened_query is None:
+        if not collector.may_find_others:
             with closing(self._stream(self._query, self._row_filter)) as rows:
                 released = limit_rows(rows)
                 self._write_chunks(collector.collect(released), result)
         else:
-            with closing(self._stream(collector.widened_query, ())) as rows:
+            conditions = self.source.select_lookup_conditions(self._filtered_query)
+            widened = replace(self._query, conditions=conditions, limit=None)
+            with closing(self._stream(widened, ())) as rows:
                 scanned = iter(limit_rows(collector.collect(rows)))
                 released = limit_rows(collector.narrow(scanned, self._filtered_query))
                 self._write_chunks(released, result)

@@ -12,10 +12,9 @@ tagged (`contracts.access_modes`):
 
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from itertools import islice
 
-from contracts.access_modes import named_fields, naming_conditions
+from contracts.access_modes import named_fields
 from contracts.catalogue import Query, ReceiptMode, SourceField
 from node.sources.base import Row, SourceDataError, required_fields
 from node.sources.coercion import build_matchers
@@ -33,8 +32,8 @@ class SubjectCollector:
         subjects: The accessed fields about each data subject found so far, by identifier.
         named: The identifiers that the query names.
         columns: The fields to read. The requested ones come first.
-        widened_query: If a lookup can tag persons whom it does not name, the query for all rows of
-            the named persons. Pass those rows through `collect` and then `narrow`. Otherwise None.
+        may_find_others: Whether a lookup can tag persons whom it does not name. If so, pass all
+            rows of the named persons through `collect` and then `narrow`.
     """
 
     def __init__(
@@ -46,13 +45,11 @@ class SubjectCollector:
     ) -> None:
         self._accessed = {} if mode == "export" else accessed
         self.subjects = named_fields(query, accessed)
-        naming = naming_conditions(query)
         self.named = frozenset(self.subjects)
         identifying = [field for field in query.published if field.name in self._accessed]
         self.columns = list(dict.fromkeys([*fields, *identifying]))
-        self.widened_query = None
-        if naming and len(accessed) > 1:
-            self.widened_query = replace(query, conditions=(naming[0],), limit=None)
+        self.may_find_others = bool(self.named) and len(accessed) > 1
+        if self.may_find_others:
             self.columns = required_fields(self.columns, query)
 
     def collect(self, rows: Iterable[Row]) -> Iterator[Row]:
@@ -77,7 +74,7 @@ class SubjectCollector:
             yield row
 
     def narrow(self, rows: Iterable[Row], query: Query) -> Iterator[Row]:
-        """Apply a query's conditions and limit to the rows of `widened_query`.
+        """Apply a query's conditions and limit to all rows of the named persons.
 
         Raises:
             QueryRefused: A condition depends on an unspecified time zone.

@@ -225,7 +225,10 @@ def test_recipe_sends_valid_requests_for_the_published_interface(
     # It also ignores discriminators, so each type of request gets a path of its own.
     for kind in {body["type"] for body in bodies}:
         content = {"application/json": {"schema": {"$ref": f"#/components/schemas/{kind}"}}}
-        operation = {"requestBody": {"required": True, "content": content}, "responses": {"204": {"description": ""}}}
+        operation = {
+            "requestBody": {"required": True, "content": content},
+            "responses": {"204": {"description": ""}},
+        }
         document["paths"][f"/{kind}"] = {"post": operation}
     (tmp_path / "mock.json").write_text(json.dumps(document, default=str))
     with run_prism(tmp_path / "mock.json", tmp_path / "prism.log") as url:
