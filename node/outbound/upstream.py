@@ -21,9 +21,9 @@ from urllib.parse import quote_plus, unquote_plus, urlencode
 import httpx2
 from authlib.oauth2.auth import ClientAuth
 from authlib.oauth2.rfc6749 import OAuth2Token
-from authlib.oauth2.rfc6749.parameters import prepare_token_request
 
 from node.errors import ConfigInvalid
+from node.outbound.client_assertions import ASSERTION_TYPE, SigningAlgorithm, sign_assertion
 from node.outbound.deadline_client import CONNECTION_ERRORS, SEND_ONCE, DeadlineClient
 from node.outbound.failures import FailureCause
 from node.outbound.http import Outgoing
@@ -40,6 +40,15 @@ TOKEN_LEEWAY_S = 10
 
 RETRY_DELAY_MIN_S = 0.1
 """Shortest wait before a retry, so that `Retry-After: 0` cannot cause a busy loop."""
+
+_ASSERTION_SETTINGS = (
+    "oauth_private_key_file",
+    "oauth_key_id",
+    "oauth_signing_algorithm",
+    "oauth_assertion_audience",
+)
+_TOKEN_ERROR = re.compile("(invalid|unauthorized|unsupported)_[a-z_]{1,20}")
+"""The error codes of RFC 6749 §5.2 and RFC 8707 §2. Other text could repeat a credential."""
 
 
 class UpstreamUnavailable(Exception):
@@ -74,23 +83,53 @@ class UpstreamSettings:
     oauth_token_url: str | None = None
     oauth_client_id: str | None = None
     oauth_client_secret_file: str | None = None
+    oauth_private_key_file: str | None = None
+    oauth_key_id: str | None = None
+    oauth_signing_algorithm: SigningAlgorithm | None = None
+    oauth_assertion_audience: str | None = None
     oauth_scope: str | None = None
-    oauth_auth_method: Literal["client_secret_basic", "client_secret_post"] = "client_secret_basic"
+    oauth_resource: str | tuple[str, ...] | None = None
+    oauth_audience: str | None = None
+    oauth_auth_method: (
+        Literal["client_secret_basic", "client_secret_post", "private_key_jwt"] | None
+    ) = None
     certificate_file: str | None = None
     key_file: str | None = None
     ca_file: str | None = None
+
+    def get_oauth_method(self) -> str:
+        """Return `oauth_auth_method`, or the default for the kind of credential."""
+        default = "private_key_jwt" if self.oauth_private_key_file else "client_secret_basic"
+        return self.oauth_auth_method or default
 
     def check_credentials(self) -> None:
         """Raise ValueError if the settings are incomplete or contradict each other."""
         for group in (
             ("username", "password_file"),
-            ("oauth_token_url", "oauth_client_id", "oauth_client_secret_file"),
             ("certificate_file", "key_file"),
         ):
             if len({getattr(self, name) is None for name in group}) > 1:
                 raise ValueError(f"set all of {', '.join(group)}, or none")
         if sum(map(bool, (self.token_file, self.username, self.oauth_token_url))) > 1:
             raise ValueError("set only one of token_file, username and oauth_token_url")
+        self._check_oauth()
+
+    def _check_oauth(self) -> None:
+        given = {
+            name
+            for name, value in vars(self).items()
+            if name.startswith("oauth_") and value is not None
+        }
+        method = self.get_oauth_method()
+        if method == "private_key_jwt":
+            credential, unused = "oauth_private_key_file", {"oauth_client_secret_file"}
+        else:
+            credential, unused = "oauth_client_secret_file", set(_ASSERTION_SETTINGS)
+        required = ("oauth_token_url", "oauth_client_id", credential)
+        if given and not given.issuperset(required):
+            raise ValueError(f"set all of {', '.join(required)}, or no oauth_ setting")
+        if extra := sorted(given & unused):
+            raise ValueError(f"remove {', '.join(extra)}, which the method {method} does not use")
 
 
 class UpstreamClient:
@@ -117,7 +156,8 @@ class UpstreamClient:
         self._read_password = create_secret_reader(name, settings.password_file, base)
         self._read_api_key = create_secret_reader(name, settings.api_key_file, base)
         self._http = _create_http_client(settings, base, outgoing)
-        read_client_secret = create_secret_reader(name, settings.oauth_client_secret_file, base)
+        secret_file = settings.oauth_private_key_file or settings.oauth_client_secret_file
+        read_client_secret = create_secret_reader(name, secret_file, base)
         self._oauth = None
         if read_client_secret is not None:
             self._oauth = _AccessTokenCache(self._http, settings, read_client_secret)
@@ -294,6 +334,7 @@ class _AccessTokenCache:
         self._read_secret = read_secret
         self._lock = threading.Lock()
         self._token: OAuth2Token | None = None
+        self._build_request()  # an unusable key is reported when the configuration is loaded
 
     def get(self, deadline_s: float) -> str:
         if not self._lock.acquire(timeout=max(0.0, deadline_s - time.monotonic())):
@@ -309,27 +350,55 @@ class _AccessTokenCache:
     def invalidate(self) -> None:
         self._token = None
 
-    def _fetch(self) -> OAuth2Token:
-        settings = self._settings
-        login = [settings.oauth_client_id or "", self._read_secret()]
-        if settings.oauth_auth_method == "client_secret_basic":
-            login = [quote_plus(part) for part in login]  # RFC 6749 §2.3.1; Authlib omits this
-        url, headers, form = ClientAuth(*login, settings.oauth_auth_method).prepare(
+    def _build_request(self) -> httpx2.Request:
+        """Build a token request. Raises ValueError if the private key is unusable."""
+        settings, method = self._settings, self._settings.get_oauth_method()
+        client_id, secret = settings.oauth_client_id or "", self._read_secret()
+        parameters = {
+            "grant_type": "client_credentials",
+            "scope": settings.oauth_scope,
+            "resource": settings.oauth_resource,  # RFC 8707 §2
+            "audience": settings.oauth_audience,
+        }
+        if method == "private_key_jwt":
+            parameters["client_assertion_type"] = ASSERTION_TYPE
+            parameters["client_assertion"] = sign_assertion(
+                secret,
+                client_id=client_id,
+                audience=settings.oauth_assertion_audience or settings.oauth_token_url or "",
+                key_id=settings.oauth_key_id,
+                algorithm=settings.oauth_signing_algorithm,
+            )
+            login = ClientAuth(client_id, None, "none")  # adds only the client ID
+        elif method == "client_secret_basic":  # Authlib omits the encoding of RFC 6749 §2.3.1
+            login = ClientAuth(quote_plus(client_id), quote_plus(secret), method)
+        else:
+            login = ClientAuth(client_id, secret, method)
+        url, headers, form = login.prepare(
             "POST",
             str(self._url),
             {"Content-Type": "application/x-www-form-urlencoded", "Accept": "application/json"},
-            prepare_token_request("client_credentials", scope=settings.oauth_scope),
+            urlencode({name: value for name, value in parameters.items() if value}, doseq=True),
         )
-        request = httpx2.Request("POST", url, headers=headers, content=form)
+        return httpx2.Request("POST", url, headers=headers, content=form)
+
+    def _fetch(self) -> OAuth2Token:
+        try:
+            request = self._build_request()
+        except ValueError as error:  # the key file has been replaced
+            raise UpstreamUnavailable(str(error)) from None
         with closing(self._http.send(request, stream=True)) as response:
             body = read_body(response, TOKEN_RESPONSE_BYTES_MAX)
+        reason = ""
         with suppress(ValueError, TypeError):
             token = OAuth2Token(dict(json.loads(body or b"")))
             if response.status_code == 200 and token.get("access_token"):
                 return token
+            if _TOKEN_ERROR.fullmatch(token.get("error", "")):
+                reason = f" ({token['error']})"
         raise UpstreamUnavailable(
-            f"the token endpoint sent status {response.status_code} and no access token; check "
-            "the oauth_ settings"
+            f"the token endpoint sent status {response.status_code} and no access token{reason}; "
+            "check the oauth_ settings"
         )
 
 

@@ -1,5 +1,6 @@
 """The console and My data with a real Keycloak behind nginx, set up by docs/guides/keycloak.md."""
 
+import json
 import os
 import shutil
 import signal
@@ -7,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import httpx2
@@ -14,9 +16,11 @@ import pytest
 from city.town.issuer import write_certificate
 from faults.load import wait_for
 from joserfc import jws
+from joserfc.jwk import ECKey, RSAKey
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.interop_tools import KEYCLOAK, QUICK_JVM
+from support.json_api import Reply, json_api, read
 from support.ports import free_ports
 from support.requirements import needs_file, needs_tool
 from support.reverse_proxy import Proxy, write_config
@@ -24,6 +28,7 @@ from support.runbook_commands import code_blocks, page_section
 from support.terminal import Terminal
 
 from browser.helpers import chromium, expect
+from node.sources.base import SourceUnavailable
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -181,3 +186,48 @@ def test_doctor_reports_both_realms(site: Site) -> None:
     report = site.terminal.run(page_section("Check the setup", guide="keycloak.md"))
     for realm in ("staff", "citizens"):
         assert f"/realms/{realm} are available" in report
+
+
+@pytest.mark.parametrize("algorithm", ["RS256", "PS256", "ES256"])
+def test_source_gets_access_tokens_with_a_private_key(
+    site: Site, tmp_path: Path, algorithm: str
+) -> None:
+    key, other_key = (
+        ECKey.generate_key() if algorithm == "ES256" else RSAKey.generate_key() for _ in range(2)
+    )
+    public_key = key.as_dict(private=False, kid="k1", use="sig", alg=algorithm)
+    client = {
+        "clientId": algorithm,
+        "serviceAccountsEnabled": True,
+        "clientAuthenticatorType": "client-jwt",
+        "attributes": {
+            "use.jwks.string": "true",
+            "jwks.string": json.dumps({"keys": [public_key]}),
+        },
+    }
+    (tmp_path / "client.json").write_text(json.dumps(client))
+    site.terminal.run([f"kcadm.sh create clients -r staff -f {tmp_path}/client.json"])
+    key_file = tmp_path / "client.key"
+    key_file.touch(0o600)
+    key_file.write_bytes(key.as_pem(private=True))
+    local = site.terminal.replacements
+    issuer = f"{local['https://login.example']}/realms/staff"
+    with json_api() as api:
+        source = api.create_source(
+            ca_file=local["/etc/concordat/city-ca.pem"],
+            oauth_token_url=f"{issuer}/protocol/openid-connect/token",
+            oauth_client_id=algorithm,
+            oauth_private_key_file=str(key_file),
+            oauth_key_id="k1",
+            oauth_signing_algorithm=algorithm,
+            oauth_assertion_audience=issuer if algorithm == "PS256" else None,
+        )
+        # Each 401 causes a token request, and Keycloak accepts an assertion only once.
+        api.reply_with(Reply(status=401), [], Reply(status=401))
+        assert read(source) == []
+        tokens = {call.headers["Authorization"].split()[1].encode() for call in api.calls}
+        clients = [json.loads(jws.extract_compact(each).payload)["azp"] for each in tokens]
+        assert clients == [algorithm] * 2
+        key_file.write_bytes(other_key.as_pem(private=True))
+        with pytest.raises(SourceUnavailable, match="invalid_client"):
+            read(source)
