@@ -202,7 +202,7 @@ def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
     """Describe the spellings in a subject field that a lookup would miss. This call blocks.
 
     A file is examined as a whole, and other sources are sampled.
-    The messages contain no identifier. `Source.sample` reports fields that cannot be read at all.
+    The messages contain no identifier. A field that cannot be read is a problem too.
 
     Raises:
         SourceUnavailable: The source is down or timed out.
@@ -223,8 +223,9 @@ def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
             values += [
                 source.notations.convert(field, v) for v in find_spellings(source, field.name)
             ]
-    except (QueryRefused, SourceDataError, CoercionError):
-        return []
+        ignores_case = source.ignores_case(field)
+    except (QueryRefused, SourceDataError, CoercionError) as error:
+        return [f"the spelling of identifiers could not be checked: {error}"]
     texts = [value for value in values if isinstance(value, str)]
     problems = []
     if any(text != text.strip(TRIMMED_CHARACTERS) for text in texts):
@@ -232,6 +233,16 @@ def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
     ascii_texts = [text for text in texts if text.isascii()]
     if any(map(str.islower, ascii_texts)) and any(map(str.isupper, ascii_texts)):
         problems.append("identifiers occur in both cases; declare normalization uppercase")
+    elif ignores_case and not {"lowercase", "uppercase"}.intersection(field.normalization):
+        step = "lowercase" if any(map(str.islower, ascii_texts)) else "uppercase"
+        problems.append(
+            f"the column ignores case, but lookups would not; declare normalization {step}"
+        )
+    if ignores_case and any(not c.isascii() and c.swapcase() != c for c in set("".join(texts))):
+        problems.append(
+            "the column ignores case, but some identifiers have other letters than A to Z, which "
+            "no normalization converts; identify persons by another column"
+        )
     if any(text.startswith("'") for text in texts):
         problems.append("some identifiers start with an apostrophe; remove it in the source")
     return problems

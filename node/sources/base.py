@@ -309,6 +309,13 @@ class Source(ABC):
         """
         return None
 
+    def ignores_case(self, field: SourceField) -> bool:
+        """Return whether the type or collation of a field's column treats `a` and `A` as equal.
+
+        Raises the same errors as `read`.
+        """
+        return False
+
     def version(self) -> object:
         """Return a value that changes when the source is modified, or None if unknown."""
         return None

@@ -225,6 +225,11 @@ class FileSource(Source):
             self.probe()
         return super().sample(fields, **options)
 
+    def ignores_case(self, field: SourceField) -> bool:
+        """See `Source.ignores_case`. In files, only Parquet's UUID type does."""
+        with self._open(DESCRIBE_TIMEOUT_S) as file:
+            return self._find_fields(file.table, [field])[field.name].type == "UUID"
+
     def version(self) -> object:
         """Return the file's timestamps, size and inode, or None if it is missing."""
         try:
@@ -260,7 +265,8 @@ class FileSource(Source):
         may_be_rounded = self.notations.may_be_rounded
         if not condition.tests_null:
             return push_down(condition, column, may_be_rounded)
-        if not can_cast(condition.field, column):
+        # Placeholders are spelled as Python spells a time, which DuckDB does not.
+        if not can_cast(condition.field, column) or any(":" in each for each in column.null_values):
             return None
         cast = build_cast(
             condition.field, column, null_values=column.null_values, may_be_rounded=may_be_rounded

@@ -229,12 +229,19 @@ class SqlSource(Source):
         available = [column.name for column in self.describe()]
         names = [find_column(name, available, source=self.name) for name in self._columns.values()]
         table = self._table_clause(names)
-        select = sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1)
-        text = str(select.compile(self._engine, compile_kwargs={"literal_binds": True}))
-        parameters: object = () if self._engine.dialect.positional else {}
-        probe = Select(text, parameters, self._quoted_table(), PROBE_TIMEOUT_S)
-        with self._translate_errors(), self._driver.execute(probe) as rows:
-            next(iter(rows), None)
+        self._fetch_value(sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1))
+
+    def ignores_case(self, field: SourceField) -> bool:
+        """See `Source.ignores_case`. The database itself compares, and reads no row."""
+        table = self._get_table(refresh=True)
+        [name] = self._find_columns(table, [field]).values()
+        kind, column = table.kinds[name], self._table_clause([name]).c[name]
+        is_string = kind in sql_columns.STRING_KINDS or (self._dialect, kind) == ("sqlite", "other")
+        if (self._dialect, kind) == ("postgresql", "other"):  # possibly the type of an extension
+            is_string = bool(self._fetch_value(sql_statements.build_string_type_test(column)))
+        if not is_string:
+            return kind == "uuid"
+        return bool(self._fetch_value(sql_statements.build_case_test(column)) == 1)
 
     def suggest_index(self, field: SourceField) -> str | None:
         """See `Source.suggest_index`. The database plans a lookup of one of its identifiers."""
@@ -263,6 +270,14 @@ class SqlSource(Source):
         if self._reconnecting.locked():
             text = f"{self.name}: connections to the database time out"
             raise SourceNotReached(text, cause="unreachable")
+
+    def _fetch_value(self, select: sqlalchemy.Select[Any]) -> Any:
+        """Return the first value of a statement without parameters, or None if it has no row."""
+        text = str(select.compile(self._engine, compile_kwargs={"literal_binds": True}))
+        parameters: object = () if self._engine.dialect.positional else {}
+        probe = Select(text, parameters, self._quoted_table(), PROBE_TIMEOUT_S)
+        with self._translate_errors(), self._driver.execute(probe) as rows:
+            return next((row[0] for row in rows), None)
 
     def _get_table(self, *, refresh: bool = False) -> Table:
         """Return the table's schema, from the cache unless it has expired."""

@@ -339,6 +339,28 @@ def build_select(
     return select
 
 
+def build_case_test(column: Any) -> sqlalchemy.Select[Any]:
+    """Build a statement that counts the distinct values among `a` and `A` as a column would.
+
+    The literals in a UNION take the type and collation of the column, also that of a view.
+    """
+    letters: list[Any] = [sqlalchemy.literal_column(each) for each in ("'a'", "'A'")]
+    distinct = sqlalchemy.union(_select_no_row(column), *map(sqlalchemy.select, letters))
+    return sqlalchemy.select(sqlalchemy.func.count()).select_from(distinct.subquery())
+
+
+def build_string_type_test(column: Any) -> sqlalchemy.Select[Any]:
+    """Build a statement that returns 1 if a PostgreSQL column has a string type, and else 0."""
+    declared = sqlalchemy.func.pg_typeof(_select_no_row(column).scalar_subquery())
+    known = sqlalchemy.table("pg_type", sqlalchemy.column("oid"), sqlalchemy.column("typcategory"))
+    count = sqlalchemy.select(sqlalchemy.func.count())
+    return count.where(known.c.oid == declared, known.c.typcategory == "S")
+
+
+def _select_no_row(column: Any) -> sqlalchemy.Select[Any]:
+    return sqlalchemy.select(column).where(sqlalchemy.text("0 = 1"))
+
+
 def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
     """Return an expression that selects a column without loss.
 

@@ -15,9 +15,10 @@ from support.interop_tools import FIREBIRD_PACKAGES
 from support.requirements import needs_file, skip_or_fail
 from support.source_values import ROUTES, check_values, make_fields, read_rows
 
-from contracts.catalogue import Query
+from contracts.catalogue import Condition, Query, SourceField
 from node.sources.base import Source
 from node.sources.config import load_sources
+from node.sources.sql import SqlSource
 
 pytestmark = pytest.mark.interop
 
@@ -122,3 +123,27 @@ def test_operand_that_the_column_cannot_store(register: Register, name: str, ope
             found = read_rows(source, FIELDS, "query", {name: {symbol: operand}})
             expected = Counter(value for value in stored if compare(value, operand))
             assert Counter(row[index] for row in found) == expected
+
+
+@pytest.mark.usefixtures("register")
+def test_collation_that_ignores_case_is_noticed(tmp_path: Path) -> None:
+    file = tmp_path / "people.fdb"
+    driver = importlib.import_module("firebird.driver")
+    with driver.create_database(str(file), user="sysdba", charset="UTF8") as connection:
+        connection.execute_immediate(
+            "CREATE TABLE t (a varchar(9) COLLATE UNICODE_CI, b varchar(9))"
+        )
+        connection.commit()
+    url = f"firebird+firebird://sysdba@/{file}?charset=UTF8"
+    with closing(SqlSource("people", url=url, table="t")) as source:
+        assert [source.ignores_case(SourceField(name, "text")) for name in "ab"] == [True, False]
+
+
+def test_null_matches_in_every_column(register: Register) -> None:
+    source, _ = register
+    limits: dict[str, Any] = {"rows_max": 100, "bytes_max": 10**7, "timeout_s": 30}
+    for column in source.describe():
+        field = SourceField(column.name, column.type or "text")
+        rows = source.read(fields=[field], query=Query(), **limits).rows
+        found = source.read(fields=[field], query=Query((Condition(field, "=", None),)), **limits)
+        assert list(found.rows) == [row for row in rows if row == (None,)]

@@ -1,0 +1,226 @@
+"""Where a database compares differently from the node: columns that ignore case, and nulls."""
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import closing, nullcontext
+from itertools import count
+from pathlib import Path
+from threading import Event
+from typing import Any
+
+import pytest
+from sqlalchemy import create_engine
+from support.databases import mariadb, mysql, postgres
+
+from contracts.catalogue import Query, SourceField, parse_query
+from node.drafting.datasets import find_spelling_problems
+from node.sources.base import Notations, Source, SourceDataError
+from node.sources.export import write_export
+from node.sources.files import FileSource
+from node.sources.sql import SqlSource
+
+ID = SourceField("id", "integer")
+CODE = SourceField("v", "text", is_subject=True)
+UUID = "6f1e7a52-0000-4000-8000-00000000000a"
+
+POSTGRESQL_TYPES = """
+CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions;
+CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+CREATE DOMAIN email AS extensions.citext CHECK (length(VALUE) > 5);
+CREATE DOMAIN code AS text COLLATE blind;
+CREATE DOMAIN guid AS uuid;
+"""
+MYSQL_COLUMNS = {
+    "varchar(40) COLLATE utf8mb4_general_ci": True,
+    "char(40) CHARACTER SET latin1": True,
+    "text CHARACTER SET utf16": True,
+    "varchar(40) COLLATE utf8mb4_bin": False,
+    "varchar(40) COLLATE latin1_general_cs": False,
+}
+IGNORES_CASE = {
+    "sqlite": {"text COLLATE NOCASE": True, "COLLATE NOCASE": True, "text": False},
+    "postgresql": {
+        **dict.fromkeys(["extensions.citext", "email", "code", "uuid", "guid"], True),
+        **dict.fromkeys(["varchar(40) COLLATE blind", "char(40) COLLATE blind"], True),
+        **dict.fromkeys(["text", 'text COLLATE "und-x-icu"', "xml"], False),
+    },
+    "mariadb": MYSQL_COLUMNS | {"uuid": True},
+    "mysql": MYSQL_COLUMNS,
+}
+
+
+class Database:
+    def __init__(self, kind: str, url: str) -> None:
+        self.kind, self.url = kind, url
+        self._numbers = count()
+
+    def execute(self, *statements: str) -> None:
+        engine = create_engine(re.sub("^(mariadb|mysql):", r"\1+pymysql:", self.url))
+        with engine.begin() as connection:
+            for statement in statements:
+                connection.exec_driver_sql(statement)
+        engine.dispose()
+
+    def create_table(self, declared: str, *literals: str) -> str:
+        """Create a table with the columns `id` and `v`, and a view whose name adds `_view`."""
+        name = f"t{next(self._numbers)}"
+        self.execute(
+            f"CREATE TABLE {name} (id integer, v {declared})",
+            f"CREATE VIEW {name}_view AS SELECT * FROM {name}",
+            *(f"INSERT INTO {name} VALUES ({n}, {each})" for n, each in enumerate(literals)),
+        )
+        return name
+
+    def open(self, table: str, *null_values: str) -> closing[SqlSource]:
+        notations = Notations(null_values={"v": frozenset(null_values)} if null_values else {})
+        return closing(SqlSource("people", url=self.url, table=table, notations=notations))
+
+
+@pytest.fixture(
+    scope="module",
+    params=[
+        "sqlite",
+        pytest.param("postgresql", marks=pytest.mark.slow),
+        pytest.param("mariadb", marks=pytest.mark.slow),
+        pytest.param("mysql", marks=pytest.mark.interop),
+    ],
+)
+def database(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Database]:
+    file = tmp_path_factory.mktemp("sqlite") / "people.db"
+    servers: dict[str, Any] = {
+        "sqlite": lambda: nullcontext(f"sqlite:///{file}"),
+        "postgresql": postgres,
+        "mariadb": mariadb,
+        "mysql": mysql,
+    }
+    with servers[request.param]() as url:
+        database = Database(request.param, url)
+        if database.kind == "postgresql":
+            database.execute(POSTGRESQL_TYPES)
+        yield database
+
+
+def read(source: Source, query: Query) -> list[Any]:
+    found = source.read(fields=[ID], query=query, rows_max=9, bytes_max=1_000, timeout_s=30)
+    return [value for (value,) in found.rows]
+
+
+def export(source: Source, query: Query) -> bytes:
+    pieces: list[bytes] = []
+    write_export(
+        source,
+        fields=[ID],
+        conditions=query.conditions,
+        file_format="csv",
+        write=pieces.append,
+        cancelled=Event(),
+        timeout_s=30,
+    )
+    return b"".join(pieces)
+
+
+def where(field: SourceField, operand: object, **more: int) -> Query:
+    return parse_query(json.dumps({"where": {"v": operand}, **more}).encode(), [field])
+
+
+@pytest.mark.parametrize("suffix", ["", "_view"])
+@pytest.mark.parametrize("rows", [[], [f"'{UUID}'"]], ids=["empty", "one case"])
+def test_column_that_ignores_case_needs_a_normalization(
+    database: Database, suffix: str, rows: list[str]
+) -> None:
+    for declared, ignores_case in IGNORES_CASE[database.kind].items():
+        with database.open(database.create_table(declared, *rows) + suffix) as source:
+            problems = find_spelling_problems(source, CODE._replace(normalization=("trim",)))
+            assert ["ignores case" in each for each in problems] == [True] * ignores_case, declared
+
+
+@pytest.mark.parametrize("step", ["uppercase", "lowercase"])
+def test_normalized_lookup_finds_either_case(database: Database, step: Any) -> None:
+    field = CODE._replace(normalization=(step,))
+    for declared in IGNORES_CASE[database.kind]:
+        table = database.create_table(declared, f"'{UUID}'", f"'{UUID.upper()}'")
+        with database.open(table) as source:
+            assert find_spelling_problems(source, field) == []
+            for spelling in (UUID, UUID.upper()):
+                assert read(source, where(field, spelling)) == [0, 1], declared
+
+
+def test_letters_that_no_normalization_converts_are_reported(database: Database) -> None:
+    declared = next(iter(IGNORES_CASE[database.kind]))
+    with database.open(database.create_table(declared, "'Ä1'")) as source:
+        [problem] = find_spelling_problems(source, CODE._replace(normalization=("uppercase",)))
+    assert "A to Z" in problem
+
+
+NULL_CASES = pytest.mark.parametrize(
+    ("kind", "declared", "value", "other", "placeholder"),
+    [
+        ("text", "varchar(9)", "null", "Hill", " n/a"),
+        ("text", "integer", "7", "8", "-1"),
+        ("integer", "integer", 0, "8", "-1"),
+        ("integer", "decimal(5,1)", 0, "8", "-9.9"),
+        ("integer", "varchar(9)", 0, "8", "n/a"),
+        ("decimal", "double precision", "1.5", "2.5", "-9.9"),
+        ("boolean", "integer", False, "1", "9"),
+        ("date", "date", "2024-01-31", "2024-02-01", "9999-12-31"),
+        (
+            "timestamp",
+            "timestamp",
+            "2024-01-31 08:00:00",
+            "2024-01-31 09:00:00",
+            "2000-01-01 00:00:00",
+        ),
+    ],
+)
+
+
+def assert_matches(source: Source, field: SourceField, operand: object, ids: list[int]) -> None:
+    query = where(field, operand)
+    assert sorted(read(source, query)) == ids
+    assert len(read(source, where(field, operand, limit=1))) == 1
+    exported = export(source, query)
+    assert sorted(map(int, exported.split()[1:])) == ids
+
+
+@NULL_CASES
+def test_null_and_placeholders_match_in_a_database(
+    database: Database, kind: str, declared: str, value: Any, other: str, placeholder: str
+) -> None:
+    if declared == "timestamp" and database.kind in ("mariadb", "mysql"):
+        declared = "datetime"
+    field = SourceField("v", kind)
+    literals = [f"'{other}'", f"'{value or 0}'", "NULL"]
+    with database.open(database.create_table(declared, *literals)) as source:
+        assert_matches(source, field, None, [2])
+        assert_matches(source, field, {"in": [value, None]}, [1, 2])
+    table = database.create_table(declared, *literals, f"'{placeholder}'")
+    for unused in ("-", "NaN", "0000-00-00", "infinity"):
+        with database.open(table, placeholder.strip(), unused) as source:
+            assert_matches(source, field, None, [2, 3])
+            assert_matches(source, field, {"in": [value, None]}, [1, 2, 3])
+
+
+@NULL_CASES
+def test_null_and_placeholders_match_in_a_file(
+    tmp_path: Path, kind: str, declared: str, value: Any, other: str, placeholder: str
+) -> None:
+    path = tmp_path / "people.csv"
+    path.write_text(f"id,v\n0,{other}\n1,{value}\n2,\n3,{placeholder}\n")
+    notations = Notations(null_values=frozenset([placeholder.strip()]))
+    source = FileSource("people", file_format="csv", path=path, notations=notations)
+    assert_matches(source, SourceField("v", kind), None, [2, 3])
+    assert_matches(source, SourceField("v", kind), {"in": [value, None]}, [1, 2, 3])
+
+
+def test_invalid_flag_is_not_taken_for_null(tmp_path: Path) -> None:
+    path = tmp_path / "people.csv"
+    path.write_text("id,v\n0,secret\n")
+    source = FileSource("people", file_format="csv", path=path)
+    query = where(SourceField("v", "boolean"), None)
+    with pytest.raises(SourceDataError):
+        read(source, query)
+    with pytest.raises(SourceDataError):
+        export(source, query)
