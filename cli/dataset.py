@@ -326,7 +326,9 @@ def _save_offer(offer: Any, offer_path: Path | None) -> None:
 def _offer_options(command: Any) -> Any:
     """Add the argument and options shared by `publish` and `change`."""
     option = click.option(
-        "--skip-source-check", is_flag=True, help="Publish even if the source lacks a field."
+        "--skip-source-check",
+        is_flag=True,
+        help="Publish even if the source is down or fails its check.",
     )
     return click.argument("offer", type=click.File("rb"))(option(write_command(command)))
 
@@ -337,7 +339,8 @@ def dataset_publish(writer: Writer, offer: Any, skip_source_check: bool) -> None
     """Publish a dataset from its description.
 
     OFFER is a JSON file with the body of `POST /v1/datasets`, or - for standard input. The
-    command first samples the source, and writes nothing if the source cannot provide a field.
+    command first samples the source, and writes nothing if the source cannot be read, cannot
+    provide a field, or has identifiers that lookups would miss.
 
     \b
     concordat dataset publish residents.json --idempotency-key residents-1
@@ -392,12 +395,12 @@ def _write_offer(
         if dry_run["warnings"]:
             reasons = "".join(f"\n  {warning}" for warning in dry_run["warnings"])
             raise CommandError(
-                f"nothing was written: the source does not match the description:{reasons}",
+                f"nothing was written: the check of the source failed:{reasons}",
                 "Correct the source or the fields in the file. After editing node.toml, run "
                 "`systemctl reload concordat`. Use --skip-source-check to publish anyway.",
                 exit_code=ExitCode.FINDING if writer.dry_run else ExitCode.COULD_NOT_RUN,
             )
-    return writer.post(path, body, change=change)
+    return writer.post(path, body, change=change, skip_source_check=skip_source_check)
 
 
 @dataset.command("withdraw")

@@ -45,18 +45,19 @@ class Writer:
     output: Output
     keys: Path | None = None
 
-    def post(self, path: str, body: Any, *, change: bool = False) -> Any | None:
+    def post(self, path: str, body: Any, *, change: bool = False, **parameters: Any) -> Any | None:
         """Send a write request and print the result.
 
         A dry run ends the command with `exit_with_dry_run`.
 
         Args:
             change: Use PUT instead of POST.
+            parameters: Query parameters.
 
         Returns:
             The response, or None if it was printed as JSON or CSV, so that nothing may follow.
         """
-        result = self._send(path, body, "PUT" if change else "POST")
+        result = self._send(path, body, "PUT" if change else "POST", parameters)
         if self.output.is_table:
             for warning in result.get("warnings", ()):
                 self.output.note(f"warning: {warning}")
@@ -68,7 +69,7 @@ class Writer:
         self.output.result(result, lambda: console.print(message))
         return result if self.output.is_table else None
 
-    def _send(self, path: str, body: Any, method: str) -> Any:
+    def _send(self, path: str, body: Any, method: str, parameters: dict[str, Any]) -> Any:
         """Send the request with an idempotency key, so that an unknown outcome can be retried."""
         key = self.idempotency_key or secrets.token_hex(8)
         try:
@@ -77,7 +78,9 @@ class Writer:
                 return self.client.post_bytes(RECORDS_PATH, record, dry_run=self.dry_run)
             if self.dry_run:
                 return self.client.write(method, path, body, dry_run=True)
-            return self.client.write(method, path, body, headers={"Idempotency-Key": key})
+            return self.client.write(
+                method, path, body, headers={"Idempotency-Key": key}, **parameters
+            )
         except CommandError as error:
             if error.code not in ("unknown-outcome", "no-response"):
                 raise

@@ -710,14 +710,20 @@ class AsyncClient:
         return (await self._get(path, consistent="true")).content
 
     async def publish_dataset(
-        self, offer: Mapping[str, Any], *, idempotency_key: str | None = None
+        self,
+        offer: Mapping[str, Any],
+        *,
+        skip_source_check: bool = False,
+        idempotency_key: str | None = None,
     ) -> WriteResult:
         """Publish a dataset in the catalogue. Requires a steward's token.
 
         Args:
             offer: The body of `POST /v1/datasets`. See docs/reference/http-api.md.
+            skip_source_check: Publish even if the source is down or fails its check.
         """
-        return _parse_write_result(await self._post("/v1/datasets", dict(offer), idempotency_key))
+        path = "/v1/datasets?skip_source_check=true" if skip_source_check else "/v1/datasets"
+        return _parse_write_result(await self._post(path, dict(offer), idempotency_key))
 
     async def list_grants(self, **filters: str) -> AsyncIterator[Grant]:
         """List grants, filtered by `consumer`, `provider`, `status` or others in http-api.md."""
@@ -1098,6 +1104,7 @@ def _check_receipt_matches(
 
 def _parse_write_result(content: dict[str, Any]) -> WriteResult:
     values: dict[str, Any] = {name: content.get(name) for name in WriteResult.__slots__}
+    values["warnings"] = tuple(values["warnings"] or ())
     return WriteResult(**values)
 
 

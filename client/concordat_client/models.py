@@ -87,12 +87,14 @@ class WriteResult:
 
     Attributes:
         certified: Whether a quorum of voters has signed the record's block.
+        warnings: For a dataset, what the check of its source found or could not examine.
     """
 
     record_id: str
     height: int
     leaf_index: int
     certified: bool
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,7 @@
 """Drafts, publishes and changes a department's datasets."""
 
 import hashlib
+from collections.abc import Sequence
 
 import msgspec
 
@@ -26,8 +27,13 @@ from node.handlers.schemas.sharing import (
 from node.handlers.scope import check_scope
 from node.handlers.service_files import read_configured_file
 from node.handlers.submit import WriteOptions, write
-from node.sources.base import SourceDataError, SourceUnavailable, find_missing_indexes
+from node.sources.base import Source, SourceDataError, SourceUnavailable
 from node.system.threads import in_thread
+
+_NO_SOURCE = (
+    "this node has no source for the dataset, so nothing could be checked; add it to node.toml and "
+    "reload the node"
+)
 
 
 async def draft_dataset(department: DepartmentContext, token: Token, name: str) -> DatasetDraft:
@@ -48,12 +54,19 @@ async def draft_dataset(department: DepartmentContext, token: Token, name: str) 
 
 
 async def publish_dataset(
-    department: DepartmentContext, token: Token, offer: DatasetBody, options: WriteOptions
+    department: DepartmentContext,
+    token: Token,
+    offer: DatasetBody,
+    options: WriteOptions,
+    *,
+    skip_source_check: bool = False,
 ) -> PublishResult | PublishDryRunResult:
     """Publish a new dataset of this department."""
     if offer.name == catalogue.ACCESS_LOG_DATASET:  # the node publishes it, never a steward
         raise Problem("invalid-request", RESERVED_NAME_MESSAGE)
-    return await _write_dataset(department, token, options, "dataset.publish", offer)
+    return await _write_dataset(
+        department, token, options, "dataset.publish", offer, skip_source_check
+    )
 
 
 async def change_dataset(
@@ -62,6 +75,8 @@ async def change_dataset(
     name: str,
     offer: DatasetBody,
     options: WriteOptions,
+    *,
+    skip_source_check: bool = False,
 ) -> PublishResult | PublishDryRunResult:
     """Change a dataset of this department. Fields and co-approvers may be added, not removed."""
     if offer.name != name:
@@ -72,7 +87,47 @@ async def change_dataset(
     has_text_subject = any((f.name, f.type) == (offer.subject_field, "text") for f in offer.fields)
     if current is not None and has_text_subject and "unpad" in current.tag_normalization:
         offer = offer.model_copy(update={"normalization": [*offer.normalization, "unpad"]})
-    return await _write_dataset(department, token, options, "dataset.change", offer)
+    return await _write_dataset(
+        department, token, options, "dataset.change", offer, skip_source_check
+    )
+
+
+async def _check_source(
+    department: DepartmentContext, token: Token, name: str, description: catalogue.Description
+) -> None:
+    """Raise Problem if a table's source is down, or lookups by a new subject field could miss.
+
+    A warning after the write would come too late, because the normalization is immutable.
+    """
+    sources = await department.sources_after_reload()
+    source = sources.for_dataset(name)
+    if source is None or description.service is not None:
+        return
+    check_scope(token, f"{department.name}/{name}")
+    current = catalogue.get_dataset(department.node.view(), department.name, name)
+    published = current.subject_fields if current else ()
+    fields = catalogue.source_fields(description)
+    added = [field for field in fields if field.name not in published]
+    try:
+        await sources.run_in_thread(source.sample, fields)
+        problems = await sources.run_in_thread(_spelling_warnings, source, added)
+    except SourceUnavailable as error:
+        problems = [_describe_outage(error)]
+    if problems:
+        raise Problem("source-check-failed", ". ".join(problems))
+
+
+def _spelling_warnings(source: Source, fields: Sequence[catalogue.SourceField]) -> list[str]:
+    subjects = [field for field in fields if field.is_subject]
+    return [
+        f"{field.name}: {problem}"
+        for field in subjects
+        for problem in find_spelling_problems(source, field)
+    ]
+
+
+def _describe_outage(error: SourceUnavailable) -> str:
+    return f"the source could not be checked ({error}); try again when the node can read it"
 
 
 async def _source_warnings(
@@ -80,37 +135,53 @@ async def _source_warnings(
 ) -> list[str]:
     """Sample the source, and return a warning for each field that it cannot supply as described.
 
-    Returns nothing if this node has no source for the dataset, or if the source is down (an alarm
-    reports that).
+    A check that cannot run is a warning too. The commands and the console stop at any of them.
     """
     sources = await department.sources_after_reload()
     source = sources.for_dataset(name)
     if source is None:
-        return []
+        has_identifiers = description.subject_field and description.service is None
+        return [_NO_SOURCE] if has_identifiers else []
     if description.service is not None:
         return await _service_warnings(department, name, description.service)
     fields = catalogue.source_fields(description)
     try:
         errors = await sources.run_in_thread(source.sample, fields)
         warnings = [f"{field_name}: {error.message}" for field_name, error in errors.items()]
-        for field in fields:
-            if field.is_subject:
-                problems = await sources.run_in_thread(find_spelling_problems, source, field)
-                warnings += [f"{field.name}: {problem}" for problem in problems]
-    except SourceUnavailable:
-        return []
+        readable = [field for field in fields if field.name not in errors]
+        warnings += await sources.run_in_thread(_spelling_warnings, source, readable)
+    except SourceUnavailable as error:
+        return [_describe_outage(error)]
     return warnings
 
 
-async def _index_warnings(
-    department: DepartmentContext, name: str, description: catalogue.Description
+def _find_advice(source: Source, description: catalogue.Description) -> list[str]:
+    """Return the warnings that are no reason to stop. This call blocks."""
+    fields = catalogue.source_fields(description)
+    if source.get_sample_query(fields, 1) is None:
+        return ["the fields could not be checked; set sample for the source in node.toml"]
+    advice = []
+    for field in fields:
+        try:
+            if field.is_subject and (remedy := source.suggest_index(field)):
+                advice.append(f"{field.name}: lookups use no index. {remedy}")
+        except (SourceUnavailable, SourceDataError, catalogue.QueryRefused):
+            advice.append(
+                f"{field.name}: its index could not be checked; run `concordat-node doctor`"
+            )
+    return advice
+
+
+async def _collect_warnings(
+    department: DepartmentContext, name: str, description: catalogue.Description, *, dry_run: bool
 ) -> list[str]:
+    warnings = await _source_warnings(department, name, description)
+    if dry_run:  # the commands refuse to publish if a dry run has warnings
+        return warnings
     source = department.sources.for_dataset(name)
     if source is None:
-        return []
-    fields = catalogue.source_fields(description)
-    remedies = await department.sources.run_in_thread(find_missing_indexes, source, fields)
-    return [f"{field}: lookups use no index. {remedy}" for field, remedy in remedies.items()]
+        return [_NO_SOURCE]
+    return warnings + await department.sources.run_in_thread(_find_advice, source, description)
 
 
 async def _service_warnings(
@@ -154,6 +225,7 @@ async def _write_dataset(
     options: WriteOptions,
     kind: str,
     offer: DatasetBody,
+    skip_source_check: bool,
 ) -> PublishResult | PublishDryRunResult:
     service = await in_thread(_convert_service, offer.service) if offer.service else None
     description = catalogue.Description(
@@ -188,11 +260,17 @@ async def _write_dataset(
         delivery=offer.delivery,
         retention_ms=offer.retention_ms,
     )
+    uses_source = offer.delivery == "nodes"
+    is_retry = options.key and department.signer.find_first_attempt(token.name, options.key)
+    if uses_source and not (skip_source_check or options.dry_run or is_retry):
+        await _check_source(department, token, offer.name, description)
     result = await write(
         department, token, options, kind=kind, body=body, document=encode(description)
     )
     result_type = PublishDryRunResult if isinstance(result, DryRunResult) else PublishResult
-    warnings = await _source_warnings(department, offer.name, description)
-    if not options.dry_run:  # the commands refuse to publish if a dry run has warnings
-        warnings += await _index_warnings(department, offer.name, description)
+    warnings = []
+    if uses_source:
+        warnings = await _collect_warnings(
+            department, offer.name, description, dry_run=options.dry_run
+        )
     return result_type(**result.model_dump(), warnings=warnings)

@@ -94,6 +94,12 @@ PROBLEMS: dict[str, ProblemType] = {
         "No source is configured for this dataset.",
         "Add it to node.toml under [sources], then run `systemctl reload concordat`.",
     ),
+    "source-check-failed": ProblemType(
+        409,
+        "Nothing was published, because the check of the source failed.",
+        "Correct the source or the description, and try again. To publish anyway, skip the check "
+        "(`skip_source_check=true` in the API).",
+    ),
     "source-failed": ProblemType(
         502,
         "The dataset's source cannot be read.",

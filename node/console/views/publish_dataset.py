@@ -132,25 +132,42 @@ async def submit_dataset(
         Warnings about the source.
 
     Raises:
-        Problem: The form is invalid or outdated, or the write failed.
+        Problem: The form is invalid or outdated, or the check of the source or the write failed.
     """
     department, token = ctx.department, ctx.token
     dataset = get_dataset(department.node.view(), department.name, name)
     version, key = (str(ctx.form.get(field, "")) for field in ("version", "idempotency_key"))
     is_retry = key and department.signer.find_first_attempt(token.name, key) is not None
-    if not is_retry and version != str(dataset.version if dataset else 0):
-        raise Problem("edit-conflict", "")
+
+    def check_version() -> None:
+        current = get_dataset(department.node.view(), department.name, name)
+        if not is_retry and version != str(current.version if current else 0):
+            raise Problem("edit-conflict", "")
+
+    check_version()
     body = await asyncio.to_thread(parse, dataset)
+
+    async def write(*, dry_run: bool) -> list[str]:
+        options = WriteOptions(wait="certified", dry_run=dry_run, key=key or None)
+        # The dry run takes the place of the handler's check.
+        if version == "0":
+            result = await publish_dataset(department, token, body, options, skip_source_check=True)
+        else:
+            result = await change_dataset(
+                department, token, name, body, options, skip_source_check=True
+            )
+        return result.warnings
+
+    # An operator installs a service's file after the steward has uploaded it here.
+    if body.service is None and not is_retry and "skip_source_check" not in ctx.form:
+        if warnings := await write(dry_run=True):
+            raise Problem("source-check-failed", "\n".join(warnings))
+        check_version()  # reading the source can take seconds
     published = {field for field, _ in dataset.fields} if dataset else set()
     offered = [str(item) for key in ("field", "operation") for item in ctx.form.getlist(key)]
     added = [item for item in offered if item not in published]
     require_confirmation(ctx, "confirm_dataset.html", dataset=dataset, offer=body, added=added)
-    options = WriteOptions(wait="certified", dry_run=False, key=key or None)
-    if version == "0":
-        result = await publish_dataset(department, token, body, options)
-    else:
-        result = await change_dataset(department, token, name, body, options)
-    return result.warnings
+    return await write(dry_run=False)
 
 
 def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> DatasetBody:

@@ -67,7 +67,7 @@ async def _handle_publish(ctx: PageContext) -> PageResponse:
         status=200 if problem is None else 422,
         problem=problem,
         is_published=warnings is not None,
-        warnings=warnings,
+        warnings=warnings if has_source else [],  # the page explains how to add the source
         has_source=has_source,
         idempotency_key=ctx.idempotency_key(problem),
         **context,

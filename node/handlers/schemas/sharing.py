@@ -483,7 +483,7 @@ class PublishResult(WriteResult):
     Attributes:
         warnings: The fields that the source cannot supply as described, each with the reason. For
             a changed service, the effects of changed subject locators. Except in a dry run, also
-            the subject fields whose lookups use no index.
+            the subject fields whose lookups use no index. Checks that could not run are listed too.
     """
 
     warnings: list[str]

@@ -236,13 +236,18 @@ async def publish_dataset(
     token: Steward,
     offer: DatasetBody,
     options: Options,
+    skip_source_check: bool = False,
 ) -> PublishResult | PublishDryRunResult:
     """Publish a new dataset of this department.
 
-    `warnings` lists the fields that its source cannot supply, and identifiers that lookups would
-    miss. Except in a dry run, it also has the SQL that creates an index that lookups lack.
+    Unless `skip_source_check` is true, nothing is written if the source is down, or if its
+    identifiers cannot be read or need a normalization. `warnings` lists these findings, the fields
+    that the source cannot supply, and the checks that could not run. Except in a dry run, it also
+    has the SQL that creates an index that lookups lack.
     """
-    return await datasets.publish_dataset(department, token, offer, options)
+    return await datasets.publish_dataset(
+        department, token, offer, options, skip_source_check=skip_source_check
+    )
 
 
 @router.put("/datasets/{name}")
@@ -252,14 +257,17 @@ async def change_dataset(
     name: NamePath,
     offer: DatasetBody,
     options: Options,
+    skip_source_check: bool = False,
 ) -> PublishResult | PublishDryRunResult:
     """Change a dataset of this department. Fields and co-approvers may be added, not removed.
 
     A field's type may be corrected, unless that would alter a row filter or an access log. A
     service may get further operations, corrected subject locators and a newer description file, but
-    no grant may become wider.
+    no grant may become wider. The source is checked as for a new dataset.
     """
-    return await datasets.change_dataset(department, token, name, offer, options)
+    return await datasets.change_dataset(
+        department, token, name, offer, options, skip_source_check=skip_source_check
+    )
 
 
 @router.post("/datasets/{name}/withdraw")

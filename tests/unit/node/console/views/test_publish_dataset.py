@@ -11,7 +11,7 @@ from starlette.datastructures import FormData
 from support import event_loop
 from support.cluster import Cluster
 from support.console_client import console_session
-from support.in_process_cluster import bootstrap_cluster
+from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 
 from contracts.catalogue import Dataset, DatasetOffer, Description, Field, get_dataset
 from node.config import load_config
@@ -49,12 +49,16 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, DatasetBody]]:
     """The publish and change calls that the page made, in order."""
     found: list[tuple[str, DatasetBody]] = []
 
-    async def publish(_: Any, __: Any, body: DatasetBody, ___: Any) -> Any:
-        found.append(("publish", body))
+    async def publish(_: Any, __: Any, body: DatasetBody, options: Any, **_flags: bool) -> Any:
+        if not options.dry_run:
+            found.append(("publish", body))
         return SimpleNamespace(warnings=[])
 
-    async def change(_: Any, __: Any, ___: str, body: DatasetBody, ____: Any) -> Any:
-        found.append(("change", body))
+    async def change(
+        _: Any, __: Any, ___: str, body: DatasetBody, options: Any, **_flags: bool
+    ) -> Any:
+        if not options.dry_run:
+            found.append(("change", body))
         return SimpleNamespace(warnings=[])
 
     monkeypatch.setattr(publishing, "publish_dataset", publish)
@@ -136,10 +140,10 @@ def test_form_preserves_input_and_co_approvers(
     cluster = Cluster(tmp_path, {"housing": "Housing Bureau", "taxes": "Tax Office"})
     bootstrap_cluster(cluster, voters=["taxes"])
     form = {"classification": "public", "sharing": "open", "field": "span", "type.span": "text"}
-    form |= {"approver": "housing", "version": "0", "title": "Bridges"}
+    form |= {"approver": "housing", "version": "0", "title": "Bridges", "skip_source_check": "on"}
 
-    async def warned(*given: Any) -> PublishResult:
-        done = await publish_dataset(*given)
+    async def warned(*given: Any, **options: Any) -> PublishResult:
+        done = await publish_dataset(*given, **options)
         assert isinstance(done, PublishResult)
         return done.model_copy(
             update={"warnings": ["there is no column span", "ADD INDEX (`a b`);"]}
@@ -183,5 +187,37 @@ def test_form_preserves_input_and_co_approvers(
             retired = SimpleNamespace(status="retired")
             monkeypatch.setattr(publishing, "get_member", lambda *_: retired)
             assert 'value="housing"' not in (await visit("/console/publish/spans")).text
+
+    event_loop.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("content", "reason", "remedy"),
+    [
+        (None, "could not be checked", {"skip_source_check": "on"}),
+        ("code\n1x\n2X\n", "both cases", {"normalization": "uppercase"}),
+    ],
+)
+def test_source_is_checked_before_anything_is_written(
+    tmp_path: Path, content: str | None, reason: str, remedy: dict[str, str]
+) -> None:
+    folder = bootstrap_single_node(tmp_path)
+    if content:
+        (folder / "people.csv").write_text(content)
+    with (folder / "node.toml").open("a") as file:
+        file.write('\n[sources.people]\nkind = "csv"\ndataset = "people"\npath = "people.csv"\n')
+    form = {"classification": "personal", "sharing": "conditional", "title": "People"}
+    form |= {"field": "code", "type.code": "text", "subject": "code", "version": "0"}
+
+    async def scenario() -> None:
+        async with (
+            run_node(load_config(folder / "node.toml")) as department,
+            console_session(department, "steward") as visit,
+        ):
+            page = await visit("/console/publish/people", **form)
+            assert reason in page.text and 'name="skip_source_check"' in page.text
+            assert get_dataset(department.node.view(), department.name, "people") is None
+            await visit("/console/publish/people", **form | remedy)
+            assert get_dataset(department.node.view(), department.name, "people") is not None
 
     event_loop.run(scenario())
