@@ -251,10 +251,15 @@ def test_searches_and_exports_are_shown_to_everybody(
     facts = show_in_both(project, register, data)
     [notice] = facts["notices"]
     assert (facts["accesses"], notice["searches"], notice["exports"]) == ([], 2, 1)
-    assert notice["row_filter"] == [{"field": "district", "operator": "=", "values": ["Hill"]}]
+    assert notice["row_filter"] == [
+        {"field": "district", "operator": "in", "values": ["Hill", None]}
+    ]
     assert facts["is_complete"], "the index skips the export, so it needs no tags"
     sentences = " ".join(check_proof(data, register.branch.genesis).sentences)
-    assert "rows where district = Hill" in sentences and "Searches: 2. Exports: 1" in sentences
+    assert (
+        "rows where district in (Hill, null)" in sentences
+        and "Searches: 2. Exports: 1" in sentences
+    )
 
 
 @pytest.mark.parametrize(

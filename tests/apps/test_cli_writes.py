@@ -112,10 +112,10 @@ def test_row_filter_and_modes_are_requested_tightened_and_kept(node: DevConsorti
     wide = ("--mode=export", "--mode=search", "--where=born>=1950-01-01", "--format=json")
     grant_id = json.loads(grant("service-desk", "request", *terms, *wide))["record_id"]
     assert "can download everybody" in grant("registry", "show", grant_id)
-    tighter = ("--mode=search", "--where=registered=true", "--where=born>=1900-01-01")
+    tighter = ("--mode=search", "--where=registered=null", "--where=born>=1900-01-01")
     approved = grant("registry", "approve", grant_id, "--version=1", *tighter)
     assert "can search everybody" in approved
-    assert "no export, only rows where born >= 1950-01-01 and registered = true" in approved
+    assert "no export, only rows where born >= 1950-01-01 and registered = null" in approved
     shown = json.loads(grant("service-desk", "show", grant_id, "--format=json"))
     for version, options, row_filter in ((2, (), shown["row_filter"]), (3, ("--all-rows",), [])):
         grant("service-desk", "amend", grant_id, *terms, *options)

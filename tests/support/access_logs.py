@@ -218,7 +218,7 @@ class PatientRegister:
 def build_sample_register() -> PatientRegister:
     """Return an indexed ledger with a lookup and a search about ADA, and an export."""
     register = PatientRegister()
-    hill = (RowCondition("district", "=", ("Hill",)),)
+    hill = (RowCondition("district", "in", ("Hill", None)),)
     grant_id = register.add_grant(modes=("export", "lookup", "search"), row_filter=hill)
     register.exchange(grant_id, {"ADA": ("id_number", "name"), "BEN": ("district",)})
     register.exchange(grant_id, {"ADA": ("district",)}, "search")

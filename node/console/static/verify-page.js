@@ -37,7 +37,8 @@ const list = (parts) => new Intl.ListFormat(language).format(parts);
 const formatDateTime = (time) =>
   new Intl.DateTimeFormat(language, { dateStyle: "long", timeStyle: "short" }).format(time);
 const formatDate = (time) => new Intl.DateTimeFormat(language, { dateStyle: "long" }).format(time);
-const formatCondition = ([field, operator, values]) => `${field} ${operator} ${values.join(", ")}`;
+const formatOperand = (value) => (value === null || /^"*null"*$/i.test(value) ? JSON.stringify(value) : value);
+const formatCondition = ([field, operator, values]) => `${field} ${operator} ${values.map(formatOperand).join(", ")}`;
 
 /** Substitutes values, in bold, for a message's placeholders. */
 const interpolate = (text, values) =>

@@ -114,7 +114,7 @@ class PublishingConsortium:
             "fields": [{"name": key, "type": kind, "meaning": key} for key, kind in types.items()],
         }
         self.call("registry", "POST", "/v1/sources/reload")
-        self.call("registry", "POST", "/v1/datasets", offer)
+        self.call("registry", "POST", "/v1/datasets?skip_source_check=true", offer)
         return Grant(self, name)
 
 
@@ -401,3 +401,14 @@ def test_options_accept_column_headings(
     dataset = consortium.call("registry", "GET", f"/v1/datasets/registry/{name}")
     subject, rent = dataset["fields"]
     assert (dataset["subject_field"], rent["type"]) == (subject["name"], "text")
+
+
+def test_row_filter_leaves_out_persons_whose_flag_is_set(consortium: PublishingConsortium) -> None:
+    consortium.write("flags.csv", "person,protected\nSYN-1,\nSYN-2,true\nSYN-3,false\n")
+    settings = {"kind": "csv", "path": "flags.csv"}
+    consortium.publish("flags", settings, person="text", protected="boolean")
+    row_filter = [{"field": "protected", "operator": "in", "values": [None, "false"]}]
+    grant = Grant(consortium, "flags", row_filter=row_filter)
+    assert grant.query(person="SYN-1") == grant.query(protected=None) == [("SYN-1", None)]
+    assert grant.query(person="SYN-2") == []
+    assert [person for person, _ in grant.export()] == ["SYN-1", "SYN-3"]

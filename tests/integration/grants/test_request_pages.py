@@ -119,6 +119,14 @@ def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> N
             form = {"decision": "approve", "seen": "1", "version": "1", "field": "name"}
             page = await visit(path, **form, where="registered = perhaps")
             assert "registered needs a valid value" in page.text
+            for where, words in (
+                ("= null", "has no value"),
+                ("in (false, null)", "is one of “false”, no value"),
+            ):
+                page = await visit(
+                    path, stop_at_confirmation=True, **form, where=f"registered {where}"
+                )
+                assert f"registered {words}" in page.text
             form |= {"where": "registered = false", "withheld_mode": "export"}
             page = await visit(path, stop_at_confirmation=True, **form)
             assert "; only rows where registered is “false”</dd>" in page.text

@@ -1,12 +1,21 @@
 """Row filters: their canonical form, their syntax, and the contracts that accept them."""
 
+import json
 from itertools import product
 from operator import eq, ge, gt, le, lt
 
 import pytest
 from msgspec.structs import replace
 
-from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, parse_dataset
+from contracts.access_modes import classify_query
+from contracts.catalogue import (
+    ACCESS_LOG_DATASET,
+    Dataset,
+    QueryRefused,
+    parse_dataset,
+    parse_query,
+    source_fields,
+)
 from contracts.row_filters import (
     InvalidRowFilter,
     RowCondition,
@@ -53,6 +62,12 @@ def dataset() -> Dataset:
     ("conditions", "canonical"),
     [
         (["insured=true", "district=Hill"], "district = Hill and insured = true"),
+        (["insured=NULL"], "insured = null"),
+        (["insured in (null , false)"], "insured in (false, null)"),
+        (["insured in (false, null)", "insured in (true, null)"], "insured = null"),
+        (['district in (null, "null", Null)'], 'district in (Null, "null", null)'),
+        (["age in (20, null)", "age>=18"], "age = 20"),
+        (["seen in (null, 2024-01-31T09:30:00)"], "seen in (2024-01-31T09:30:00, null)"),
         (["age in (10, 9, 10)"], "age in (9, 10)"),
         (["district in (Hill, Lake)", "district in (Lake, Port)"], "district = Lake"),
         (["age<70", "age>=18", "age>18", "age<=70"], "age > 18 and age < 70"),
@@ -178,3 +193,38 @@ def test_filtered_field_cannot_be_removed_or_retyped(document: bytes) -> None:
     scenario.add_grant(row_filter=where("insured=yes"))
     change = scenario.sign(PROVIDER, "dataset.change", offer(), document=document)
     assert scenario.codes(change) == ["incompatible-change"]
+
+
+@pytest.mark.parametrize(
+    ("conditions", "message"),
+    [
+        (["person=null"], "identifies people"),
+        (["age>null"], "null has no order"),
+        (["age=null", "age>1"], "no value of age"),
+        (["district=null", 'district="null"'], "no value of district"),
+    ],
+)
+def test_invalid_null_test_in_a_filter_is_refused(
+    dataset: Dataset, conditions: list[str], message: str
+) -> None:
+    with pytest.raises(InvalidRowFilter, match=message):
+        normalize_row_filter(where(*conditions), dataset)
+
+
+@pytest.mark.parametrize(
+    "condition", [{"person": None}, {"person": {"in": ["A", None]}}, {"age": {"<": None}}]
+)
+def test_invalid_null_test_in_a_query_is_refused(dataset: Dataset, condition: object) -> None:
+    with pytest.raises(QueryRefused, match="null"):
+        parse_query(json.dumps({"where": condition}).encode(), source_fields(dataset))
+
+
+@pytest.mark.parametrize("subject", ["person", None])
+@pytest.mark.parametrize("operand", [None, {"in": [1, None]}])
+def test_null_test_makes_no_query_a_lookup(
+    dataset: Dataset, subject: str | None, operand: object
+) -> None:
+    fields = source_fields(replace(dataset, subject_field=subject))
+    for key, mode in (({}, "search"), ({"person": "A"}, "lookup")):
+        text = json.dumps({"where": {"age": operand, **key}}).encode()
+        assert classify_query(parse_query(text, fields, published=fields)) == mode

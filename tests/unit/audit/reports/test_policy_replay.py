@@ -260,3 +260,14 @@ def test_approval_unsupported_by_its_policy_is_detected() -> None:
     assert found[1].evaluated == PolicyResult("forbid", ("never-onward",))
     assert {each.engine for each in found} == {ENGINE}
     assert [each.grant_id for each in found] == [right, wrong, elsewhere]
+
+
+@pytest.mark.parametrize(("operand", "verdict"), [("null", "permit"), ('"null"', "steward")])
+def test_policy_tells_null_from_text(operand: str, verdict: str) -> None:
+    policy = """permit(principal, action, resource) when {
+        context.row_filter.contains({field: "secrecy", operator: "=", values: ["null"]})
+    };"""
+    row_filter = (parse_row_condition(f"secrecy={operand}"),)
+    request = msgspec.structs.replace(REQUEST, row_filter=row_filter)
+    result = evaluate_policy(policy, consumer="housing", request=request, dataset=OFFERED)
+    assert result.verdict == verdict

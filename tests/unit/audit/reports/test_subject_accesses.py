@@ -63,7 +63,7 @@ def test_proven_accesses_are_followed_by_what_concerns_everybody(sample: Sample)
         ("proven", "search", ("district",)),
     ]
     assert [(row.evidence, row.mode, row.remark.partition(";")[0]) for row in rows[2:]] == [
-        ("everybody", "export", "rows where district = Hill"),
+        ("everybody", "export", "rows where district in (Hill, null)"),
         ("everybody", "search", "2 in total"),
     ]
     assert rows[0].exchange_id == bytes(32).hex()

@@ -150,6 +150,8 @@ def assert_round_trip(
                 continue
             shown = read(source, field, Query())
             counts["shown"] += 1
+            if not isinstance(source, HttpSource):
+                assert_nulls_found(source, field, shown)
             counts["values"] += assert_values_found(source, field, shown)
     source.close()
     print(
@@ -207,6 +209,13 @@ def assert_values_found(source: Source, field: SourceField, shown: Sequence[Any]
                 assert_limits(source, field, query, matching, variant=variant, case=case)
             count += 1
     return count
+
+
+def assert_nulls_found(source: Source, field: SourceField, shown: Sequence[Any]) -> None:
+    for condition in (Condition(field, "=", None), Condition(field, "in", (*shown[:1], None))):
+        query = Query((condition,))
+        [(_, passes)] = checks_of(query)
+        assert Counter(read(source, field, query)) == Counter(filter(passes, shown)), condition
 
 
 def assert_limits(

@@ -209,6 +209,7 @@ def test_conditions_match_as_in_lookups(
     conditions = [Condition(field, *each) for each in product(operators, operands)]
     if kind != "timestamp":
         conditions.append(Condition(field, "in", tuple(operands)))
+    conditions += [Condition(field, "=", None), Condition(field, "in", (operands[0], None))]
     for condition in conditions:
         ((_, matches),) = build_matchers(Query((condition,)))
         match = build_match(condition, build_cast(field, SnapshotColumn("c")))
