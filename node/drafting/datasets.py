@@ -162,9 +162,10 @@ def _infer_file_type(source: FileSource, candidate: _Candidate) -> FieldType:
     return kind if converts_without_loss(kind, strings, source.notations) else "text"
 
 
-def _read_sample(
+def read_sample(
     source: Source, fields: Sequence[SourceField], published: Sequence[SourceField] = ()
 ) -> list[Row]:
+    """Read `fields` from a sample. `published` has all fields, if they differ. This call blocks."""
     rows: list[Row] = []
     for query in source.list_sample_queries(published or fields, SAMPLE_ROWS):
         rows += source.read(
@@ -186,7 +187,7 @@ def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
     if not names:
         return {}
     try:
-        rows = _read_sample(source, [SourceField(name, "text") for name in names])
+        rows = read_sample(source, [SourceField(name, "text") for name in names])
     except (QueryRefused, SourceDataError):
         if len(names) == 1:
             return {}
@@ -198,7 +199,9 @@ def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
     }
 
 
-def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
+def find_spelling_problems(
+    source: Source, field: SourceField, published: Sequence[SourceField] = ()
+) -> list[str]:
     """Describe the spellings in a subject field that a lookup would miss. This call blocks.
 
     A file is examined as a whole, and other sources are sampled.
@@ -207,18 +210,10 @@ def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
     Raises:
         SourceUnavailable: The source is down or timed out.
     """
-    query = next(iter(source.list_sample_queries([field], SAMPLE_ROWS)), None)
-    if query is None or field.type != "text":
+    if field.type != "text":
         return []
     try:
-        sample = source.read(
-            fields=[field],
-            query=query,
-            rows_max=SAMPLE_ROWS,
-            bytes_max=SAMPLE_BYTES,
-            timeout_s=PROBE_TIMEOUT_S,
-        )
-        values = [value for (value,) in sample.rows]
+        values = [value for (value,) in read_sample(source, [field], published)]
         if isinstance(source, FileSource):
             values += [
                 source.notations.convert(field, v) for v in find_spellings(source, field.name)

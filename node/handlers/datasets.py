@@ -1,7 +1,6 @@
 """Drafts, publishes and changes a department's datasets."""
 
 import hashlib
-from collections.abc import Sequence
 
 import msgspec
 
@@ -11,9 +10,10 @@ from contracts.services import Operation, Service
 from ledger.codec import encode
 from ledger.translations import to_translations
 from node.credentials.tokens import Token
-from node.drafting.datasets import find_spelling_problems, infer_draft
+from node.drafting.datasets import infer_draft
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import check_expressions
+from node.drafting.source_checks import SourceCheck, check_source
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import (
@@ -27,7 +27,7 @@ from node.handlers.schemas.sharing import (
 from node.handlers.scope import check_scope
 from node.handlers.service_files import read_configured_file
 from node.handlers.submit import WriteOptions, write
-from node.sources.base import Source, SourceDataError, SourceUnavailable
+from node.sources.base import SourceDataError, SourceUnavailable
 from node.system.threads import in_thread
 
 _NO_SOURCE = (
@@ -93,95 +93,20 @@ async def change_dataset(
 
 
 async def _check_source(
-    department: DepartmentContext, token: Token, name: str, description: catalogue.Description
-) -> None:
-    """Raise Problem if a table's source is down, or lookups by a new subject field could miss.
-
-    A warning after the write would come too late, because the normalization is immutable.
-    """
-    sources = await department.sources_after_reload()
-    source = sources.for_dataset(name)
-    if source is None or description.service is not None:
-        return
-    check_scope(token, f"{department.name}/{name}")
-    current = catalogue.get_dataset(department.node.view(), department.name, name)
-    published = current.subject_fields if current else ()
-    fields = catalogue.source_fields(description)
-    added = [field for field in fields if field.name not in published]
-    try:
-        await sources.run_in_thread(source.sample, fields)
-        problems = await sources.run_in_thread(_spelling_warnings, source, added)
-    except SourceUnavailable as error:
-        problems = [_describe_outage(error)]
-    if problems:
-        raise Problem("source-check-failed", ". ".join(problems))
-
-
-def _spelling_warnings(source: Source, fields: Sequence[catalogue.SourceField]) -> list[str]:
-    subjects = [field for field in fields if field.is_subject]
-    return [
-        f"{field.name}: {problem}"
-        for field in subjects
-        for problem in find_spelling_problems(source, field)
-    ]
-
-
-def _describe_outage(error: SourceUnavailable) -> str:
-    return f"the source could not be checked ({error}); try again when the node can read it"
-
-
-async def _source_warnings(
     department: DepartmentContext, name: str, description: catalogue.Description
-) -> list[str]:
-    """Sample the source, and return a warning for each field that it cannot supply as described.
-
-    A check that cannot run is a warning too. The commands and the console stop at any of them.
-    """
+) -> SourceCheck:
     sources = await department.sources_after_reload()
     source = sources.for_dataset(name)
     if source is None:
-        has_identifiers = description.subject_field and description.service is None
-        return [_NO_SOURCE] if has_identifiers else []
+        if description.subject_field and description.service is None:
+            return SourceCheck(warnings=[_NO_SOURCE])
+        return SourceCheck(advice=[_NO_SOURCE])
     if description.service is not None:
-        return await _service_warnings(department, name, description.service)
+        return SourceCheck(warnings=await _service_warnings(department, name, description.service))
+    current = catalogue.get_dataset(department.node.view(), department.name, name)
+    published = catalogue.source_fields(current) if current else ()
     fields = catalogue.source_fields(description)
-    try:
-        errors = await sources.run_in_thread(source.sample, fields)
-        warnings = [f"{field_name}: {error.message}" for field_name, error in errors.items()]
-        readable = [field for field in fields if field.name not in errors]
-        warnings += await sources.run_in_thread(_spelling_warnings, source, readable)
-    except SourceUnavailable as error:
-        return [_describe_outage(error)]
-    return warnings
-
-
-def _find_advice(source: Source, description: catalogue.Description) -> list[str]:
-    """Return the warnings that are no reason to stop. This call blocks."""
-    fields = catalogue.source_fields(description)
-    if source.get_sample_query(fields, 1) is None:
-        return ["the fields could not be checked; set sample for the source in node.toml"]
-    advice = []
-    for field in fields:
-        try:
-            if field.is_subject and (remedy := source.suggest_index(field)):
-                advice.append(f"{field.name}: lookups use no index. {remedy}")
-        except (SourceUnavailable, SourceDataError, catalogue.QueryRefused):
-            advice.append(
-                f"{field.name}: its index could not be checked; run `concordat-node doctor`"
-            )
-    return advice
-
-
-async def _collect_warnings(
-    department: DepartmentContext, name: str, description: catalogue.Description, *, dry_run: bool
-) -> list[str]:
-    warnings = await _source_warnings(department, name, description)
-    if dry_run:  # the commands refuse to publish if a dry run has warnings
-        return warnings
-    source = department.sources.for_dataset(name)
-    if source is None:
-        return [_NO_SOURCE]
-    return warnings + await department.sources.run_in_thread(_find_advice, source, description)
+    return await sources.run_in_thread(check_source, source, fields, published)
 
 
 async def _service_warnings(
@@ -260,17 +185,17 @@ async def _write_dataset(
         delivery=offer.delivery,
         retention_ms=offer.retention_ms,
     )
-    uses_source = offer.delivery == "nodes"
+    check_scope(token, f"{department.name}/{offer.name}")
+    check = SourceCheck()
+    if offer.delivery == "nodes":
+        check = await _check_source(department, offer.name, description)
     is_retry = options.key and department.signer.find_first_attempt(token.name, options.key)
-    if uses_source and not (skip_source_check or options.dry_run or is_retry):
-        await _check_source(department, token, offer.name, description)
+    if check.errors and not (skip_source_check or options.dry_run or is_retry):
+        raise Problem("source-check-failed", ". ".join(check.errors))
     result = await write(
         department, token, options, kind=kind, body=body, document=encode(description)
     )
-    result_type = PublishDryRunResult if isinstance(result, DryRunResult) else PublishResult
-    warnings = []
-    if uses_source:
-        warnings = await _collect_warnings(
-            department, offer.name, description, dry_run=options.dry_run
-        )
-    return result_type(**result.model_dump(), warnings=warnings)
+    warnings = [*check.errors, *check.warnings]
+    if isinstance(result, DryRunResult):  # the commands refuse to publish if it has warnings
+        return PublishDryRunResult(**result.model_dump(), warnings=warnings)
+    return PublishResult(**result.model_dump(), warnings=[*warnings, *check.advice])

@@ -184,12 +184,18 @@ class UpstreamClient:
         if (url.scheme, url.netloc) != (self.origin.scheme, self.origin.netloc):
             raise ValueError("the URL is outside the upstream's origin")
         build = partial(httpx2.Request, method, url, headers=headers, content=content)
+        has_response = False
         while True:
-            with self._open(build, deadline_s, may_repeat=True) as response:
-                delay_s = _get_retry_delay_s(response)
-                if delay_s is None or time.monotonic() + delay_s >= deadline_s:
-                    yield response
-                    return
+            try:
+                with self._open(build, deadline_s, may_repeat=True) as response:
+                    has_response = True
+                    delay_s = _get_retry_delay_s(response)
+                    if delay_s is None or time.monotonic() + delay_s >= deadline_s:
+                        yield response
+                        return
+            except UpstreamUnavailable as error:
+                error.may_have_arrived |= has_response
+                raise
             time.sleep(delay_s)
 
     def forward(

@@ -1,0 +1,74 @@
+"""Compares a table's source with the fields that a steward is about to publish."""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from contracts.catalogue import QueryRefused, SourceField
+from node.drafting.datasets import find_spelling_problems, read_sample
+from node.sources.base import Source, SourceDataError, SourceUnavailable
+
+_SOURCE_ERRORS = (SourceUnavailable, SourceDataError, QueryRefused)
+
+
+class SourceCheck(NamedTuple):
+    """The findings about a source.
+
+    Attributes:
+        errors: Publishing could certify wrong answers, so the API refuses it.
+        warnings: Other mismatches. The commands and the console stop at these too.
+        advice: No reason to stop.
+    """
+
+    errors: Sequence[str] = ()
+    warnings: Sequence[str] = ()
+    advice: Sequence[str] = ()
+
+
+def check_source(
+    source: Source, fields: Sequence[SourceField], published: Collection[SourceField]
+) -> SourceCheck:
+    """Sample a source. A check that cannot run is an error. This call blocks.
+
+    Args:
+        published: The dataset's current fields. It is too late to refuse these.
+    """
+    errors: list[str] = []
+    try:
+        if not source.list_sample_queries(fields, 1):
+            source.probe()
+        mismatches = source.sample(fields)
+        warnings = [f"{name}: {mismatch.message}" for name, mismatch in mismatches.items()]
+        untested = source.find_untested_fields(fields)
+        for field in fields:
+            problems = [untested[field.name]] if field.name in untested else []
+            if field.is_subject:
+                problems += find_spelling_problems(source, field, fields)
+            findings = warnings if field in published else errors
+            findings += [f"{field.name}: {problem}" for problem in problems]
+    except _SOURCE_ERRORS as error:
+        outage = f"the source could not be checked ({error}); try again when the node can read it"
+        return SourceCheck(errors=[outage if isinstance(error, SourceUnavailable) else str(error)])
+    return SourceCheck(errors, warnings, [] if mismatches else list(_find_advice(source, fields)))
+
+
+def _find_advice(source: Source, fields: Sequence[SourceField]) -> Iterator[str]:
+    if not source.list_sample_queries(fields, 1):
+        yield "the fields could not be checked; set sample for the source in node.toml"
+    subjects = [field for field in fields if field.is_subject]
+    try:
+        rows = read_sample(source, fields) if subjects else []
+        for field, values in zip(fields, zip(*rows, strict=True), strict=False):
+            if any(map(_is_json_structure, values)):
+                yield (
+                    f"{field.name}: it is served as JSON text. Persons inside it get no entry in "
+                    "their access logs, so publish a list of persons as a table of its own"
+                )
+        for field in subjects:
+            if remedy := source.suggest_index(field):
+                yield f"{field.name}: lookups use no index. {remedy}"
+    except _SOURCE_ERRORS:
+        yield "lists and indexes could not be checked; run `concordat-node doctor`"
+
+
+def _is_json_structure(value: object) -> bool:
+    return isinstance(value, str) and value[:1] + value[-1:] in ("[]", "{}")
