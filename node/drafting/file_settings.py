@@ -23,7 +23,7 @@ from node.drafting.json_rows import find_row_paths
 from node.drafting.layouts import FileEnds, TableOutline
 from node.drafting.questions import AmbiguousSetting, DeclarationRequired
 from node.errors import ConfigInvalid
-from node.sources.base import SourceConfigError, get_codec
+from node.sources.base import SourceDataError, get_codec
 from node.sources.config import load_sources
 from node.sources.csv_files import has_content, open_text, parse_records
 from node.sources.file_tables import InvalidFile
@@ -90,7 +90,7 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
                 raise AmbiguousSetting("rows", choices)
             settings["rows"] = next(iter(choices), None)
     except (InvalidFile, LookupError, UnicodeError) as error:
-        raise SourceConfigError(f"{path.name}: {error}") from None
+        raise SourceDataError(f"{path.name}: {error}") from None
     if outline is not None and settings.get("totals") != "keep":
         totals.check_labels_near_ends(outline, skips_totals="totals" in settings)
     unmapped = create_source(settings, base)
@@ -146,7 +146,7 @@ def _suggest_kind(path: Path) -> str:
         if "xl/workbook.xml" in names or "content.xml" in names:
             return "ods" if "content.xml" in names else "xlsx"
     if start.startswith((b"PK\3\4", b"\x1f\x8b", b"%PDF")) or text.startswith(b"<"):
-        raise SourceConfigError(f"{path.name} is not a table; unpack it, or save it as CSV or XLSX")
+        raise SourceDataError(f"{path.name} is not a table; unpack it, or save it as CSV or XLSX")
     return "csv"
 
 

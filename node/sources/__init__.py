@@ -20,7 +20,9 @@ before releasing it.
 | CSV and JSON files                                | `csv_files`, `json_files`               |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |
 | locate rows in JSON; read and check a sheet       | `json_documents`, `workbooks`           |
-| HTTP APIs                                         | `http`, `http_requests`, `pagination`   |
+| HTTP APIs                                         | `http`, `http_reader`, `http_probe`     |
+| their requests and pages                          | `http_requests`, `pagination`           |
+| the rows and columns in their responses           | `http_rows`                             |
 | REST and SOAP services, which are not tables      | `service`                               |
 | export a whole table as Parquet or CSV            | `export`, `snapshots`                   |
 | the SQL of an export, and the pipes around it     | `casts`, `copy_runner`                  |

@@ -131,10 +131,6 @@ class AmbiguousSourceData(SourceDataError):
     """The source has a value that cannot be read until its notation is configured."""
 
 
-class SourceConfigError(SourceDataError):
-    """The source does not match its configuration, for example because a column is missing."""
-
-
 @dataclass(frozen=True, slots=True)
 class Column:
     """A column of a source.
@@ -624,10 +620,10 @@ def find_column(name: str, available: Sequence[str], *, source: str) -> str:
     """Return the column with this name, or the only one that differs in case or Unicode form.
 
     Raises:
-        SourceConfigError: The column is missing or the name is not unique.
+        SourceDataError: The column is missing or the name is not unique.
     """
     if available.count(name) > 1:
-        raise SourceConfigError(f"{source}: {available.count(name)} columns have the name {name}")
+        raise SourceDataError(f"{source}: {available.count(name)} columns have the name {name}")
     if name in available:
         return name
     similar = _find_similar(name, available)
@@ -654,9 +650,7 @@ def _fold_name(name: str) -> str:
     return unicodedata.normalize("NFC", name).casefold()
 
 
-def not_found_error(
-    source: str, kind: str, name: str, available: Sequence[str]
-) -> SourceConfigError:
+def not_found_error(source: str, kind: str, name: str, available: Sequence[str]) -> SourceDataError:
     """Build the error for a missing table or column, suggesting a similar name."""
     hint = did_you_mean(name, _find_similar(name, available) or available[:50])
-    return SourceConfigError(f"{source}: there is no {kind} {name}{hint}")
+    return SourceDataError(f"{source}: there is no {kind} {name}{hint}")

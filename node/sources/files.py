@@ -35,7 +35,6 @@ from node.sources.base import (
     Notations,
     Row,
     Source,
-    SourceConfigError,
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
@@ -250,11 +249,11 @@ class FileSource(Source):
             index = self._find_column(table, self._columns.get(field.name, field.name))
             declared = table.types[index]
             if reason := UNSUPPORTED_TYPES.get(declared):
-                raise SourceConfigError(f"{self.name}: {table.names[index]} {reason}")
+                raise SourceDataError(f"{self.name}: {table.names[index]} {reason}")
             null_values = self.notations.get_null_values(field)
             for fault in table.faults.get(index, ()):
                 if fault.placeholder not in null_values:
-                    raise SourceConfigError(f"{self.name}: {fault.message}")
+                    raise SourceDataError(f"{self.name}: {fault.message}")
             notation = self.notations.for_field(field) if declared == "VARCHAR" else None
             columns[field.name] = SnapshotColumn(
                 table.expression(index, field, notation), declared, notation, null_values
@@ -278,7 +277,7 @@ class FileSource(Source):
         """Return a column's index. The error has a hint if the delimiter may be wrong."""
         try:
             return table.names.index(find_column(column, table.names, source=self.name))
-        except SourceConfigError:
+        except SourceDataError:
             if self._kind == "parquet" or column in table.names:
                 raise
         # The names are not listed: they are somebody's values if an edition has lost its header.
@@ -286,7 +285,7 @@ class FileSource(Source):
         advice = f"; did you mean {similar[0]}?" if similar else "; compare columns with the file"
         if self._kind == "csv":
             advice += csv_files.advise_delimiter(table.names, self._delimiter)
-        raise SourceConfigError(f"{self.name}: there is no column {column}{advice}")
+        raise SourceDataError(f"{self.name}: there is no column {column}{advice}")
 
     def _describe_position(self, number: object) -> str:
         if self._kind == "csv":
@@ -320,7 +319,7 @@ class FileSource(Source):
             raise SourceUnavailable(f"{self.name}: the file cannot be read") from None
         except InvalidFile as error:
             self._check_unchanged(version)
-            raise SourceConfigError(
+            raise SourceDataError(
                 f"{self.name}: the file cannot be read as {self._kind}: {error}"
             ) from None
         except (duckdb.Error, UnicodeError):  # their messages may quote the file

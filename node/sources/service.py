@@ -21,7 +21,6 @@ from node.sources.base import (
     FieldMismatch,
     Row,
     Source,
-    SourceConfigError,
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
@@ -211,7 +210,7 @@ class ServiceSource(Source):
         try:
             self.description_path.open("rb").close()
         except OSError as error:
-            raise SourceConfigError(
+            raise SourceDataError(
                 f"{self.name}: cannot read {self.description_path}: {error.strerror}"
             ) from None
 
@@ -228,19 +227,19 @@ class ServiceSource(Source):
         return dict.fromkeys(columns, FieldMismatch(str(self._not_a_table())))
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:
-        """Raise SourceConfigError, because a service takes no queries."""
+        """Raise SourceDataError, because a service takes no queries."""
         raise self._not_a_table()
 
     def stream(self, **_: Any) -> Generator[Row, None, None]:
-        """Raise SourceConfigError, because a service has no rows."""
+        """Raise SourceDataError, because a service has no rows."""
         raise self._not_a_table()
 
     def describe(self) -> tuple[Column, ...]:
-        """Raise SourceConfigError, because a service has no columns."""
+        """Raise SourceDataError, because a service has no columns."""
         raise self._not_a_table()
 
-    def _not_a_table(self) -> SourceConfigError:
-        return SourceConfigError(f"{self.name}: the source is a service, not a table")
+    def _not_a_table(self) -> SourceDataError:
+        return SourceDataError(f"{self.name}: the source is a service, not a table")
 
 
 def _decompress(body: Iterator[bytes], encoding: str) -> Iterator[bytes]:

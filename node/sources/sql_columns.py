@@ -20,7 +20,7 @@ from contracts.catalogue import FieldType, SourceField
 from node.sources import charsets
 from node.sources.base import (
     Column,
-    SourceConfigError,
+    SourceDataError,
     not_found_error,
 )
 from node.sources.charsets import Charset
@@ -151,7 +151,7 @@ def reflect_table(
     """Read a table's schema.
 
     Raises:
-        SourceConfigError: The table does not exist.
+        SourceDataError: The table does not exist.
         SQLAlchemyError: The database reported an error.
     """
     with warnings.catch_warnings(), engine.connect() as connection:
@@ -168,7 +168,7 @@ def reflect_table(
             known = inspector.get_table_names(schema) + inspector.get_view_names(schema)
             error = not_found_error(source, "table", name, known)
             hint = f" (searched the schema {schema}; set schema to name another)" if schema else ""
-            raise SourceConfigError(f"{error}{hint}") from None
+            raise SourceDataError(f"{error}{hint}") from None
         is_untyped = dialect == "sqlite" and name in inspector.get_view_names(schema)
         kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}
         by_column = {column["name"]: _get_charset(dialect, column["type"]) for column in reflected}

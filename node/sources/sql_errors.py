@@ -8,7 +8,6 @@ from sqlalchemy import exc
 
 from node.outbound.failures import FailureCause
 from node.sources.base import (
-    SourceConfigError,
     SourceDataError,
     SourceUnavailable,
 )
@@ -77,7 +76,7 @@ def translate_error(name: str, error: Exception) -> Exception:
         # The database's message is omitted, because it quotes data.
         return SourceDataError(f"{name}: the database reports a data error: {type(cause).__name__}")
     if sqlstate == "42501" and _is_row_security_error(cause):
-        return SourceConfigError(
+        return SourceDataError(
             f"{name}: row-level security may hide rows from the node; give its role BYPASSRLS, or "
             "set allow_row_security = true to publish only the rows that the policies allow"
         )
@@ -86,11 +85,11 @@ def translate_error(name: str, error: Exception) -> Exception:
         or sqlstate in _NOT_FOUND_SQLSTATES
         or code in _MYSQL_NOT_FOUND
     ):
-        return SourceConfigError(f"{name}: {text}")
+        return SourceDataError(f"{name}: {text}")
     if text.startswith(("no such table", "no such column")):  # SQLite uses one code for these
-        return SourceConfigError(f"{name}: {text}")
+        return SourceDataError(f"{name}: {text}")
     if getattr(cause, "sqlite_errorcode", 0) in _SQLITE_UNWRITABLE:
-        return SourceConfigError(
+        return SourceDataError(
             f"{name}: the database is in WAL mode, and the node cannot write to its directory; "
             "run PRAGMA journal_mode=DELETE in the database, or give the node write access"
         )

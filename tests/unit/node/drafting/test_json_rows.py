@@ -9,7 +9,7 @@ import pytest
 from node.drafting.datasets import infer_draft
 from node.drafting.file_settings import create_source, suggest_settings
 from node.drafting.questions import AmbiguousSetting
-from node.sources.base import SourceConfigError
+from node.sources.base import SourceDataError
 
 
 def suggest(path: Path, content: str, **given: Any) -> dict[str, Any]:
@@ -52,7 +52,7 @@ def test_person_chooses_among_candidates(
 
 
 def test_object_of_objects_is_not_proposed_as_one_row(tmp_path: Path) -> None:
-    with pytest.raises(SourceConfigError, match="without an array of rows"):
+    with pytest.raises(SourceDataError, match="without an array of rows"):
         suggest(tmp_path / "t.json", '{"1": {"a": 1}, "2": {"a": 2}}')
 
 
@@ -69,5 +69,5 @@ def test_strings_are_proposed_as_text_or_dates(tmp_path: Path) -> None:
 def test_array_in_place_of_a_published_object_is_not_served_as_null(tmp_path: Path) -> None:
     source = create_source(suggest(tmp_path / "t.json", '[{"a": {"c": "x"}}]'), tmp_path)
     (tmp_path / "t.json").write_text('[{"a": {"c": "x"}}, {"a": [{"c": "y"}]}]')
-    with pytest.raises(SourceConfigError, match="no column a.c"):
+    with pytest.raises(SourceDataError, match="no column a.c"):
         source.probe()

@@ -22,7 +22,6 @@ from node.errors import ConfigInvalid
 from node.server.source_monitor import find_source_errors
 from node.sources.base import (
     Source,
-    SourceConfigError,
     SourceDataError,
     SourceUnavailable,
     convert_and_filter,
@@ -229,7 +228,7 @@ def test_row_security_is_refused_unless_allowed(postgresql: Database) -> None:
         postgresql.run("ALTER TABLE debts ENABLE ROW LEVEL SECURITY")
         for source in sources:
             for attempt in (read, export):
-                with pytest.raises(SourceConfigError, match="allow_row_security"):
+                with pytest.raises(SourceDataError, match="allow_row_security"):
                     attempt(source, [ID], Condition(ID, "=", 1))
             [problem] = find_source_errors("debts", source, (ID,))
             assert "row-level security" in str(problem)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from contracts.catalogue import Query, SourceField
-from node.sources.base import Row, SourceConfigError
+from node.sources.base import Row, SourceDataError
 from node.sources.config import load_sources
 from node.sources.export import write_export
 from node.sources.files import FileSource
@@ -65,7 +65,7 @@ def test_any_key_can_be_mapped_to_a_field(tmp_path: Path, key: str) -> None:
     ],
 )
 def test_invalid_file_is_refused_as_a_whole(tmp_path: Path, content: str, reason: str) -> None:
-    with pytest.raises(SourceConfigError, match=reason) as caught:
+    with pytest.raises(SourceDataError, match=reason) as caught:
         read(tmp_path, content, {"a": "text"})
     assert "Mueller" not in str(caught.value)
 
@@ -102,5 +102,5 @@ def test_object_that_does_not_divide_is_json_text(tmp_path: Path, values: list[A
 
 @pytest.mark.parametrize("rows", ["$.missing", "$.count", "$.items[1]"])
 def test_path_without_an_array_is_refused(tmp_path: Path, rows: str) -> None:
-    with pytest.raises(SourceConfigError, match="the setting rows"):
+    with pytest.raises(SourceDataError, match="the setting rows"):
         read(tmp_path, '{"count": 1, "items": [{"a": 1}]}', {"a": "text"}, rows=rows)

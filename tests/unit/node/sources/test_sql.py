@@ -26,7 +26,7 @@ from support.requirements import needs_package
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
 from node.sources import sql_columns, sql_errors, sql_statements
-from node.sources.base import Notations, SourceConfigError, SourceDataError, SourceUnavailable
+from node.sources.base import Notations, SourceDataError, SourceUnavailable
 from node.sources.charsets import UNICODE
 from node.sources.config import load_sources
 from node.sources.drivers import postgresql, sqlite
@@ -230,7 +230,7 @@ def test_wal_database_in_read_only_directory_is_rejected_with_remedy() -> None:
     error = sqlite3.OperationalError("attempt to write a readonly database")
     error.sqlite_errorcode = sqlite3.SQLITE_READONLY_DIRECTORY
     found = sql_errors.translate_error("residents", error)
-    assert isinstance(found, SourceConfigError) and "PRAGMA journal_mode=DELETE" in str(found)
+    assert isinstance(found, SourceDataError) and "PRAGMA journal_mode=DELETE" in str(found)
 
 
 def test_invalid_date_string_is_rejected(tmp_path: Path, sqlite_source: SqlSource) -> None:

@@ -19,7 +19,7 @@ from contracts.catalogue import QueryRefused
 from contracts.limits import Limits
 from contracts.row_filters import RowCondition
 from node.errors import Unavailable
-from node.sources.base import Row, Source, SourceConfigError, SourceNotReached, SourceUnavailable
+from node.sources.base import Row, Source, SourceDataError, SourceNotReached, SourceUnavailable
 
 PEOPLE = ("AX", "BX", "CX", "DX")
 COUPLES = [("AX", "Hill", 1, "BX", 2), ("CX", "Lake", 3, "DX", 4)]
@@ -173,7 +173,7 @@ FAILURES = [
     (SourceUnavailable("reset", cause="interrupted"), "source-interrupted"),
     (SourceUnavailable("slow", cause="timeout"), "source-timeout"),
     (SourceUnavailable("status 403", cause="rejected"), "source-error"),
-    (SourceConfigError("broken"), "source-invalid-data"),
+    (SourceDataError("broken"), "source-invalid-data"),
     (QueryRefused("no time zone"), "query-refused"),
     (KeyError("bug"), "internal-error"),
 ]
