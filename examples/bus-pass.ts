@@ -31,11 +31,10 @@ const { URL: baseUrl, TOKEN: token, GRANT: grantId } = process.env;
 const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Sends a request, and retries with backoff after a network error or if the node is busy. */
-async function call<Result>(path: string, body: object, idempotencyKey: string): Promise<Result> {
+async function call<Result>(path: string, body: object): Promise<Result> {
   const headers = {
     Authorization: `Bearer ${token}`,
     "Content-Type": "application/json",
-    "Idempotency-Key": idempotencyKey,
   };
   const request = { method: "POST", headers, body: JSON.stringify(body) };
   for (let attempt = 1; ; attempt++) {
@@ -62,8 +61,7 @@ async function decide(applicant: string): Promise<string> {
     query: { where: { id_number: applicant } },
     fields: ["registered"],
   };
-  // Only retries share a key. Reusing it later would replay the old response after a correction.
-  const result = await call<ExchangeResult>("/exchanges", body, crypto.randomUUID());
+  const result = await call<ExchangeResult>("/exchanges", body);
   const decision =
     result.rows.length === 0
       ? "is unknown to the registry: no pass"

@@ -16,8 +16,6 @@ from concordat_client import Client, ConcordatError
 
 def decide(client: Client, grant_id: str, applicant: str) -> str:
     """Decide one application, and return a line with the decision and its receipt."""
-    # Every decision reads the register. An idempotency key that is derived from the applicant
-    # would replay an earlier response, even after a correction.
     result = client.exchange(
         grant_id,
         case=f"bus-pass-{applicant}",

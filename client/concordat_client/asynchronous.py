@@ -228,11 +228,11 @@ class AsyncClient:
         query: Mapping[str, Any] | None = None,
         fields: list[str] | None = None,
         actor: str | None = None,
-        idempotency_key: str | None = None,
     ) -> ExchangeResult:
         """Request data under a grant, and return all rows.
 
-        With a genesis file, the rows and the receipt are verified before they are returned.
+        With a genesis file, the rows and the receipt are verified before they are returned. Each
+        call, and each retry, is a new exchange with its own receipt.
 
         Args:
             purpose: Defaults to the grant's. Any other is denied.
@@ -241,9 +241,6 @@ class AsyncClient:
                 docs/reference/http-api.md.
             fields: The fields to return. Defaults to all granted fields.
             actor: A pseudonym of the acting official or service. Defaults to the token's name.
-            idempotency_key: 1 to 64 printable characters. Once the node has received a result, a
-                call with the same key returns it and its receipt for ten minutes, even after the
-                application restarts. By default, each call is a new exchange.
 
         Raises:
             ConcordatError: The exchange was denied or failed, or its receipt is invalid.
@@ -251,8 +248,8 @@ class AsyncClient:
         body: dict[str, Any] = {"grant_id": grant_id, "purpose": purpose, "case": case}
         body |= {"query": dict(query or {}), "fields": fields}
         body |= {} if actor is None else {"actor": actor}
-        tree_size = await self._prepare_exchange(idempotency_key)
-        first_page = await self._post("/v1/exchanges", body, idempotency_key)
+        tree_size = await self._prepare_exchange()
+        first_page = _parse_json(await self._send("POST", "/v1/exchanges", json=body))
         result = await self._fetch_remaining_pages(first_page)
         if self._trust is None:
             return result
@@ -288,24 +285,27 @@ class AsyncClient:
             actor: A pseudonym of the acting official.
             grant_id: Needed only if several valid grants cover the operation.
             idempotency_key: Identifies a write, so that the service executes it at most once. By
-                default, each call has a new key, which its retries share.
+                default, each call other than GET or HEAD has a new key, which its retries share.
+                A write without a key is not repeated once it may have reached the service.
             options: `params`, `json`, `content`, `data`, `files` or `timeout`, as for httpx. Give
                 a body as bytes, not as a stream, because a retry sends it again.
 
         Raises:
             ConcordatError: The nodes refused the call, or it failed.
         """
+        if not idempotency_key and method.upper() not in ("GET", "HEAD"):
+            idempotency_key = secrets.token_hex(16)
         own = {
             "Concordat-Case": case,
             "Concordat-Official": actor,
             "Concordat-Grant": grant_id,
-            "Idempotency-Key": idempotency_key or secrets.token_hex(16),
+            "Idempotency-Key": idempotency_key,
         }
         sent = {name: value for name, value in own.items() if value} | dict(headers or {})
         url = f"/v1/services/{service}/{path.removeprefix('/')}"
         return await self._send(method, url, sent, **self._call_options | options)
 
-    async def _prepare_exchange(self, idempotency_key: str | None) -> int:
+    async def _prepare_exchange(self, idempotency_key: str | None = None) -> int:
         """Return the lowest leaf index that the receipt of the next request may have."""
         if self._trust is None:
             return 0

@@ -1,6 +1,7 @@
 """Which failed requests the client retries, and when.
 
-1. Every attempt of a request has the same `Idempotency-Key`, so a write is executed at most once.
+1. Every attempt of a write has the same `Idempotency-Key`, so it is executed at most once. Every
+   attempt of a read is a new exchange.
 2. Delays grow exponentially. They are random, so that clients do not all return at the same time,
    and never shorter than `Retry-After`.
 3. A node that is unavailable gets the whole retry period, because it may be restarting.

@@ -330,7 +330,7 @@ def _may_have_dropped_blocks(data: Path, genesis: GenesisFile) -> bool:
 def _set_aside_derived_data(spool: Path, suffix: str) -> tuple[Path, ...]:
     """Move aside the spool's data that was derived from the old ledger. The node rebuilds it.
 
-    Responses retained for idempotent retries and the usage indexes contain personal data, so they
+    The stored responses to writes and the usage indexes contain personal data, so they
     are deleted instead: a copy would never expire.
     """
     for store in (spool / "retained", *spool.glob("uses/*@*")):

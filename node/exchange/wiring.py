@@ -8,7 +8,6 @@ from node.credentials.identity import Identity
 from node.credentials.record_signer import RecordSigner
 from node.exchange.consumer.client import Consumer
 from node.exchange.consumer.export_jobs import ExportJobs
-from node.exchange.consumer.idempotency import IdempotentExchanges
 from node.exchange.consumer.idempotency_store import IdempotencyStore
 from node.exchange.consumer.write_sender import WriteSender
 from node.exchange.messages import BODY_METHOD, CALL_METHOD
@@ -29,7 +28,6 @@ class ConsumerComponents(NamedTuple):
     """The components through which a department's applications request data."""
 
     client: Consumer
-    idempotent_exchanges: IdempotentExchanges
     writes: WriteSender
     export_jobs: ExportJobs
 
@@ -107,16 +105,15 @@ def set_up_consumer(
     node = lifecycle.node
     consumer = Consumer(node=node, author=signer, vault=vault, **_create_spools(config))
     directory = config.path(config.node.spool) / "retained"
-    store = IdempotencyStore(directory, signer.identity, vault, node.alarms, node.clock.now_ms)
-    idempotent_exchanges = IdempotentExchanges(node, consumer, store)
-    lifecycle.resources.push_async_callback(idempotent_exchanges.close)
-    writes = WriteSender(node, consumer, idempotent_exchanges, vault)
+    store = IdempotencyStore(directory, vault, node.alarms, node.clock.now_ms)
+    lifecycle.resources.push_async_callback(store.close)
+    writes = WriteSender(node, consumer, store, vault)
     export_jobs = ExportJobs(node, consumer)
     lifecycle.add_rpc_handlers({BODY_METHOD: consumer.serve_body}, department=signer.department)
     lifecycle.add_worker(consumer.acknowledger.recover)
     lifecycle.on_shutdown(export_jobs.stop)
     lifecycle.on_shutdown(consumer.stop)
-    return ConsumerComponents(consumer, idempotent_exchanges, writes, export_jobs)
+    return ConsumerComponents(consumer, writes, export_jobs)
 
 
 def set_up_bulk_imports(

@@ -12,7 +12,6 @@ from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import TokenStore
 from node.exchange.consumer.client import Consumer
 from node.exchange.consumer.export_jobs import ExportJobs
-from node.exchange.consumer.idempotency import IdempotentExchanges
 from node.exchange.consumer.write_sender import WriteSender
 from node.exchange.provider.bulkhead import Bulkheads
 from node.exchange.provider.server import Provider
@@ -74,7 +73,6 @@ class DepartmentContext:
     vault: Vault
     provider: Provider
     consumer: Consumer
-    idempotent_exchanges: IdempotentExchanges
     writes: WriteSender
     export_jobs: ExportJobs
     bulk_imports: BulkImportComponents

@@ -7,7 +7,6 @@ from contracts.grants import Grant, get_grant
 from contracts.refusals import REFUSALS
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest, DataResponse, encode_query
-from node.exchange.consumer.idempotency import IdempotencyConflict
 from node.exchange.errors import ExchangeRefused
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import ResultDiscarded
@@ -29,7 +28,6 @@ async def create_exchange(
     payload: ExchangeRequestBody,
     dry_run: bool = False,
     timeout_ms: int | None = None,
-    idempotency_key: str | None = None,
 ) -> ExchangeResult | DryRunResult:
     """Fetch data under a grant. This node verifies the data against its certified receipt."""
     if dry_run:
@@ -57,18 +55,10 @@ async def create_exchange(
             official=payload.actor or "",
             application=token.application,
         )
-        if idempotency_key is None:
-            return await department.consumer.exchange(request, timeout_s=timeout_s)
-        return await department.idempotent_exchanges.exchange(
-            request, idempotency_key, timeout_s=timeout_s
-        )
+        return await department.consumer.exchange(request, timeout_s=timeout_s)
 
     try:
         received = await retry_if_amended(department, grant_state, send)
-    except IdempotencyConflict:
-        raise Problem(
-            "idempotency-key-reused", f"{idempotency_key} was used for another exchange"
-        ) from None
     except ExchangeRefused as error:
         raise exchange_problem(department, grant_state.grant_id, error) from None
     page = await _first_page(department, received, token.name)

@@ -3,10 +3,9 @@
 from contracts.grants import get_grant
 from ledger.tree import root_of
 from node.credentials.tokens import Token
-from node.exchange.consumer.client import DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest, DataResponse, derive_owner
 from node.exchange.consumer.export_jobs import ExportJob, UnknownExport
-from node.exchange.consumer.idempotency import IdempotencyConflict, derive_owner
-from node.exchange.errors import ExchangeRefused
+from node.exchange.errors import ExchangeRefused, IdempotencyConflict
 from node.handlers.catch_up import catch_up, get_usable_grant
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, explain_failure, refusal_problem

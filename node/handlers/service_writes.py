@@ -6,7 +6,7 @@ from ledger.records import parse_leaf
 from ledger.store_keys import attached_key, find_record, read_leaf
 from ledger.types import LeafIndex
 from node.credentials.tokens import Token
-from node.exchange.consumer.idempotency import derive_owner
+from node.exchange.consumer.client import derive_owner
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import open_snapshot

@@ -133,7 +133,6 @@ def _set_up_department(
         vault=vault,
         provider=provider,
         consumer=consumer.client,
-        idempotent_exchanges=consumer.idempotent_exchanges,
         writes=consumer.writes,
         export_jobs=consumer.export_jobs,
         bulk_imports=bulk_imports,

@@ -136,7 +136,7 @@ def test_lost_response_is_retried_idempotently(node: DevConsortium) -> None:
 
 
 @pytest.mark.parametrize("status", [None, 502, 503, 504])
-def test_exchange_retried_behind_proxy_is_recorded_once(
+def test_exchange_retried_behind_proxy_is_a_new_exchange(
     node: DevConsortium, status: int | None
 ) -> None:
     with create_client(node) as client:
@@ -144,9 +144,9 @@ def test_exchange_retried_behind_proxy_is_recorded_once(
     transport = DroppingTransport(2, status=status)
     with create_client(node, transport=transport) as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-        assert len(transport.keys) == 3 and len(set(transport.keys)) == 1 and transport.keys[0]
+        assert transport.keys == [None, None, None]
         assert [row["name"] for row in answer] == ["Ada Example"]
-        assert client.get_grant(node.grant_id)["exchanges"] == before + 1
+        assert client.get_grant(node.grant_id)["exchanges"] == before + 3
 
 
 def test_event_stream_waits_for_node_behind_proxy(
@@ -420,10 +420,9 @@ def test_changed_exchange_response_is_refused_or_returned_unchanged(
 
         def show(page: object) -> object:
             transport.page = page
+            (tmp_path / "seen").unlink(missing_ok=True)  # or the receipt would predate the request
             try:
-                result = client.exchange(
-                    node.grant_id, purpose=PURPOSE, case="A-1", query=ADA, idempotency_key="mutated"
-                )
+                result = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
             except ConcordatError:
                 return None
             return result, result.receipt
@@ -449,16 +448,6 @@ def test_replayed_response_is_rejected(node: DevConsortium, tmp_path: Path) -> N
             ask(query=ADA, fields=["name"])
         with pytest.raises(InvalidProof, match="predates the request"):
             ask(query=ADA)
-
-
-def test_retry_with_idempotency_key_returns_original_response(
-    node: DevConsortium, tmp_path: Path
-) -> None:
-    with create_client(node, tmp_path / "seen") as client:
-        ask = partial(
-            client.exchange, node.grant_id, purpose=PURPOSE, case="A-1", idempotency_key="mine"
-        )
-        assert ask(query=ADA) == ask(query=ADA)
 
 
 @pytest.mark.parametrize("damage", ["another file", "a changed fingerprint"])

@@ -85,9 +85,9 @@ def problem(code: str, retry_after: str = "") -> Reply:
         problem("provider-unavailable"),
     ],
 )
-def test_lookup_outlasts_a_restart_with_one_key(fake: FakeNode, reply: Reply) -> None:
+def test_lookup_outlasts_a_restart_without_a_key(fake: FakeNode, reply: Reply) -> None:
     fake.look_up(fake.fail_for(20, reply))
-    assert len({request.headers["Idempotency-Key"] for request in fake.requests}) == 1
+    assert not any("Idempotency-Key" in request.headers for request in fake.requests)
 
 
 @pytest.mark.parametrize("period_s", [0, 3, retries.RETRY_PERIOD_S])

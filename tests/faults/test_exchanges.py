@@ -112,17 +112,14 @@ def wait_for_grant(department: Department, grant_id: str, **wanted: Any) -> dict
     raise AssertionError(f"{found} is not {wanted}")
 
 
-def request_exchange(
-    department: Department, grant_id: str, *, timeout_ms: int, key: str | None = None
-) -> httpx2.Response:
-    """Request all rows as an application, with `key` as the Idempotency-Key."""
+def request_exchange(department: Department, grant_id: str, *, timeout_ms: int) -> httpx2.Response:
+    """Request all rows as an application."""
     body = {"grant_id": grant_id, "purpose": PURPOSE, "case": "a case", "query": {"all": True}}
     return httpx2.post(
         f"{department.url}/v1/exchanges",
         params={"timeout_ms": timeout_ms},
         json=body,
-        headers={"Authorization": f"Bearer {department.tokens['app']}"}
-        | ({} if key is None else {"Idempotency-Key": key}),
+        headers={"Authorization": f"Bearer {department.tokens['app']}"},
         timeout=60,
         trust_env=False,
         verify=False,
@@ -208,31 +205,25 @@ def test_provider_killed_mid_stream_voids_exchange_and_serves_retry(
     assert get_discrepancies(cluster, grant_id) == []
 
 
-def test_retry_after_consumer_crash_is_a_new_exchange_unless_the_response_was_stored(
+def test_retry_after_consumer_crash_is_a_new_exchange(
     cluster: Cluster,
 ) -> None:
-    """The consumer is killed after receiving the result, and again after delivering it."""
+    """The consumer is killed after receiving the result."""
     consumer = cluster[CONSUMER]
     grant_id = create_grant(cluster, "flats")
     restart(cluster, consumer, "acknowledge")
     with pytest.raises(httpx2.HTTPError):
-        request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried")
+        request_exchange(consumer, grant_id, timeout_ms=20_000)
     wait_for_crash(consumer)
     restart(cluster, consumer)
-    first = request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried")
+    first = request_exchange(consumer, grant_id, timeout_ms=20_000)
     assert first.status_code == 200 and len(first.json()["rows"]) == ROWS, first.text[:500]
-    consumer.kill()
-    restart(cluster, consumer)
-    assert (
-        request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried").json()
-        == first.json()
-    )
     wait_for_grant(cluster["health"], grant_id, exchanges=2, acknowledged=1, voided=0)
     lost, served = get_outcomes(cluster, grant_id)
     assert lost["outcome"] == "not acknowledged"
     assert (served["exchange_id"], served["outcome"]) == (first.json()["exchange_id"], "complete")
     cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/revoke", {"reason": "over"})
-    refused = request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried")
+    refused = request_exchange(consumer, grant_id, timeout_ms=20_000)
     assert (refused.status_code, refused.json()["code"]) == (403, "grant-revoked")
 
 

@@ -9,6 +9,6 @@ from concordat_node_client.models import ExchangeRequestBody, ExchangeResult, Qu
 client = AuthenticatedClient(os.environ["URL"], os.environ["TOKEN"])
 query = Query.from_dict({"where": {"id_number": "SYN-0001"}})
 body = ExchangeRequestBody(grant_id=os.environ["GRANT"], case="A-1", query=query)
-response = create_exchange.sync(client=client, body=body, idempotency_key="generated")
+response = create_exchange.sync(client=client, body=body)
 assert isinstance(response, ExchangeResult), response
 print(response.rows)

@@ -13,8 +13,7 @@ const body: components["schemas"]["ExchangeRequestBody"] = {
   case: "A-1",
   query: { where: { id_number: "SYN-0001" } },
 };
-const params = { header: { "Idempotency-Key": "typed" } };
-const { data, error } = await node.POST("/v1/exchanges", { params, body });
+const { data, error } = await node.POST("/v1/exchanges", { body });
 if (error) throw new Error(`${error.detail}. ${error.remedy}`);
 if ("allowed" in data) throw new Error("this was no dry run");
 console.log(JSON.stringify(data));

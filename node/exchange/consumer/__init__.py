@@ -8,7 +8,7 @@ Start with `client.Consumer`, which leads a request through these steps:
 4. Verify the release against the certified receipt in this node's ledger (`receipt_verifier`).
 5. Record the acknowledgement (`acknowledger`), and return the data to the application.
 
-A retry with the same idempotency key gets the same data and receipt (`idempotency`,
-`idempotency_store`). The retry of a write is answered from the ledger (`write_sender`). Dataset
-exports run in the background (`export_jobs`).
+A repeated read is a new exchange. The retry of a write is answered from the ledger and from the
+stored response (`write_sender`, `idempotency_store`). Dataset exports run in the background
+(`export_jobs`).
 """

@@ -132,6 +132,14 @@ class CallRequest:
     traceparent: str = ""
 
 
+def derive_owner(application: str | None, token_name: str) -> str:
+    """Return the owner of a token's idempotency keys and export jobs.
+
+    An application's tokens share them, so that a retry survives a token rotation.
+    """
+    return f"token {token_name}" if application is None else f"app {application}"
+
+
 @dataclass(slots=True)
 class DataResponse:
     """Verified data and the location of its receipt.

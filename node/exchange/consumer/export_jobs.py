@@ -17,9 +17,8 @@ from dataclasses import dataclass, replace
 import structlog
 
 from ledger.quotas import FairQuota
-from node.exchange.consumer.client import Consumer, DataRequest, DataResponse
-from node.exchange.consumer.idempotency import IdempotencyConflict, derive_owner
-from node.exchange.errors import ExchangeRefused
+from node.exchange.consumer.client import Consumer, DataRequest, DataResponse, derive_owner
+from node.exchange.errors import ExchangeRefused, IdempotencyConflict
 from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.spool import ResultDiscarded
 from node.runtime.node import Node

@@ -1,16 +1,16 @@
-"""The consumer's encrypted store of responses, by idempotency key.
+"""The consumer's encrypted store of the responses to writes, by exchange id.
 
-An entry's name is derived from the application and its `Idempotency-Key`. Entries are short-lived,
-so a corrupt store is replaced by an empty one.
+The ledger leads from an `Idempotency-Key` to its exchange. Responses to reads are never stored.
+Entries are short-lived, so a corrupt store is replaced by an empty one.
 
 Deleted entries stay in LevelDB's files for a while. They are therefore encrypted under the key of
-the exchange's vault scope, and expire with it. An entry's *location* is that scope and the name
-hashed under its key, because an idempotency key may be a case number.
+the exchange's vault scope, and expire with it. An entry's *location* is that scope and the exchange
+id hashed under its key.
 
-| key                        | value                                                  |
-|----------------------------|--------------------------------------------------------|
-| `a` location               | the name, and the position and openings of the receipt |
-| `c` location, chunk number | a chunk of the response                                |
+| key                        | value                                    |
+|----------------------------|------------------------------------------|
+| `a` location               | the position and openings of the receipt |
+| `c` location, chunk number | a chunk of the response                  |
 """
 
 import asyncio
@@ -21,9 +21,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from contracts.consents import ConsentSet
 from ledger.quotas import FairEvictionIndex
-from node.credentials.identity import Identity
 from node.errors import Unavailable
 from node.exchange.consumer.client import DataResponse
 from node.exchange.vault import Scope, Vault
@@ -48,7 +46,6 @@ ENTRY_OVERHEAD_BYTES = 1_000
 """Size charged for each entry in addition to its response."""
 
 _CHUNK_NUMBER_BYTES = 4
-_NAME_BYTES = 32
 
 
 class IdempotencyEntry(msgspec.Struct, frozen=True):
@@ -56,13 +53,11 @@ class IdempotencyEntry(msgspec.Struct, frozen=True):
 
     Attributes:
         app: Name of the application's token.
-        request_digest: Digest of the application's request.
         expires_ms: Unix time at which the entry expires.
         voided: Number of the grant's voided exchanges before the exchange.
     """
 
     app: str
-    request_digest: bytes
     expires_ms: int
     voided: int
     exchange_id: bytes
@@ -75,7 +70,6 @@ class IdempotencyEntry(msgspec.Struct, frozen=True):
     size_bytes: int
     blinding: bytes
     request_blinding: bytes
-    consents: ConsentSet
 
 
 class IdempotencyStore:
@@ -84,7 +78,6 @@ class IdempotencyStore:
     def __init__(
         self,
         path: Path,
-        identity: Identity,
         vault: Vault,
         alarms: Alarms,
         now_ms: Callable[[], int],
@@ -96,7 +89,6 @@ class IdempotencyStore:
             Unavailable: The disk cannot be accessed.
         """
         self._now_ms = now_ms
-        self._identity = identity
         self._vault = vault
         self._store = _open_or_reset(path, alarms)
         self._writer = GroupCommitWriter(self._store.write)
@@ -108,30 +100,20 @@ class IdempotencyStore:
         self._timers: dict[bytes, asyncio.TimerHandle] = {}
         self._restore()
 
-    def derive_name(self, owner: str, key: str) -> bytes:
-        """Derive the entry name for the idempotency key of an owner (`derive_owner`).
-
-        Deriving it needs the node's secret, and it survives a move to another node.
-        """
-        return self._identity.derive("retry", owner.encode(), key.encode())
-
-    async def find(self, name: bytes) -> IdempotencyEntry | None:
+    async def find(self, exchange_id: bytes) -> IdempotencyEntry | None:
         """Return an entry, or None if it does not exist or has expired."""
-        if name not in self._locations:
+        if exchange_id not in self._locations:
             return None
-        _, entry = await in_thread(self._read, self._locations[name])
+        entry = await in_thread(self._read, self._locations[exchange_id])
         return entry if entry is not None and entry.expires_ms > self._now_ms() else None
 
-    async def put(
-        self, name: bytes, response: DataResponse, *, app: str, request_digest: bytes, voided: int
-    ) -> None:
+    async def put(self, response: DataResponse, *, app: str, voided: int) -> None:
         """Persist a response, unless it exceeds the application's quota or the disk fails.
 
-        The response is delivered anyway. A retry then becomes a new exchange.
+        The response is delivered anyway. A retry then gets only the write's outcome.
         """
         entry = IdempotencyEntry(
             app=app,
-            request_digest=request_digest,
             expires_ms=self._now_ms() + RETAINED_MS,
             voided=voided,
             exchange_id=response.exchange_id,
@@ -144,49 +126,48 @@ class IdempotencyStore:
             size_bytes=response.size_bytes,
             blinding=response.blinding,
             request_blinding=response.request_blinding,
-            consents=response.consents,
         )
         try:
-            await self._write(name, entry, response)
+            await self._write(entry, response)
         except Unavailable as error:
             log.warning("cannot store response for retries", error=str(error), remedy=error.remedy)
 
-    async def _write(self, name: bytes, entry: IdempotencyEntry, response: DataResponse) -> None:
-        result = response.result
-        location = await self._locate(name, Scope(response.grant_id, response.period))
-        if location is None or not self._admit(name, location, entry):
+    async def _write(self, entry: IdempotencyEntry, response: DataResponse) -> None:
+        exchange_id, result = entry.exchange_id, response.result
+        location = await self._locate(exchange_id, Scope(response.grant_id, response.period))
+        if location is None or not self._admit(location, entry):
             return
-        puts = self._encrypt(b"a" + location, name + _ENCODER.encode(entry))
+        puts = self._encrypt(b"a" + location, _ENCODER.encode(entry))
         if result.is_small and result.count == 1:
             puts |= self._encrypt(_chunk_key(location, 0), result.chunk(0))
         else:
             await in_thread(self._write_chunks, location, response)
-            if name not in self._quotas:  # evicted meanwhile
+            if exchange_id not in self._quotas:  # evicted meanwhile
                 self._writer.write(
                     {_chunk_key(location, number): None for number in range(result.count)}
                 )
                 return
         await self._writer.write(puts)
 
-    def read_chunk(self, name: bytes, number: int) -> bytes:
+    def read_chunk(self, exchange_id: bytes, number: int) -> bytes:
         """Read a chunk of a response. Blocking.
 
         Raises:
             StoreCorrupt: The chunk is missing or corrupt.
         """
-        location = self._locations.get(name)
+        location = self._locations.get(exchange_id)
         content = None if location is None else self._get_plaintext(_chunk_key(location, number))
         if content is None:
             raise StoreCorrupt(f"a response in {self._store.path} is incomplete", remedy=_REMEDY)
         return content
 
-    def delete(self, name: bytes) -> None:
+    def delete(self, exchange_id: bytes) -> None:
         """Delete an entry. The write happens in the background."""
-        self._quotas.remove(name)
-        if (timer := self._timers.pop(name, None)) is not None:
+        self._quotas.remove(exchange_id)
+        if (timer := self._timers.pop(exchange_id, None)) is not None:
             timer.cancel()
-        chunks = range(self._chunk_counts.pop(name, 0))
-        if (location := self._locations.pop(name, None)) is not None:
+        chunks = range(self._chunk_counts.pop(exchange_id, 0))
+        if (location := self._locations.pop(exchange_id, None)) is not None:
             chunk_keys = (_chunk_key(location, number) for number in chunks)
             self._writer.write(dict.fromkeys([b"a" + location, *chunk_keys]))
 
@@ -198,38 +179,39 @@ class IdempotencyStore:
         self._writer.close()
         self._store.close()
 
-    async def _locate(self, name: bytes, scope: Scope) -> bytes | None:
+    async def _locate(self, exchange_id: bytes, scope: Scope) -> bytes | None:
         """Return an entry's location, or None if its scope has been destroyed."""
         await self._vault.create_scope(scope)
         cipher = self._vault.get_cipher(scope)
-        return None if cipher is None else scope.to_bytes() + cipher.hash(name)
+        return None if cipher is None else scope.to_bytes() + cipher.hash(exchange_id)
 
-    def _admit(self, name: bytes, location: bytes, entry: IdempotencyEntry) -> bool:
+    def _admit(self, location: bytes, entry: IdempotencyEntry) -> bool:
         """Charge an entry to its quota and schedule its expiry. Return False if over quota."""
-        if self._locations.get(name, location) != location:  # a response of an earlier period
-            self.delete(name)
+        exchange_id = entry.exchange_id
         size = ENTRY_OVERHEAD_BYTES + entry.size_bytes
-        for evicted in self._quotas.add(name, entry.app, size):
-            if evicted == name:
+        for evicted in self._quotas.add(exchange_id, entry.app, size):
+            if evicted == exchange_id:
                 return False
             self.delete(evicted)
-        self._locations[name] = location
-        self._chunk_counts[name] = entry.chunks
-        if (timer := self._timers.pop(name, None)) is not None:
-            timer.cancel()
+        self._locations[exchange_id] = location
+        self._chunk_counts[exchange_id] = entry.chunks
         remaining_s = max(0, entry.expires_ms - self._now_ms()) / 1_000
-        self._timers[name] = asyncio.get_running_loop().call_later(remaining_s, self.delete, name)
+        self._timers[exchange_id] = asyncio.get_running_loop().call_later(
+            remaining_s, self.delete, exchange_id
+        )
         return True
 
     def _restore(self) -> None:
         """Load the unexpired entries, and delete the chunks of incomplete responses."""
         now_ms = self._now_ms()
         for key in list(self._store.keys(b"a")):
-            name, entry = self._read(key[1:])
+            entry = self._read(key[1:])
             is_current = entry is not None and now_ms < entry.expires_ms <= now_ms + RETAINED_MS
-            if entry is None or not is_current or not self._admit(name, key[1:], entry):
+            if entry is None or not is_current or not self._admit(key[1:], entry):
                 self._store.write({}, [key])
-        counts = {self._locations[name]: count for name, count in self._chunk_counts.items()}
+        counts = {
+            self._locations[exchange_id]: count for exchange_id, count in self._chunk_counts.items()
+        }
         orphans = [
             key
             for key in self._store.keys(b"c")
@@ -239,13 +221,13 @@ class IdempotencyStore:
         if orphans:
             self._store.write({}, orphans)
 
-    def _read(self, location: bytes) -> tuple[bytes, IdempotencyEntry | None]:
-        """Return the name and the entry at a location."""
+    def _read(self, location: bytes) -> IdempotencyEntry | None:
+        """Return the entry at a location."""
         content = self._get_plaintext(b"a" + location) or b""
         try:
-            return content[:_NAME_BYTES], _ENTRY.decode(content[_NAME_BYTES:])
+            return _ENTRY.decode(content)
         except msgspec.DecodeError:  # missing, or written by another version of the node
-            return b"", None
+            return None
 
     def _write_chunks(self, location: bytes, response: DataResponse) -> None:
         """Write a large response chunk by chunk, so that it is never fully in memory. Blocking."""
@@ -270,8 +252,8 @@ class IdempotencyStore:
 _ENCODER = msgspec.msgpack.Encoder()
 _ENTRY = msgspec.msgpack.Decoder(IdempotencyEntry)
 _REMEDY = (
-    "Stop the node, remove this directory, and start the node. Earlier exchanges can then no "
-    "longer be retried."
+    "Stop the node, remove this directory, and start the node. The retry of an earlier write "
+    "then gets only its outcome."
 )
 
 

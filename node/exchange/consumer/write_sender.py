@@ -5,9 +5,11 @@ arrive at any of the consumer's nodes, at any time. Only the node that received 
 response can return it again, and only for ten minutes (`idempotency_store`).
 """
 
-from contextlib import suppress
 from typing import Literal
 
+import structlog
+
+from contracts.consents import NO_CONSENTS
 from contracts.periods import period_of
 from contracts.services import encode_write
 from contracts.writes import (
@@ -20,29 +22,33 @@ from contracts.writes import (
 )
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.consumer.balancer import NOT_EXECUTED
-from node.exchange.consumer.client import CallRequest, Consumer, DataResponse
-from node.exchange.consumer.idempotency import IdempotentExchanges, derive_owner
+from node.exchange.consumer.client import CallRequest, Consumer, DataResponse, derive_owner
+from node.exchange.consumer.idempotency_store import IdempotencyEntry, IdempotencyStore
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated
 from node.exchange.messages import RESPONSE_HEAD
+from node.exchange.receipt_lookup import is_voided
 from node.exchange.vault import Scope, Vault
+from node.replica.errors import StoreCorrupt
 from node.runtime.node import Node
+from node.system.threads import in_thread
 
 OVERDUE_MS = 600_000
 """A request without an outcome is reported as `unknown` after this time: its node may be lost."""
+
+log = structlog.get_logger("concordat.exchange")
 
 
 class WriteSender:
     """Sends the writes of a department's applications, and looks up their outcomes."""
 
     def __init__(
-        self, node: Node, consumer: Consumer, exchanges: IdempotentExchanges, vault: Vault
+        self, node: Node, consumer: Consumer, store: IdempotencyStore, vault: Vault
     ) -> None:
         self._node = node
         self._department = consumer.department
         self._consumer = consumer
         self._vault = vault
-        self._store = exchanges.store
-        self._exchanges = exchanges
+        self._store = store
         self._running: dict[bytes, bytes] = {}  # the call commitments, by blinding
 
     async def send(self, request: CallRequest, key: str) -> DataResponse:
@@ -113,7 +119,7 @@ class WriteSender:
         cause = "this node does not have the service's response"
         if write is None or (write.may_repeat and write.request.call == call):
             try:
-                return await self._send(request, blinding, call)
+                return await self._send(request, blinding)
             except ExchangeRefused as error:
                 try:
                     write = await self.find(blinding)
@@ -131,27 +137,62 @@ class WriteSender:
         detail = "its outcome is not certified yet" if write.result is None else cause
         raise WriteNotRepeated(f"write-{state}", detail, write)
 
-    async def _send(self, request: CallRequest, blinding: bytes, call: bytes) -> DataResponse:
+    async def _send(self, request: CallRequest, blinding: bytes) -> DataResponse:
         voided = self._consumer.get_grant(request.grant_id).voided
         response = await self._consumer.call(request, blinding=blinding)
-        name = self._derive_name(response.exchange_id)
-        await self._store.put(name, response, app=request.actor, request_digest=call, voided=voided)
+        await self._store.put(response, app=request.actor, voided=voided)
         return response
 
     async def _replay(self, write: WriteState) -> DataResponse | None:
-        """Return the stored response, or None if there is none or its grant has ended."""
-        name = self._derive_name(write.request.exchange_id)
-        entry = await self._store.find(name)
-        response = None
-        if entry is not None:
-            with suppress(ExchangeRefused):
-                response = await self._exchanges.replay(name, entry, self._timeout_s)
-        if response is not None:
-            response.head = RESPONSE_HEAD.decode(response.result.chunk(0))
-        return response
+        """Return the stored response, or None if there is none or it may not be delivered."""
+        entry = await self._store.find(write.request.exchange_id)
+        if entry is None:
+            return None
+        try:
+            return await self._restore(entry)
+        except ExchangeRefused:
+            return None
+        except StoreCorrupt as error:
+            log.warning("cannot read stored response", error=str(error), remedy=error.remedy)
+            return None
 
-    def _derive_name(self, exchange_id: bytes) -> bytes:
-        return self._store.derive_name("write", exchange_id.hex())
+    async def _restore(self, entry: IdempotencyEntry) -> DataResponse | None:
+        """Spool a stored response. Return None if the provider has voided its receipt.
+
+        Raises:
+            ExchangeRefused: The grant has ended or was amended, or the spool is full.
+            StoreCorrupt: The response cannot be read.
+        """
+        await self._consumer.check_grant_valid(
+            entry.grant_id, entry.version, NO_CONSENTS, timeout_s=self._timeout_s
+        )
+        grant = self._consumer.get_grant(entry.grant_id)
+        if grant.voided != entry.voided and await in_thread(
+            is_voided,
+            self._node.store,
+            entry.exchange_id,
+            grant_id=entry.grant_id,
+            receipt_record=entry.receipt_record,
+            since_height=entry.height,
+        ):
+            return None
+        chunks = (self._store.read_chunk(entry.exchange_id, each) for each in range(entry.chunks))
+        result = await self._consumer.restore(grant, entry.app, chunks)
+        self._consumer.acknowledger.acknowledge_once(
+            grant, entry.exchange_id, entry.receipt_record, leaf_index=entry.leaf_index
+        )
+        return DataResponse(
+            exchange_id=entry.exchange_id,
+            result=result,
+            receipt_record=entry.receipt_record,
+            height=entry.height,
+            leaf_index=entry.leaf_index,
+            grant_id=entry.grant_id,
+            version=entry.version,
+            blinding=entry.blinding,
+            request_blinding=entry.request_blinding,
+            head=RESPONSE_HEAD.decode(result.chunk(0)),
+        )
 
 
 def _check_same_call(first: bytes, second: bytes) -> None:

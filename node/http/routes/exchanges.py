@@ -3,7 +3,7 @@
 from typing import Annotated
 
 from anyio.to_thread import run_sync
-from fastapi import APIRouter, Header, Path, Query, Request, Response
+from fastapi import APIRouter, Path, Query, Request, Response
 
 from node.exchange.openings import build_bundle_openings
 from node.exchange.vault import ConsumerEntry
@@ -30,17 +30,6 @@ TimeoutQuery = Annotated[
     int | None, Query(ge=100, le=600_000, description="deadline for the provider, in milliseconds")
 ]
 
-ExchangeKey = Annotated[
-    str | None,
-    Header(
-        alias="Idempotency-Key",
-        pattern=r"^[\x20-\x7e]{1,64}$",
-        description=(
-            "for ten minutes, a retry with the same key returns the same response and receipt"
-        ),
-    ),
-]
-
 
 @router.post("")
 async def create_exchange(
@@ -49,12 +38,12 @@ async def create_exchange(
     payload: ExchangeRequestBody,
     dry_run: DryRunQuery = False,
     timeout_ms: TimeoutQuery = None,
-    idempotency_key: ExchangeKey = None,
 ) -> ExchangeResult | DryRunResult:
-    """Fetch data under a grant. This node verifies the data against its certified receipt."""
-    return await exchanges.create_exchange(
-        department, token, payload, dry_run, timeout_ms, idempotency_key
-    )
+    """Fetch data under a grant. This node verifies the data against its certified receipt.
+
+    Every request is a new exchange with its own receipt. An `Idempotency-Key` has no effect.
+    """
+    return await exchanges.create_exchange(department, token, payload, dry_run, timeout_ms)
 
 
 @router.get("")

@@ -36,9 +36,14 @@ async def call_by_name(request: Request, department: DepartmentDep, token: App) 
     if request.state.is_soap and wants_wsdl:
         return await get_wsdl(request, department, token, dataset)
     parsed = await parse_call(dataset, await read_request(request, path))
-    if "Concordat-Retry" in request.headers and not parsed.operation.may_resend:
-        detail = f"{parsed.operation.name} is a read with the method {request.method}"
-        raise Problem("call-not-repeated", detail)
+    if "Concordat-Retry" in request.headers:
+        operation = parsed.operation
+        if not operation.may_resend:
+            detail = f"{operation.name} is a read with the method {request.method}"
+            raise Problem("call-not-repeated", detail)
+        if operation.effect == "write" and "Idempotency-Key" not in request.headers:
+            detail = f"{operation.name} is a write, and the request has no Idempotency-Key"
+            raise Problem("call-not-repeated", detail)
     return await call_service(request, token, dataset, parsed)
 
 

@@ -78,7 +78,7 @@ class Applications:
         self._persons = cycle(persons)
 
     def look_up(self, register: str = PEOPLE, *, timeout_ms: int | None = None) -> Sample:
-        """Look up one person. Every lookup has an idempotency key, as the guides recommend."""
+        """Look up one person."""
         sample = self._new_sample("lookup")
         body = {
             "grant_id": self.deployment.grants[register],
@@ -87,7 +87,7 @@ class Applications:
             "query": {"where": {"id": sample.person}},
         }
         path = "/v1/exchanges" + (f"?timeout_ms={timeout_ms}" if timeout_ms else "")
-        response = self.send("app", path, body, {"Idempotency-Key": sample.case})
+        response = self.send("app", path, body, {})
         if response.status == 200:
             assert response.body["rows"] == [[sample.person, "Made Up"]], response.body
         return self._record(sample, response)

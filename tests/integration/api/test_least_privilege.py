@@ -82,12 +82,9 @@ async def check_application_is_proven_and_shown(harness: Harness, grants: Grants
             case="F-9",
             query=QUERY,
             actor="inspector-7",
-            idempotency_key="F-9",
         )
         assert result.receipt is not None and result.receipt["application"] == "parking"
         await client.prove_receipt(result.receipt_record, result.exchange_id)
-    retried = await exchange(harness, new, grants.parking, headers={"Idempotency-Key": "F-9"})
-    assert retried["exchange_id"] == result.exchange_id
     path = f"/v1/exchanges/{result.exchange_id}"
     seen = await Caller(harness.consumer, "auditor").get(path)
     assert (seen["actor"], seen["application"]) == ("inspector-7", "parking")

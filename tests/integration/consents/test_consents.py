@@ -52,14 +52,11 @@ def build_lookup(grant_id: bytes, *numbers: str) -> DataRequest:
     return DataRequest(grant_id, PURPOSE, "case", query, ("name",), "tester")
 
 
-async def is_released(pair: Pair, grant_id: bytes, *numbers: str, key: str = "") -> bool:
+async def is_released(pair: Pair, grant_id: bytes, *numbers: str) -> bool:
     """Look persons up, and return False if that is refused for lack of consent."""
     request, desk = build_lookup(grant_id, *numbers), pair.consumer
     try:
-        if key:
-            (await desk.idempotent_exchanges.exchange(request, key, timeout_s=10.0)).close()
-        else:
-            (await desk.consumer.exchange(request, timeout_s=10.0)).close()
+        (await desk.consumer.exchange(request, timeout_s=10.0)).close()
     except ExchangeRefused as error:
         if error.code != "consent-required":
             raise
@@ -133,8 +130,7 @@ async def check_withdrawal(pair: Pair, grant_id: bytes) -> None:
     id_token = id_tokens.token(ADA, nonce=portal.consent.portal.compute_nonce(terms))
     await portal.consent.portal.give(terms, id_token)
     assert await list_statuses(portal, ADA) == ["active", "replaced"]
-    assert await is_released(pair, grant_id, ADA, key="once")
-    assert await is_released(pair, grant_id, ADA, key="once")
+    assert await is_released(pair, grant_id, ADA)
     assert not await is_released(pair, grant_id, ADA, BEN)
     with pytest.raises(ExchangeRefused, match="unknown-consent"):
         other_person = await authenticate_person(portal, id_tokens.token(BEN))
@@ -144,7 +140,6 @@ async def check_withdrawal(pair: Pair, grant_id: bytes) -> None:
     with pytest.raises(ExchangeRefused, match="consent-exists"):
         await portal.consent.portal.give(terms, id_token)
     assert not await is_released(pair, grant_id, ADA)
-    assert not await is_released(pair, grant_id, ADA, key="once")
 
 
 async def check_withdrawal_outlasts_earlier_consent(pair: Pair, grant_id: bytes) -> None:
@@ -216,7 +211,7 @@ def test_deregistration_stops_running_and_retried_exchanges(
         await pass_proposal(pair, register)
         grant_id = await create_grant(pair, **BY_CONSENT)
         await give(pair.consumer, grant_id, ADA)
-        assert await is_released(pair, grant_id, ADA, key="once")
+        assert await is_released(pair, grant_id, ADA)
         loop, fetch, reads = asyncio.get_running_loop(), QueryAdapter.fetch, []
 
         def deregister_and_fetch(adapter: QueryAdapter, result: Any) -> int:
@@ -227,7 +222,7 @@ def test_deregistration_stops_running_and_retried_exchanges(
         monkeypatch.setattr(QueryAdapter, "fetch", deregister_and_fetch)
         assert not await is_released(pair, grant_id, ADA) and len(reads) == 1
         await pass_proposal(pair, register)
-        assert not await is_released(pair, grant_id, ADA, key="once")
+        assert not await is_released(pair, grant_id, ADA)
 
     run(tmp_path, scenario)
 

@@ -196,11 +196,10 @@ def count_rows(cluster: Cluster, consumer: str, grant_id: str, case: str = "a ca
     return len(cluster[consumer].client("app").post("/v1/exchanges", body)["rows"])
 
 
-def idempotent_exchange(cluster: Cluster, consumer: str, grant_id: str) -> str:
-    """Run an exchange under a fixed idempotency key, and return its id."""
+def run_exchange(cluster: Cluster, consumer: str, grant_id: str) -> str:
+    """Run an exchange, and return its id."""
     body = {"grant_id": grant_id, "purpose": PURPOSE, "case": "a case", "query": {"all": True}}
-    headers = {"Idempotency-Key": "once"}
-    answer = cluster[consumer].client("app").post("/v1/exchanges", body, headers=headers)
+    answer = cluster[consumer].client("app").post("/v1/exchanges", body)
     return str(answer["exchange_id"])
 
 
@@ -370,7 +369,7 @@ def test_hosted_department_moves_to_own_node(cluster: Cluster) -> None:
     grant_id = create_grant(cluster, PROVIDER, "health", "lines")
     assert count_rows(cluster, "health", grant_id) == 3
     to_hosted = create_grant(cluster, "health", PROVIDER, "clinics")
-    exchange_id = idempotent_exchange(cluster, PROVIDER, to_hosted)
+    exchange_id = run_exchange(cluster, PROVIDER, to_hosted)
     host.stop()
     path = host.folder / "node.toml"
     path.write_text(path.read_text().replace(f'{PROVIDER} = "hosted/{PROVIDER}"\n', ""))
@@ -421,7 +420,8 @@ def test_hosted_department_moves_to_own_node(cluster: Cluster) -> None:
     )
 
     assert count_rows(cluster, "health", grant_id) == 3
-    assert idempotent_exchange(cluster, PROVIDER, to_hosted) == exchange_id
+    assert moved.client("app").get(f"/v1/exchanges/{exchange_id}")["case"] == "a case"
+    assert run_exchange(cluster, PROVIDER, to_hosted) != exchange_id
     told = httpx2.get(
         f"{moved.url}/v1/openings?reason=test",
         headers={"Authorization": f"Bearer {moved.tokens['auditor']}"},

@@ -111,7 +111,7 @@ def test_member_with_all_identifiers_cannot_reidentify_anyone(
         where = {"where": {"id_number": ADA}}
         again = DataRequest(pair.grant_id, PURPOSE, CASE, where, None, "app", OFFICIAL)
         for _ in range(2):
-            (await pair.consumer.idempotent_exchanges.exchange(again, CASE, timeout_s=10.0)).close()
+            (await pair.consumer.consumer.exchange(again, timeout_s=10.0)).close()
         for people_asked in ([ADA, CLEO], [CLEO, ADA]):
             (await pair.exchange({"id_number": {"in": people_asked}})).close()
         other = DataRequest(pair.grant_id, "dpv:Marketing", CASE, where, None, "app")

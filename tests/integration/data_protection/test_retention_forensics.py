@@ -52,9 +52,9 @@ def search(department: DepartmentContext, secrets: set[bytes]) -> set[bytes]:
 
 
 async def exchange_secrets(pair: Pair, grant_id: bytes, person: str, case: str) -> set[bytes]:
-    """Run an idempotent exchange, and return what links its receipt to the person."""
+    """Run an exchange, and return what links its receipt to the person."""
     request = DataRequest(grant_id, PURPOSE, case, {"where": {"id_number": person}}, None, "tester")
-    response = await pair.consumer.idempotent_exchanges.exchange(request, case, timeout_s=10.0)
+    response = await pair.consumer.consumer.exchange(request, timeout_s=10.0)
     response.close()
     served, received = (each.vault.get(response.exchange_id) for each in parties(pair))
     assert isinstance(served, ProviderEntry) and isinstance(received, ConsumerEntry)

@@ -1,6 +1,5 @@
-"""Exchanges with an Idempotency-Key between two real nodes: one response and one receipt."""
+"""Retries between two real nodes: a read is a new exchange, and a write gets its response."""
 
-import asyncio
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -8,16 +7,14 @@ from typing import Any
 import httpx2
 import pytest
 from support.node_pair import PURPOSE, Pair, run
-from support.residents import insert_residents
+from support.service_application import Application, run_application
+from support.services import Reply
 
 from contracts.exchanges import Void, verify_opening
-from contracts.grants import GrantDecision, get_grant
-from integration.exchanges.large_results import first_column
+from contracts.grants import GrantDecision
 from ledger import store_keys
 from node.credentials.record_signer import UnsignedRecord
 from node.exchange.consumer import idempotency_store
-from node.exchange.consumer.client import DataRequest, DataResponse
-from node.exchange.consumer.idempotency import IdempotencyConflict, IdempotentExchanges
 from node.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyStore
 from node.exchange.errors import ExchangeRefused
 from node.peers import rpc
@@ -30,65 +27,55 @@ ONE = {"where": {"id_number": "SYN-0001"}}
 ROW = ("SYN-0001", "Ada Example", True)
 
 
-async def ask(
-    pair: Pair, key: str = "k", query: dict[str, Any] = ONE, *, timeout_s: float = 10.0
-) -> DataResponse:
-    wanted = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
-    return await pair.consumer.idempotent_exchanges.exchange(wanted, key, timeout_s=timeout_s)
+async def write(app: Application, key: str = "k") -> httpx2.Response:
+    return await app.call("PUT", ("Idempotency-Key", key))
 
 
-async def idempotent_exchange(pair: Pair, key: str = "k", **more: Any) -> bytes:
-    """Run an exchange about one person under an idempotency key, and identify the exchange."""
-    with closing(await ask(pair, key, **more)) as received:
-        assert received.read_chunk().rows == (ROW,)
-        return received.exchange_id
-
-
-async def wait_for_acknowledgements(pair: Pair, count: int) -> None:
-    """Wait until the ledger has this many receipts, each acknowledged once and none voided."""
-    async for _ in pair.consumer.node.events.heights(-1, certified=True):
-        known = get_grant(pair.consumer.node.view(), pair.grant_id)
-        assert known is not None
-        if known.acknowledged >= count:
-            assert (known.exchanges, known.acknowledged, known.voided) == (count, count, 0)
-            return
+def list_stored_keys(pair: Pair) -> list[bytes]:
+    return list(pair.consumer.writes._store._store.keys(b""))
 
 
 async def simulate_restart(pair: Pair, *, after_ms: int = 0) -> None:
-    """Simulate a later restart of the consumer's node by dropping its in-memory state."""
-    department = pair.consumer
-    await department.idempotent_exchanges.close()
-    path = department.idempotent_exchanges._store._store.path
-    node = department.node
-    kept = IdempotencyStore(
-        path, node.identity, department.vault, node.alarms, lambda: node.clock.now_ms() + after_ms
+    """Simulate a later restart of the consumer's node by reopening its stored responses."""
+    node, writes = pair.consumer.node, pair.consumer.writes
+    await writes._store.close()
+    writes._store = IdempotencyStore(
+        writes._store._store.path,
+        pair.consumer.vault,
+        node.alarms,
+        lambda: node.clock.now_ms() + after_ms,
     )
-    department.idempotent_exchanges = IdempotentExchanges(node, department.consumer, kept)
 
 
-def test_retry_returns_same_response_and_receipt(tmp_path: Path) -> None:
-    async def scenario(pair: Pair) -> None:
-        first = await idempotent_exchange(pair)
-        assert await idempotent_exchange(pair) == first
-        await simulate_restart(pair)
-        assert await idempotent_exchange(pair) == first
-        assert await idempotent_exchange(pair, "another key") != first
-        with pytest.raises(IdempotencyConflict):
-            await ask(pair, query={"where": {"id_number": "SYN-0002"}})
-        await wait_for_acknowledgements(pair, 2)
+def test_repeated_read_of_a_service_is_a_new_exchange(tmp_path: Path) -> None:
+    async def scenario(app: Application) -> None:
+        for name in ("Ada", "Ada Example"):
+            app.set_reply(Reply({"name": name}))
+            assert (await app.call("GET", ("Idempotency-Key", "k"))).json() == {"name": name}
+        assert (len(app.pair.receipts()), list_stored_keys(app.pair)) == (2, [])
 
-    run(tmp_path, scenario)
+    run_application(tmp_path, scenario)
 
 
-def test_retry_after_voided_receipt_starts_new_exchange(tmp_path: Path) -> None:
-    async def scenario(pair: Pair) -> None:
-        with closing(await ask(pair)) as first:
-            void = Void(first.exchange_id, first.receipt_record, 0, "provider-restarted")
-        await pair.provider.provider._voids._submit(pair.grant_id, void)
-        await pair.consumer.node.read_barrier(timeout_s=10)
-        assert await idempotent_exchange(pair) != first.exchange_id
+def test_retry_of_a_write_without_a_key_is_refused(tmp_path: Path) -> None:
+    async def scenario(app: Application) -> None:
+        response = await app.call("PUT", ("Concordat-Retry", "true"))
+        assert "call-not-repeated" in response.text and not app.service.received
 
-    run(tmp_path, scenario)
+    run_application(tmp_path, scenario)
+
+
+def test_response_of_a_voided_write_is_not_replayed(tmp_path: Path) -> None:
+    async def scenario(app: Application) -> None:
+        app.set_reply(Reply({}))
+        headers = (await write(app)).headers
+        exchange_id = bytes.fromhex(headers["Concordat-Exchange"])
+        record_id = bytes.fromhex(headers["Concordat-Receipt"])
+        void = Void(exchange_id, record_id, 0, "provider-restarted")
+        await app.pair.provider.provider._voids._submit(app.grant_id, void)
+        assert "write-completed" in (await write(app)).text
+
+    run_application(tmp_path, scenario)
 
 
 def test_application_finds_exchange_by_case_and_opens_actor_commitments(tmp_path: Path) -> None:
@@ -109,17 +96,9 @@ def test_application_finds_exchange_by_case_and_opens_actor_commitments(tmp_path
                 return await client.post(path, json=wanted | more, headers=headers)
 
             first = await post("exchanges", "k 1", case="A-17", actor="clerk-7")
-            again = await post("exchanges?timeout_ms=9000", "k 1", case="A-17", actor="clerk-7")
-            assert first.status_code == 200 and first.json() == again.json(), first.text
-            for path in ("exchanges", "exchanges?timeout_ms=9000"):
-                other = await post(path, "k 1", case="A-17", actor="clerk-8")
-                assert other.status_code == 409 and other.json()["type"].endswith(
-                    "idempotency-key-reused"
-                )
-                for wrong in ("", "k" * 65, "\u00fc".encode()):
-                    answer = await post(path, wrong, case="A-17")  # type: ignore[arg-type]
-                    assert answer.status_code == 422 and "Idempotency-Key" in answer.text
-            await post("exchanges", "k 2", case="A-18")
+            again = await post("exchanges", "k 1", case="A-18")
+            assert first.json()["exchange_id"] != again.json()["exchange_id"]
+            assert list_stored_keys(pair) == []
 
             async def found_by(case: str) -> Any:
                 asked = {"case": case, "reason": "a complaint"}
@@ -150,28 +129,17 @@ def test_application_finds_exchange_by_case_and_opens_actor_commitments(tmp_path
     run(tmp_path, scenario)
 
 
-def test_retries_join_exchange_in_progress(tmp_path: Path) -> None:
-    async def scenario(pair: Pair) -> None:
-        tries = [asyncio.ensure_future(idempotent_exchange(pair)) for _ in range(5)]
-        await asyncio.sleep(0)
-        with pytest.raises(IdempotencyConflict):
-            await ask(pair, query={"where": {"id_number": "SYN-0002"}})
-        assert len(set(await asyncio.gather(*tries))) == 1
-        await wait_for_acknowledgements(pair, 1)
-
-    run(tmp_path, scenario)
-
-
 def test_retry_after_revocation_returns_no_data(tmp_path: Path) -> None:
-    async def scenario(pair: Pair) -> None:
-        await idempotent_exchange(pair)
-        body = GrantDecision(pair.grant_id, "over")
-        record = pair.provider.signer.build(UnsignedRecord("grant.revoke", body, "a person"))
-        await pair.provider.node.submit(record.to_bytes(), wait="committed", timeout_s=10)
-        with pytest.raises(ExchangeRefused, match="grant-revoked"):
-            await ask(pair)
+    async def scenario(app: Application) -> None:
+        app.set_reply(Reply({"name": "Ada"}))
+        assert (await write(app)).is_success
+        provider, body = app.pair.provider, GrantDecision(app.grant_id, "over")
+        record = provider.signer.build(UnsignedRecord("grant.revoke", body, "a person"))
+        await provider.node.submit(record.to_bytes(), wait="committed", timeout_s=10)
+        retried = await write(app)
+        assert retried.is_error and "Ada" not in retried.text
 
-    run(tmp_path, scenario)
+    run_application(tmp_path, scenario)
 
 
 def test_retry_during_suspension_does_not_break_later_retries(
@@ -194,31 +162,31 @@ def test_retry_during_suspension_does_not_break_later_retries(
         with monkeypatch.context() as broken:
             broken.setattr(rpc.RpcServer, "_send_part", cutting)
             with pytest.raises(ExchangeRefused):
-                await ask(pair, timeout_s=0.5)
+                await pair.exchange(ONE["where"], timeout_s=0.5)
         await decide("grant.suspend")
         with pytest.raises(ExchangeRefused, match="grant-suspended"):
-            await ask(pair)
+            await pair.exchange(ONE["where"])
         await decide("grant.resume")
-        await idempotent_exchange(pair)
+        with closing(await pair.exchange(ONE["where"])) as received:
+            assert received.read_chunk().rows == (ROW,)
 
     run(tmp_path, scenario, window_ms=1_000)
 
 
-@pytest.mark.slow
 def test_large_response_is_stored_encrypted_until_it_expires(tmp_path: Path) -> None:
-    async def scenario(pair: Pair) -> None:
-        names = first_column(await ask(pair, query={"where": {"registered": True}}))
-        assert len(names) > 2_000
-        await simulate_restart(pair)
-        assert first_column(await ask(pair, query={"where": {"registered": True}})) == names
-        await wait_for_acknowledgements(pair, 1)
-        kept = pair.consumer.idempotent_exchanges._store
-        on_disk = b"".join(file.read_bytes() for file in kept._store.path.iterdir())
-        assert len(on_disk) > 400_000 and b"SYN-0001" not in on_disk and b"ROW-0000" not in on_disk
-        await simulate_restart(pair, after_ms=RETAINED_MS)
-        assert not list(pair.consumer.idempotent_exchanges._store._store.keys(b""))
+    async def scenario(app: Application) -> None:
+        content = {"names": 50_000 * ["Ada Example"]}
+        app.set_reply(Reply(content))
+        assert (await write(app)).json() == content
+        await simulate_restart(app.pair)
+        assert (await write(app)).json() == content and len(app.service.received) == 1
+        directory = app.pair.consumer.writes._store._store.path
+        on_disk = b"".join(file.read_bytes() for file in directory.iterdir())
+        assert len(on_disk) > 400_000 and b"Ada Example" not in on_disk
+        await simulate_restart(app.pair, after_ms=RETAINED_MS)
+        assert list_stored_keys(app.pair) == []
 
-    run(tmp_path, scenario, prepare=lambda folder: insert_residents(folder, rows=2_000))
+    run_application(tmp_path, scenario)
 
 
 def test_oldest_responses_of_application_are_evicted_first(
@@ -226,9 +194,10 @@ def test_oldest_responses_of_application_are_evicted_first(
 ) -> None:
     monkeypatch.setattr(idempotency_store, "RETAINED_MAX", 4)
 
-    async def scenario(pair: Pair) -> None:
-        first, second, third = [await idempotent_exchange(pair, key) for key in "abc"]
-        assert [await idempotent_exchange(pair, key) for key in "bc"] == [second, third]
-        assert await idempotent_exchange(pair, "a") != first
+    async def scenario(app: Application) -> None:
+        app.set_reply(Reply({}))
+        for key in "abcbc":
+            assert (await write(app, key)).is_success
+        assert "write-completed" in (await write(app, "a")).text
 
-    run(tmp_path, scenario)
+    run_application(tmp_path, scenario)

@@ -51,12 +51,10 @@ def test_any_text_is_found_returned_replayed_and_proven(tmp_path: Path) -> None:
                     assert list(map(list, result.rows)) == [row]
 
             query = {"where": {"id_number": {"in": [row[0] for row in ROWS]}}}
-            first = await exchange(query=query, idempotency_key="once")
-            replayed = await exchange(query=query, idempotency_key="once")
-            assert replayed.exchange_id == first.exchange_id
-            assert sorted(map(list, replayed.rows)) == sorted(ROWS)
+            result = await exchange(query=query)
+            assert sorted(map(list, result.rows)) == sorted(ROWS)
 
-            await client.save_bundle(replayed, tmp_path / "bundle.json")
+            await client.save_bundle(result, tmp_path / "bundle.json")
         bundle = check_proof((tmp_path / "bundle.json").read_bytes(), pair.consumer.node.genesis)
         assert bundle.facts["content"] == "matches"
 

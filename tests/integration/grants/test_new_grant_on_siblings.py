@@ -80,8 +80,7 @@ def test_approval_and_amendment_take_effect(
                 await _submit(nodes[DESK], "grant.amend", amendment, None)
             await _submit(nodes[FIRST], "grant.approve", GrantApprove(grant_id, version), None)
             lookup = build_lookup(grant_id.hex())
-            headers = {"Idempotency-Key": f"version-{version}"}
-            response = await steward.send("POST", "/v1/exchanges", json=lookup, headers=headers)
+            response = await steward.send("POST", "/v1/exchanges", json=lookup)
             assert response.is_success, response.text
 
     run(tmp_path, scenario)

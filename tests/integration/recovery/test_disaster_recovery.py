@@ -90,17 +90,13 @@ def exchange(cluster: Cluster, grant_id: str) -> None:
     assert len(cluster["housing"].client("app").post("/v1/exchanges", asked)["rows"]) == 1
 
 
-def verified_exchange(
-    cluster: Cluster, genesis: Path, grant_id: str, key: str = "k"
-) -> ExchangeResult:
-    """Run an exchange under an idempotency key, with the client verifying its receipt."""
+def verified_exchange(cluster: Cluster, genesis: Path, grant_id: str) -> ExchangeResult:
+    """Run an exchange, with the client verifying its receipt."""
     node = cluster["housing"]
     with Client(
         node.url, node.tokens["app"], genesis=genesis, checkpoint_file=node.folder / "seen"
     ) as app:
-        return app.exchange(
-            grant_id, purpose=PURPOSE, case="A-18", query={"all": True}, idempotency_key=key
-        )
+        return app.exchange(grant_id, purpose=PURPOSE, case="A-18", query={"all": True})
 
 
 def download_proof(department: Department, path: str, file: Path) -> None:
@@ -173,9 +169,9 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
         cluster[name].start()
     for name in REMAINING:
         cluster.wait_ready(cluster[name])
-    verified_exchange(cluster, complete, grant_id, "new")
-    again = verified_exchange(cluster, complete, grant_id)
-    assert again == before and again.receipt == before.receipt
+    verified_exchange(cluster, complete, grant_id)
+    with Client(cluster["housing"].url, cluster["housing"].tokens["app"], genesis=complete) as app:
+        assert app.verify_receipt(before) == before.receipt
     transport.client("steward").post("/v1/datasets", offer("roads"))
     new_proof = tmp_path / "new.json"
     download_proof(housing, f"/v1/grants/{grant_id}/proof", new_proof)

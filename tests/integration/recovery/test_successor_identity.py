@@ -229,10 +229,10 @@ def test_access_logs_continue_on_successors(harness: RestartablePair) -> None:
     harness.run_on_three_ledgers(step)
 
 
-async def look_up_with_key(pair: Pair) -> None:
+async def look_up_ada(pair: Pair) -> None:
     query = {"where": {"id_number": ADA}}
     request = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
-    response = await pair.consumer.idempotent_exchanges.exchange(request, "key", timeout_s=10)
+    response = await pair.consumer.consumer.exchange(request, timeout_s=10)
     assert response.rows == 1
     response.close()
 
@@ -242,13 +242,13 @@ async def interrupt_lookup(pair: Pair) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ReleaseFetcher, "fetch", Mock(side_effect=lost))
         with pytest.raises(ExchangeRefused, match="the connection was lost"):
-            await look_up_with_key(pair)
+            await look_up_ada(pair)
 
 
 def test_interrupted_exchange_can_be_retried_on_successor(harness: RestartablePair) -> None:
     harness.run(interrupt_lookup)
     harness.start_successor()
-    harness.run(look_up_with_key)
+    harness.run(look_up_ada)
 
 
 @pytest.mark.extended

@@ -26,7 +26,7 @@ from node.config import load_config
 from node.credentials.identity import Identity
 from node.errors import InternalError, SigningUnavailable
 from node.exchange.consumer import balancer, release_fetcher, write_sender
-from node.exchange.consumer.idempotency import derive_owner
+from node.exchange.consumer.client import derive_owner
 from node.exchange.consumer.kinds import ExchangeKind
 from node.exchange.errors import ExchangeRefused
 from node.exchange.provider import write_executor

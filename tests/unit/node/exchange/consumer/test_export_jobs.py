@@ -18,8 +18,7 @@ from node.exchange.consumer.export_jobs import (
     ExportJobs,
     UnknownExport,
 )
-from node.exchange.consumer.idempotency import IdempotencyConflict
-from node.exchange.errors import ExchangeRefused
+from node.exchange.errors import ExchangeRefused, IdempotencyConflict
 from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.spool import Spool
 

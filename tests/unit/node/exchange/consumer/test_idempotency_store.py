@@ -33,7 +33,7 @@ def test_response_evicted_while_being_written_leaves_no_chunks(
 
     async def scenario() -> None:
         store = idempotency_store.IdempotencyStore(
-            tmp_path / "retained", identity, Vault(tmp_path / "vault", identity), Alarms(), now_ms
+            tmp_path / "retained", Vault(tmp_path / "vault", identity), Alarms(), now_ms
         )
         spool = Spool(tmp_path, bytes_max=2**30)
 
@@ -43,7 +43,7 @@ def test_response_evicted_while_being_written_leaves_no_chunks(
                 result.add(os.urandom(250_000))
             result.finish()
             received = DataResponse(name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO)
-            await store.put(name, received, app="app", request_digest=ZERO, voided=0)
+            await store.put(received, app="app", voided=0)
             received.close()
 
         await asyncio.gather(*(exchange(os.urandom(32)) for _ in range(4)))
@@ -62,7 +62,7 @@ def test_small_multi_chunk_response_is_stored_completely(tmp_path: Path) -> None
 
     async def scenario() -> None:
         store = idempotency_store.IdempotencyStore(
-            tmp_path / "retained", identity, Vault(tmp_path / "vault", identity), Alarms(), now_ms
+            tmp_path / "retained", Vault(tmp_path / "vault", identity), Alarms(), now_ms
         )
         name, chunks = bytes(32), [b"one", b"two"]
         result = Spool(tmp_path, bytes_max=2**20).begin(owner=("app",))
@@ -70,7 +70,7 @@ def test_small_multi_chunk_response_is_stored_completely(tmp_path: Path) -> None
             result.add(chunk)
         result.finish()
         received = DataResponse(name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO)
-        await store.put(name, received, app="app", request_digest=ZERO, voided=0)
+        await store.put(received, app="app", voided=0)
         assert [store.read_chunk(name, number) for number in range(2)] == chunks
         received.close()
         await store.close()
