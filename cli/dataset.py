@@ -156,11 +156,13 @@ def _operation_row(operation: dict[str, Any]) -> tuple[str, ...]:
         request += f" with {discriminator['member']} = {' or '.join(discriminator['values'])}"
     if operation["closed"]:
         request += " (closed)"
-    persons = (
+    in_request, in_response = (
         ", ".join(f"{each['location']} {each['expression']}" for each in operation[key])
         for key in ("request_subjects", "response_subjects")
     )
-    return operation["name"], operation["effect"], request, *persons
+    if operation["effect"] == "write":
+        in_response = ""  # its receipt precedes the response, so these persons get no entry
+    return operation["name"], operation["effect"], request, in_request, in_response
 
 
 @dataset.command("download-description")

@@ -46,6 +46,7 @@ from contracts.grants import (
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts
 from contracts.periods import record_access
 from contracts.refusals import Refusal
+from contracts.reports import REPORTED_ID_SUFFIX
 from contracts.state import Context, View, receipts_list
 from contracts.vocabularies import TermName
 from ledger.attachments import items_root
@@ -212,16 +213,32 @@ class Receipt(Format, frozen=True, tag=1):
 class Acknowledgement(Format, frozen=True, tag=2):
     """The consumer's confirmation that it received the committed content.
 
+    It repeats only what the consumer verified (promise P13). Of a reported exchange, the consumer
+    can verify nothing, and confirms only that it took place.
+
     Attributes:
         receipt_record: Id of the record that contains the receipt.
-        request: The same commitment as in the receipt.
-        response: The same commitment as in the receipt.
+        request: The same commitment as in the receipt, or None for a reported exchange.
+        response: The same commitment as in the receipt, or None for a reported exchange.
+        outcome_record: For a write, the id of the `write.outcome` record that matched the response.
     """
 
     exchange_id: Hash
     receipt_record: Hash
-    request: Hash
-    response: Hash
+    request: Hash | None
+    response: Hash | None
+    outcome_record: Hash | None = None
+
+
+def build_acknowledgement(
+    receipt: Receipt, receipt_record: bytes, outcome_record: bytes | None = None
+) -> Acknowledgement:
+    """Return the acknowledgement that belongs to a receipt in the record `receipt_record`."""
+    if receipt.exchange_id.endswith(REPORTED_ID_SUFFIX):
+        return Acknowledgement(receipt.exchange_id, receipt_record, None, None)
+    return Acknowledgement(
+        receipt.exchange_id, receipt_record, receipt.request, receipt.response, outcome_record
+    )
 
 
 class Void(Format, frozen=True, tag=3):

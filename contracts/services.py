@@ -96,7 +96,8 @@ class Operation(Format, frozen=True):
             lowercase.
         request_types: The declared media types of the request body.
         request_subjects: Where a request names persons.
-        response_subjects: Where a response has identifiers of persons.
+        response_subjects: Where a response has identifiers of persons. They apply only to a read,
+            because the receipt of a write precedes its response.
         soap_action: The operation's SOAP action, which may be empty.
         idempotent: Whether a write may be sent again if its outcome is unknown.
         closed: Whether undeclared parameters and bodies are refused under every grant.
@@ -116,6 +117,11 @@ class Operation(Format, frozen=True):
     idempotent: bool = False
     closed: bool = False
     allows_slashes: bool = False
+
+    @property
+    def may_find_others(self) -> bool:
+        """Whether the receipt also tags the persons whom `response_subjects` find."""
+        return self.effect == "read" and bool(self.response_subjects)
 
     @property
     def may_resend(self) -> bool:

@@ -6,7 +6,7 @@ Both records come from the provider. A write's id derives from the client's idem
 ledger refuses a second request however it reaches the provider. The only exception is a write that
 is safe to repeat (`WriteState.may_repeat`).
 
-The ordinary receipt of a write is certified before its request. It tags the persons whom the write
+The only receipt of a write is certified before its request. It tags the persons whom the write
 names and counts against the grant's limits, whatever happens afterwards (decision 0045).
 
 | what       | bytes                                                                        |
@@ -15,7 +15,6 @@ names and counts against the grant's limits, whatever happens afterwards (decisi
 |            | encoded (consumer, owner of the key, idempotency key))                       |
 | write id   | SHA-256("concordat/write/id/v1" ‖ 00 ‖ blinding)                             |
 | `call`     | commitment of the role `write` to the encoded (provider, dataset, call JSON) |
-| second id  | SHA-256("concordat/write/response/v1" ‖ 00 ‖ exchange id)                    |
 
 Every node of the consumer can thus recognize a retry from the ledger alone. In return, the
 commitments of a write are only as secret as its idempotency key.
@@ -131,11 +130,6 @@ def derive_write_blinding(first_ledger_id: bytes, *, consumer: str, owner: str, 
 def derive_write_id(blinding: bytes) -> bytes:
     """Derive a write's 32-byte id from its request blinding."""
     return sha256(b"concordat/write/id/v1\x00" + blinding).digest()
-
-
-def derive_second_exchange_id(exchange_id: bytes) -> bytes:
-    """Derive the exchange id of the receipt for further persons in a write's response."""
-    return sha256(b"concordat/write/response/v1\x00" + exchange_id).digest()
 
 
 def call_commitment(first_ledger_id: bytes, grant: Grant, *, blinding: bytes, call: bytes) -> bytes:

@@ -57,6 +57,7 @@ from contracts.exchanges import (
     Receipt,
     SubjectTree,
     Void,
+    build_acknowledgement,
     parse_item,
 )
 from contracts.grants import Grant, get_grant
@@ -597,8 +598,9 @@ class Prover:
         receipt, record_id = parse_item(part.item), parse_leaf(part.record.leaf).record_id
         assert isinstance(receipt, Receipt), "found as a receipt"
         ids = (receipt.exchange_id, record_id)
-        expected = Acknowledgement(*ids, receipt.request, receipt.response)
-        acknowledgement = void = outcome = None
+        line = receipt_lines(parse_leaf(part.record.leaf))[part.line]
+        acknowledgement = void = None
+        outcome_ids: list[bytes] = []
         start = part.record.leaf_index + 1
         for index in range(start, min(self._size, start + (leaves_max or self._size))):
             if acknowledgement and (void or not grant.voided):
@@ -608,19 +610,26 @@ class Prover:
                 continue
             record = parse_leaf(data)
             kind = record.header.kind
-            if kind == "write.outcome":
+            if kind == "write.outcome" and line.mode == "write":
                 write = CONTRACTS[kind].body.decode(bytes(record.header.body)).request
                 if (write.grant_id, write.exchange_id) == (grant.grant_id, receipt.exchange_id):
-                    outcome = self._record_part(record.record_id)
+                    outcome_ids.append(record.record_id)
             elif kind == "exchange.acknowledgements":
+                named: Sequence[bytes | None] = outcome_ids or [None]
+                expected = {encode(build_acknowledgement(receipt, record_id, id_)) for id_ in named}
                 acknowledgement = acknowledgement or self._find_item(
-                    index, record, grant.grant_id, encode(expected).__eq__
+                    index, record, grant.grant_id, expected.__contains__
                 )
             elif kind == "exchange.voids":
                 void = void or self._find_item(
                     index, record, grant.grant_id, partial(_is_void_of, ids)
                 )
-        return acknowledgement, void, outcome
+        outcome_id = outcome_ids[0] if outcome_ids else None
+        if acknowledgement is not None:
+            item = parse_item(acknowledgement.item)
+            assert isinstance(item, Acknowledgement), "found as an acknowledgement"
+            outcome_id = item.outcome_record
+        return acknowledgement, void, None if outcome_id is None else self._record_part(outcome_id)
 
     def _find_item(
         self, index: int, record: Record, grant_id: bytes, matches: Callable[[bytes], bool]

@@ -15,7 +15,14 @@ from typing import Any
 from audit.proofs.certified_view import CertifiedView, Description, format_term
 from audit.proofs.format import BundleStatement, InvalidProof, ItemPart, OpenedResponse
 from contracts.catalogue import get_dataset
-from contracts.exchanges import Receipt, Role, response_commitment, verify_opening
+from contracts.exchanges import (
+    Acknowledgement,
+    Receipt,
+    Role,
+    build_acknowledgement,
+    response_commitment,
+    verify_opening,
+)
 from contracts.grants import Grant, GrantRequest
 from contracts.refusals import escape_control_characters
 from contracts.registry import CONTRACTS
@@ -63,15 +70,9 @@ def verify_bundle(
         return item
 
     ack = verify_reply(statement.acknowledgement, "exchange.acknowledgements")
-    _require(not ack or (ack.request, ack.response) == (receipt.request, receipt.response))
+    _require(not ack or ack == build_acknowledgement(receipt, record.record_id, ack.outcome_record))
     void = verify_reply(statement.void, "exchange.voids")
-    write = None
-    if statement.outcome is not None:
-        outcome_record = certified.verify_record(statement.outcome)
-        _require(outcome_record.header.kind == "write.outcome")
-        write = _decode_body(outcome_record)
-        named = (write.request.grant_id, write.request.exchange_id)
-        _require(named == (grant.grant_id, receipt.exchange_id))
+    write = _verify_outcome(statement, certified, (grant.grant_id, receipt.exchange_id), ack)
     first_ledger_id, response = certified.first_ledger_id, (write or receipt).response
     facts = {
         "exchange_id": receipt.exchange_id.hex(),
@@ -121,6 +122,24 @@ def _require(belongs: bool) -> None:
 
 def _decode_body(record: Record) -> Any:
     return CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
+
+
+def _verify_outcome(
+    statement: BundleStatement,
+    certified: CertifiedView,
+    ids: tuple[bytes, bytes],
+    acknowledgement: Acknowledgement | None,
+) -> Any:
+    """Return the bundle's `WriteOutcome`, or None. `ids` are those of the grant and exchange."""
+    if statement.outcome is None:
+        return None
+    record = certified.verify_record(statement.outcome)
+    _require(record.header.kind == "write.outcome")
+    write = _decode_body(record)
+    _require((write.request.grant_id, write.request.exchange_id) == ids)
+    # A provider can record further outcomes for any exchange id, even that of a read.
+    _require(acknowledgement is None or acknowledgement.outcome_record == record.record_id)
+    return write
 
 
 def _verify_terms(
@@ -221,6 +240,8 @@ def _describe_release(facts: dict[str, Any]) -> Iterator[str]:
     else:
         yield f"On {time}, {provider} released data from {dataset} to {consumer}."
     amount = f", up to {facts['rows']} rows" if facts["rows"] else ""
+    if amount and facts["mode"] == "export":  # the consumer's node does not parse a file
+        amount += f" according to {provider}"
     yield f"Exchange {facts['exchange_id']}: access mode {facts['mode']}{amount}."
     kind = "Emergency grant" if facts["is_emergency"] else "Grant"
     yield f"{kind} {facts['grant_id']}, version {facts['version']}, was in force."
@@ -236,7 +257,12 @@ def _describe_release(facts: dict[str, Any]) -> Iterator[str]:
 
 def _describe_delivery(facts: dict[str, Any]) -> Iterator[str]:
     yield _CONTENT_SENTENCES[facts["content"]]
-    if facts["is_acknowledged"]:
+    if facts["is_acknowledged"] and facts["is_reported"]:
+        yield (
+            f"{facts['consumer']} confirmed only that an exchange with this ID took place. "
+            f"Its details are the statement of {facts['provider']}."
+        )
+    elif facts["is_acknowledged"]:
         yield f"{facts['consumer']} acknowledged the exchange."
     else:
         yield "This file has no acknowledgement. The ledger may have one."

@@ -374,17 +374,13 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
             written AS (
               SELECT grant_id, exchange_id, coalesce(max(outcome), 'completed') AS outcome
               FROM writes SEMI JOIN receipted USING (grant_id, exchange_id) GROUP BY ALL),
-            responses AS ( -- see `derive_second_exchange_id`
-              SELECT grant_id, sha256('concordat/write/response/v1\\x00'::BLOB
-                                      || unhex(w.exchange_id)) AS exchange_id FROM writes w),
             requests AS (
               SELECT *, settled_by IS NOT DISTINCT FROM 'void' AS voided,
                      NOT voided AND coalesce(outcome, 'completed') = 'completed' AS served,
                      voided AND (reason IN {INTERRUPTIONS} OR delivered_bytes > 0) AS interrupted
               FROM receipted
               LEFT JOIN settled USING (grant_id, exchange_id)
-              LEFT JOIN written USING (grant_id, exchange_id)
-              ANTI JOIN responses USING (grant_id, exchange_id)),
+              LEFT JOIN written USING (grant_id, exchange_id)),
             events AS (
               SELECT grant_id, time_ms, coalesce(application, '') AS named, served::INT AS served,
                      if(voided, interrupted AND reason IN {_DENIED_CODES},

@@ -23,7 +23,15 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from audit.ledger_reader import ITEM_TYPES, GrantTracker, ItemLocation, get_lines
-from contracts.exchanges import Acknowledgement, Receipt, ReceiptLine, SummaryLine, Void, parse_item
+from contracts.exchanges import (
+    Acknowledgement,
+    Receipt,
+    ReceiptLine,
+    SummaryLine,
+    Void,
+    build_acknowledgement,
+    parse_item,
+)
 from contracts.limits import Limits, round_up_count
 from contracts.refusals import Explanation
 from ledger.attachments import parse_items
@@ -292,9 +300,10 @@ def _compare_items(exchange: Mapping[str, _StoredItem]) -> Iterator[tuple[str, s
             yield "voided-and-acknowledged", f"{void.delivered_bytes} bytes were sent"
     if acknowledgement.receipt_record != location.record_id:
         yield "receipt-mismatch", f"the receipt is in record {location.record_id.hex()}"
-    if acknowledgement.request != receipt.request:
+    expected = build_acknowledgement(receipt, location.record_id)
+    if acknowledgement.request != expected.request:
         yield "request-mismatch", ""
-    if acknowledgement.response != receipt.response:
+    if acknowledgement.response != expected.response:
         yield "response-mismatch", ""
 
 

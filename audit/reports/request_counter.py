@@ -10,7 +10,6 @@ write's outcome says otherwise, and that correction applies to the minute of the
 | a voided receipt with a denial, as for a missing consent  | only the denial                 |
 | a receipt that is voided because delivery was interrupted | denied or failed, by its reason |
 | a write whose error response was delivered                | denied if rejected, else failed |
-| the second receipt of a write                             | nothing                         |
 """
 
 from collections import defaultdict
@@ -23,7 +22,7 @@ from audit.reports.metrics import Totals
 from audit.reports.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
 from contracts.calendars import MINUTE_MS
 from contracts.exchanges import Acknowledgement, Denial, Item, Receipt, ReceiptLine, Void
-from contracts.writes import WriteOutcome, WriteRequest, derive_second_exchange_id
+from contracts.writes import WriteOutcome
 from ledger.blocks import BlockHeader
 from ledger.records import Record
 
@@ -135,8 +134,8 @@ class RequestCounter:
         if kind.startswith("exchange."):
             for line, items in iter_lines(record):
                 self._count_line(time_ms, record, line, items)
-        elif kind.startswith("write."):
-            self._count_write(time_ms, read_body(record))
+        elif kind == "write.outcome":
+            self._count_write(read_body(record))
         elif kind in (*_DECISION_KINDS, "grant.retract"):
             body = read_body(record)
             if body.version == 1:
@@ -209,17 +208,10 @@ class RequestCounter:
             for line, items in iter_lines(found[1]):
                 list(self._cache_receipts(found[0], line, items))
 
-    def _count_write(self, time_ms: int, body: WriteRequest | WriteOutcome) -> None:
-        write = body.request if isinstance(body, WriteOutcome) else body
-        key = RequestKey(time_ms // MINUTE_MS, write.grant_id, write.application or "")
+    def _count_write(self, body: WriteOutcome) -> None:
         # The receipt of a write is certified just before its request.
-        request = self._requests.get((write.grant_id, write.exchange_id))
-        if request is None:
-            return
-        if not isinstance(body, WriteOutcome):
-            second = _Request(key, time_ms, is_served=False, is_settled=True)
-            self._requests[write.grant_id, derive_second_exchange_id(write.exchange_id)] = second
-        elif body.outcome != "completed":
+        request = self._requests.get((body.request.grant_id, body.request.exchange_id))
+        if request is not None and body.outcome != "completed":
             self._uncount(request)
             if body.response is not None:  # otherwise a denial or a void counts it
                 request.is_settled = True

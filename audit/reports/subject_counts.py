@@ -410,7 +410,7 @@ def _read_call(request: RequestOpening, description: Description, terms: GrantRe
     operation = description.service.get_operation(call.operation)
     if operation is None or operation.name not in terms.fields:
         raise QueryRefused("the grant does not include the operation")
-    return _Access(operation.effect, frozenset(call.subjects), bool(operation.response_subjects))
+    return _Access(operation.effect, frozenset(call.subjects), operation.may_find_others)
 
 
 def _read_report(request: RequestOpening, description: Description, terms: GrantRequest) -> _Access:

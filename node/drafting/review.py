@@ -34,6 +34,7 @@ _NOTATION = (
 )
 _FILE_COMMENTS = (
     "request, response: where persons appear. They get an entry in their access log.",
+    "  The response of a write is not searched for persons.",
     f"  {_NOTATION}",
     "closed: whether undeclared parameters and bodies are refused.",
 )

@@ -127,7 +127,6 @@ class ReleaseHeader(Format, frozen=True):
         rows: The exact number of rows, which the receipt has only rounded up.
         outcome_record: For a write, the id of the `write.outcome` record. It commits to the
             response in place of the receipt.
-        second_record: For a write, the id of the record with the receipt for further persons.
         consents: The consumer's node stops delivering the content once one of them ends.
         warnings: What an export leaves out, in English. The receipt does not commit to them.
     """
@@ -141,7 +140,6 @@ class ReleaseHeader(Format, frozen=True):
     subjects: SubjectProofs | None = None
     rows: Natural = 0
     outcome_record: Hash | None = None
-    second_record: Hash | None = None
     consents: ConsentSet = NO_CONSENTS
     warnings: Annotated[tuple[Annotated[str, Meta(max_length=500)], ...], Meta(max_length=4)] = ()
 

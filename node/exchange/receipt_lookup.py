@@ -76,6 +76,7 @@ class ReceiptLineCache:
         self._node = node
         self._cache: LRUCache[tuple[int, str], dict[tuple[bytes, bytes], ReceiptLine | SummaryLine]]
         self._cache = LRUCache(CACHED_RECORDS_MAX)
+        self._attachments: LRUCache[int, bytes] = LRUCache(CACHED_RECORDS_MAX)
 
     def find_line(
         self, index: int, item: bytes, *, department: str, grant_id: bytes
@@ -92,6 +93,13 @@ class ReceiptLineCache:
             lines = {(line.grant_id, data): line for line, data in items}
             self._cache[index, department] = lines
         return lines.get((grant_id, item))
+
+    def count_occurrences(self, index: int, exchange_id: bytes) -> int:
+        """Count an exchange id in the attachment at a leaf index, even within malformed items."""
+        if index not in self._attachments:
+            key = store_keys.attached_key(LeafIndex(index))
+            self._attachments[index] = self._node.store.get(key) or b""
+        return self._attachments[index].count(exchange_id)
 
 
 def _read_raw_items(

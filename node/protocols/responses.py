@@ -43,7 +43,7 @@ def find_subjects(
     for locator in operation.response_subjects:
         if locator.location == syntax or media_type in _DEFAULT_TYPES:
             expressions.setdefault(locator.location, []).append(locator.expression)
-    if not expressions:
+    if not expressions or not operation.may_find_others:
         return set(), body
     start, body = peek_body(body, parse_bytes_max)
     values: list[object] = []

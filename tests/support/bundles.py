@@ -12,6 +12,7 @@ from audit.proofs.format import BundleOpenings, OpenedRequest, OpenedResponse, O
 from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantAmend, GrantApprove, get_grant
+from contracts.reports import reported_exchange_id
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.tree import leaf_hash
@@ -37,6 +38,7 @@ class BundleLedger:
 
     def __init__(self, branch: Branch, *, is_reported: bool = False) -> None:
         self.branch = branch
+        self._is_reported = is_reported
         fields = tuple(Field(name, "text", name) for name in FIELDS)
         description = Description(
             "Clinic visits",
@@ -72,8 +74,11 @@ class BundleLedger:
         def commit(role: exchanges.Role, content: bytes) -> bytes:
             return exchanges.commitment(ledger_id, role=role, blinding=seed, content=content)
 
+        exchange_id = sha256(seed).digest()
+        if self._is_reported:
+            exchange_id = reported_exchange_id(self.grant_id, case)
         receipt = exchanges.Receipt(
-            sha256(seed).digest(),
+            exchange_id,
             commit("request", encode((FIELDS, request.query.encode()))),
             exchanges.response_commitment(
                 ledger_id, blinding=seed, media_type=media_type, hashes=[*map(leaf_hash, chunks)]
@@ -97,10 +102,7 @@ class BundleLedger:
 
     def acknowledge(self, exchange: Exchange) -> None:
         """Record the consumer's acknowledgement."""
-        receipt = exchange.receipt
-        item = exchanges.Acknowledgement(
-            receipt.exchange_id, exchange.record_id, receipt.request, receipt.response
-        )
+        item = exchanges.build_acknowledgement(exchange.receipt, exchange.record_id)
         items = (encode(item),)
         body = exchanges.Acknowledgements(
             (exchanges.SummaryLine(self.grant_id, 1, items_root(items)),)

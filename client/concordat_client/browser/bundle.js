@@ -12,8 +12,9 @@ import { require, sha, stateValue, unhex, unpack, utf8, verify, verifyLeaf } fro
 const FILE_CHUNK_BYTES = 1024 * 1024;
 const CALL_MEDIA_TYPE = "application/vnd.concordat.response";
 const ROWS_MEDIA_TYPE = "application/vnd.concordat.rows+msgpack";
+const REPORTED_ID_SUFFIX = "reported";
 
-const ACKNOWLEDGEMENT = fields("tag exchange_id receipt_record request response");
+const ACKNOWLEDGEMENT = fields("tag exchange_id receipt_record request response outcome_record");
 const DATASET = fields(
   "publisher offer title fields subject_field document version status changed_height derivations " +
     "about normalization change_field pinned service earlier_retentions translations",
@@ -137,9 +138,12 @@ async function verifyReplies(trust, { certificate, statement }, receipt) {
   };
   const { acknowledgement, void: voidPart, outcome } = statement;
   const ack = acknowledgement && (await verifyReply(acknowledgement, "exchange.acknowledgements", 2, ACKNOWLEDGEMENT));
-  for (const name of ack ? ["request", "response"] : []) requireEqual(ack[name], receipt[name]);
+  if (ack && hex(receipt.exchange_id).endsWith(hex(utf8.encode(REPORTED_ID_SUFFIX))))
+    requirePart([ack.request, ack.response, ack.outcome_record].every((value) => value === null));
+  else if (ack) for (const name of ["request", "response"]) requireEqual(ack[name], receipt[name]);
   const record = outcome && (await readRecord(trust, certificate, outcome));
   requirePart(!record || record.kind === "write.outcome");
+  if (ack && record) requireEqual(ack.outcome_record, record.record_id);
   const write = record && WRITE_OUTCOME(record.body);
   for (const name of write ? ["grant_id", "exchange_id"] : []) requireEqual(write.request[name], receipt[name]);
   return { ack, voided: voidPart && (await verifyReply(voidPart, "exchange.voids", 3, VOID)), write };

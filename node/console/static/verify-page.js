@@ -67,7 +67,8 @@ function summarizeBundle(facts) {
     [`write-${write?.outcome}`]: write,
     emergency: facts.is_emergency,
     [facts.content]: true,
-    [acknowledged ? "acknowledged" : "no-acknowledgement"]: true,
+    [facts.is_reported ? "report-acknowledged" : "acknowledged"]: acknowledged,
+    "no-acknowledgement": !acknowledged,
     voided,
     "other-voids": facts.grant_voids && !voided && !acknowledged,
   };

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 
 from anyio.to_thread import run_sync
 
-from contracts.exchanges import EXCHANGE_ID, Acknowledgement, Void, parse_item
+from audit.ledger_reader import ITEM_TYPES, read_item
+from contracts.exchanges import EXCHANGE_ID, Acknowledgement, Void
 from ledger.attachments import parse_items
 from ledger.blocks import find_block_time
 from ledger.records import parse_leaf
@@ -121,10 +122,10 @@ def _build_timeline(
         parties = (department.name, summary.dataset.partition("/")[0])
         exchange_id = bytes.fromhex(summary.exchange_id)
         is_search_complete = True
-        for leaf_index, attachment in _scan_outcome_records(
+        for leaf_index, kind, attachment in _scan_outcome_records(
             reader, location.leaf_index, parties, timeline_count
         ):
-            outcome = None if attachment is None else _find_outcome(attachment, exchange_id)
+            outcome = None if attachment is None else _find_outcome(kind, attachment, exchange_id)
             is_search_complete = is_search_complete and attachment is not None
             if outcome is not None:
                 end_ms = find_block_time(reader.get, height_of_leaf(reader, leaf_index))
@@ -137,14 +138,15 @@ def _build_timeline(
 
 def _scan_outcome_records(
     reader: StoreReader, leaf_index: int, parties: Sequence[str], timeline_count: int
-) -> Iterator[tuple[int, bytes | None]]:
-    """Yield the leaf index and attachment of each later record that may complete an exchange.
+) -> Iterator[tuple[int, str, bytes | None]]:
+    """Yield the leaf index, kind and attachment of each later record that may end an exchange.
 
     The attachment is None if this node does not have it. If a limit ends the scan early, one more
     item with None is yielded.
 
     Args:
-        parties: The departments that can complete the exchange.
+        parties: The consumer, which can acknowledge the exchange, and the provider, which can void
+            it.
     """
     remaining_bytes = SCAN_BYTES_MAX // timeline_count
     start, end = leaf_index + 1, leaf_index + 1 + SCAN_LEAVES_MAX // timeline_count
@@ -152,27 +154,29 @@ def _scan_outcome_records(
         if not any(kind.encode() in leaf for kind in OUTCOME_KINDS):  # avoids parsing most leaves
             continue
         header = parse_leaf(leaf).header
-        if header.kind in OUTCOME_KINDS and header.department in parties:
+        if (header.kind, header.department) in zip(OUTCOME_KINDS, parties, strict=True):
             index = LeafIndex(read_number(key[1:]))
             attachment = reader.get(attached_key(index))
-            yield index, attachment
+            yield index, header.kind, attachment
             remaining_bytes -= len(attachment or b"")
             if remaining_bytes < 0:
                 break
     else:
         if reader.get(leaf_key(LeafIndex(end))) is None:
             return
-    yield end, None
+    yield end, "", None
 
 
-def _find_outcome(attachment: bytes, exchange_id: bytes) -> Acknowledgement | Void | None:
-    """Return an exchange's acknowledgement or void, if the attachment contains it."""
+def _find_outcome(
+    kind: str, attachment: bytes, exchange_id: bytes
+) -> Acknowledgement | Void | None:
+    """Return an exchange's acknowledgement or void, if a record of the right kind contains it."""
     if exchange_id not in attachment:  # avoids parsing most attachments
         return None
     for data in parse_items(attachment):
         if data[EXCHANGE_ID] == exchange_id:
-            item = parse_item(data)
-            if isinstance(item, Acknowledgement | Void):
+            item = read_item(data)
+            if isinstance(item, Acknowledgement | Void) and type(item) is ITEM_TYPES[kind]:
                 return item
     return None
 

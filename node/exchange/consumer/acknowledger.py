@@ -17,8 +17,7 @@ from typing import NamedTuple
 from cachetools import LRUCache
 from msgspec import msgpack
 
-from contracts.exchanges import Acknowledgement, Receipt
-from contracts.grants import Grant
+from contracts.exchanges import Acknowledgement
 from ledger.codec import encode
 from node.credentials.record_signer import RecordSigner
 from node.exchange.batcher import (
@@ -30,7 +29,7 @@ from node.exchange.batcher import (
     CertifiedItem,
     Outcome,
 )
-from node.exchange.receipt_lookup import find_unrecorded, read_items
+from node.exchange.receipt_lookup import find_unrecorded
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Progress, Vault
 from node.replica.ports import Rejected
@@ -77,28 +76,15 @@ class Acknowledger:
         saved = vault.get_progress(_JOB).unfinished
         self._saved = [self._register(*_SAVED.decode(each)) for each in saved]
 
-    def acknowledge(self, grant_id: bytes, receipt_record: bytes, receipt: Receipt) -> None:
-        """Acknowledge a new exchange. `receipt_record` is the id of the record with its receipt."""
-        self._enqueue(self._register(grant_id, _acknowledgement(receipt_record, receipt)))
+    def acknowledge(self, grant_id: bytes, item: Acknowledgement) -> None:
+        """Acknowledge a new exchange, which the caller has verified."""
+        self._enqueue(self._register(grant_id, item))
 
-    def acknowledge_once(
-        self, grant: Grant, exchange_id: bytes, receipt_record: bytes, *, leaf_index: int
-    ) -> None:
-        """Acknowledge a receipt on the ledger, unless that was done, perhaps before a restart.
-
-        Args:
-            leaf_index: Position of the receipt's record in the ledger.
-        """
-        if self._acknowledged.get(exchange_id) or exchange_id in self._pending:
+    def acknowledge_once(self, grant_id: bytes, item: Acknowledgement) -> None:
+        """Acknowledge a verified exchange, unless that was done, perhaps before a restart."""
+        if self._acknowledged.get(item.exchange_id) or item.exchange_id in self._pending:
             return
-        for line, item in read_items(
-            self._node, leaf_index, kind="exchange.receipts", department=grant.request.provider
-        ):
-            matches = line.grant_id == grant.grant_id and item.exchange_id == exchange_id
-            if matches and isinstance(item, Receipt):
-                pending = self._register(grant.grant_id, _acknowledgement(receipt_record, item))
-                self._tasks.spawn(self._submit_unrecorded([pending]))
-                return
+        self._tasks.spawn(self._submit_unrecorded([self._register(grant_id, item)]))
 
     async def flush(self, exchange_id: bytes) -> None:
         """Submit an exchange's pending acknowledgement, and wait at most `FLUSH_TIMEOUT_S`."""
@@ -162,7 +148,3 @@ class Acknowledger:
                 self._enqueue(pending)
             else:
                 self._finish(pending)
-
-
-def _acknowledgement(receipt_record: bytes, receipt: Receipt) -> Acknowledgement:
-    return Acknowledgement(receipt.exchange_id, receipt_record, receipt.request, receipt.response)

@@ -25,14 +25,15 @@ from contracts.consortium import may_act_for
 from contracts.exchanges import (
     QUERY_BYTES_MAX,
     ROWS_MEDIA_TYPE,
+    Acknowledgement,
     ExchangeRequest,
+    build_acknowledgement,
     commitment,
 )
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.periods import period_of
 from contracts.refusals import Refusal
 from contracts.services import CALL_MEDIA_TYPE, ResponseHead, encode_call
-from contracts.writes import derive_second_exchange_id
 from ledger.quotas import FairQuota, select_eviction
 from node.credentials.record_signer import RecordSigner
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
@@ -59,7 +60,6 @@ from node.exchange.consumer.release_fetcher import (
 )
 from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import CHUNK, Chunk
-from node.exchange.receipt_lookup import wait_until_certified
 from node.exchange.request_query import parse_request_query
 from node.exchange.span_attributes import describe_grant
 from node.exchange.spool import Spool, SpooledResult, SpoolFull
@@ -157,6 +157,7 @@ class DataResponse:
         consents: The consents on which the provider relied.
         warnings: What a file leaves out, as the provider states it.
         period: The retention period in which the exchange started.
+        acknowledgement: What this node verified. None if the response is a replay.
     """
 
     exchange_id: bytes
@@ -175,6 +176,7 @@ class DataResponse:
     consents: ConsentSet = NO_CONSENTS
     warnings: tuple[str, ...] = ()
     period: int = 0
+    acknowledgement: Acknowledgement | None = None
 
     @property
     def size_bytes(self) -> int:
@@ -415,37 +417,28 @@ class Consumer:
         )
         await stored
         content = await kind.verify_content(Release(request, header, receipt, result))
-        if kind.expected.mode == "write" and header.second_record is not None:
-            await self._acknowledge_second_receipt(attempt, header.second_record)
-        self.acknowledger.acknowledge(request.grant_id, header.receipt_record, receipt)
-        return DataResponse(
-            request.exchange_id,
-            result,
-            header.receipt_record,
-            height,
-            leaf_index,
-            request.grant_id,
-            request.grant_version,
-            header.response_blinding,
-            request.request_blinding,
-            content.single_chunk,
-            header.media_type,
-            header.rows,
-            content.head,
-            header.consents,
-            header.warnings,
-            period,
+        acknowledgement = build_acknowledgement(
+            receipt, header.receipt_record, content.outcome_record
         )
-
-    async def _acknowledge_second_receipt(self, attempt: Attempt, record_id: bytes) -> None:
-        """Wait for the receipt for further persons in a write's response."""
-        kind = attempt.kind
-        location = await wait_until_certified(self._node, record_id, timeout_s=kind.timeout_s)
-        if location is None:
-            raise ExchangeRefused("receipt-missing", "the receipt is not certified at this node")
-        exchange_id = derive_second_exchange_id(attempt.request.exchange_id)
-        self.acknowledger.acknowledge_once(
-            kind.grant, exchange_id, record_id, leaf_index=location.leaf_index
+        self.acknowledger.acknowledge(request.grant_id, acknowledgement)
+        return DataResponse(
+            exchange_id=request.exchange_id,
+            result=result,
+            receipt_record=header.receipt_record,
+            height=height,
+            leaf_index=leaf_index,
+            grant_id=request.grant_id,
+            version=request.grant_version,
+            blinding=header.response_blinding,
+            request_blinding=request.request_blinding,
+            single_chunk=content.single_chunk,
+            media_type=header.media_type,
+            rows=header.rows,
+            head=content.head,
+            consents=header.consents,
+            warnings=header.warnings,
+            period=period,
+            acknowledgement=acknowledgement,
         )
 
     def _store_entry(

@@ -21,6 +21,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from contracts.exchanges import Acknowledgement
 from ledger.quotas import FairEvictionIndex
 from node.errors import Unavailable
 from node.exchange.consumer.client import DataResponse
@@ -70,6 +71,7 @@ class IdempotencyEntry(msgspec.Struct, frozen=True):
     size_bytes: int
     blinding: bytes
     request_blinding: bytes
+    acknowledgement: Acknowledgement
 
 
 class IdempotencyStore:
@@ -112,6 +114,7 @@ class IdempotencyStore:
 
         The response is delivered anyway. A retry then gets only the write's outcome.
         """
+        assert response.acknowledgement is not None, "a replay is not stored again"
         entry = IdempotencyEntry(
             app=app,
             expires_ms=self._now_ms() + RETAINED_MS,
@@ -126,6 +129,7 @@ class IdempotencyStore:
             size_bytes=response.size_bytes,
             blinding=response.blinding,
             request_blinding=response.request_blinding,
+            acknowledgement=response.acknowledgement,
         )
         try:
             await self._write(entry, response)

@@ -15,6 +15,7 @@ from node.exchange.consumer.receipt_verifier import (
     Expected,
     ReceiptVerifier,
     read_head,
+    verify_amounts,
     verify_chunk_sizes,
     verify_file,
     verify_rows,
@@ -42,10 +43,15 @@ class Release(NamedTuple):
 
 
 class Content(NamedTuple):
-    """The parts of a result that were decoded to verify it. See `client.DataResponse`."""
+    """The parts of a result that were decoded to verify it. See `client.DataResponse`.
+
+    Attributes:
+        outcome_record: For a write, the id of the verified `write.outcome` record.
+    """
 
     single_chunk: Chunk | None = None
     head: ResponseHead | None = None
+    outcome_record: bytes | None = None
 
 
 class ExchangeKind(ABC):
@@ -169,8 +175,7 @@ class Call(ExchangeKind):
             CALL_MEDIA_TYPE,
             operation.effect,
             dict.fromkeys(parsed.call.subjects, frozenset([operation.name])),
-            # The receipt of a write precedes its response. Further persons get a second receipt.
-            may_find_others=operation.effect == "read" and bool(operation.response_subjects),
+            may_find_others=operation.may_find_others,
         )
         super().__init__(template, grant, expected, timeout_s)
         self._method = parsed.call.method
@@ -220,8 +225,9 @@ class Write(Call):
 
     async def verify_content(self, release: Release) -> Content:
         """Verify the response against the certified outcome."""
-        request, header, _, result = release
+        request, header, receipt, result = release
         head = read_head(self._method, result)
         verify_chunk_sizes(result.sizes[1:])
+        verify_amounts(receipt, rows=1, size_bytes=0)
         await self._verifier.verify_outcome(request, self.grant, header, head, self.timeout_s)
-        return Content(head=head)
+        return Content(head=head, outcome_record=header.outcome_record)

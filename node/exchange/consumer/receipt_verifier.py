@@ -1,4 +1,4 @@
-"""The consumer's verification of a release against its certified receipt (promise P1).
+"""The consumer's verification of a release against its certified receipt (promises P1 and P13).
 
 The receipt is read from the consumer's own copy of the ledger, so the provider is not trusted.
 """
@@ -106,7 +106,9 @@ class ReceiptVerifier:
             or receipt.application != request.application
         ):
             raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another request")
-        if expected.mode != "write" and receipt.response != self._commit_to_response(header):
+        # The receipt of a write precedes its response, so it commits to one empty chunk.
+        hashes = (leaf_hash(b""),) if expected.mode == "write" else header.hashes
+        if receipt.response != self._commit_to_response(header, hashes):
             raise ExchangeRefused("receipt-mismatch", "the content does not match the receipt")
         if header.media_type != expected.media_type:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")
@@ -144,17 +146,19 @@ class ReceiptVerifier:
             and outcome.request.write_id == derive_write_id(blinding)
             and outcome.request.grant_id == request.grant_id
             and (outcome.request.exchange_id, outcome.request.call) == (request.exchange_id, call)
+            and (outcome.request.operation,) == request.fields
+            and outcome.request.application == request.application
             and outcome.status == head.status
-            and outcome.response == self._commit_to_response(header)
+            and outcome.response == self._commit_to_response(header, header.hashes)
         ):
             raise ExchangeRefused("receipt-mismatch", "the response does not match the outcome")
 
-    def _commit_to_response(self, header: ReleaseHeader) -> bytes:
+    def _commit_to_response(self, header: ReleaseHeader, hashes: Sequence[bytes]) -> bytes:
         return response_commitment(
             self._node.first_ledger_id,
             blinding=header.response_blinding,
             media_type=header.media_type,
-            hashes=header.hashes,
+            hashes=hashes,
         )
 
     async def _has_subjects(
@@ -200,6 +204,10 @@ class ReceiptVerifier:
                 raise ExchangeRefused("malformed-response", str(error)) from None
             if not isinstance(item, Receipt) or item.exchange_id != request.exchange_id:
                 raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another exchange")
+            # An acknowledgement names the record and the exchange, so it would fit both receipts.
+            if self._lines.count_occurrences(index, request.exchange_id) > 1:
+                detail = "the record has more than one receipt for this exchange"
+                raise ExchangeRefused("receipt-mismatch", detail)
             if terms == expected_terms:
                 return item, line
         raise ExchangeRefused("receipt-mismatch", "the specified record contains no such receipt")
@@ -256,7 +264,12 @@ def verify_file(receipt: Receipt, result: SpooledResult, *, rows: int, start: in
             a saved copy could not be verified.
     """
     verify_chunk_sizes(result.sizes[start:])
-    if round_up_bytes(result.size_bytes) != receipt.size_bytes:
+    verify_amounts(receipt, rows=rows, size_bytes=result.size_bytes)
+
+
+def verify_amounts(receipt: Receipt, *, rows: int, size_bytes: int) -> None:
+    """Raise `ExchangeRefused` unless a receipt states these amounts, rounded up."""
+    if round_up_bytes(size_bytes) != receipt.size_bytes:
         raise ExchangeRefused("receipt-mismatch", "the size differs from the receipt")
     if round_up_count(rows) != receipt.rows:
         raise ExchangeRefused("receipt-mismatch", "the number of rows differs from the receipt")

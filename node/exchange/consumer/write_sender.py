@@ -178,9 +178,7 @@ class WriteSender:
             return None
         chunks = (self._store.read_chunk(entry.exchange_id, each) for each in range(entry.chunks))
         result = await self._consumer.restore(grant, entry.app, chunks)
-        self._consumer.acknowledger.acknowledge_once(
-            grant, entry.exchange_id, entry.receipt_record, leaf_index=entry.leaf_index
-        )
+        self._consumer.acknowledger.acknowledge_once(entry.grant_id, entry.acknowledgement)
         return DataResponse(
             exchange_id=entry.exchange_id,
             result=result,

@@ -71,7 +71,7 @@ class CallAdapter(Adapter):
         self._context = {name: value for name, value in context.items() if value}
         self.named = frozenset(parsed.call.subjects)
         self.subjects = dict.fromkeys(self.named, frozenset([operation.name]))
-        self.may_find_others = bool(operation.response_subjects)
+        self.may_find_others = operation.may_find_others
         self.workload = "short"
         self.abandon_after_s = None  # the source enforces timeouts that restart on progress
 

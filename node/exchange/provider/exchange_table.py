@@ -18,7 +18,6 @@ from enum import Enum
 
 from contracts.exchanges import Void
 from contracts.limits import round_up_bytes
-from contracts.writes import derive_second_exchange_id
 from ledger.codec import encode
 from ledger.quotas import FairEvictionIndex, FairQuota
 from node.exchange.messages import ReleaseHeader
@@ -56,7 +55,6 @@ class ProviderExchange:
     Attributes:
         receipt_record: Id of the record that contains the receipt.
         outcome_record: For a write, the id of the record that commits to the response.
-        second_record: For a write, the id of the record with a receipt for further persons.
         sent: Number of chunks that have passed the gate.
         timer: Ends the current state.
         settled: Whether the node has decided if the receipt must be voided.
@@ -66,7 +64,6 @@ class ProviderExchange:
     gate: ReleaseGate
     receipt_record: bytes
     outcome_record: bytes | None = None
-    second_record: bytes | None = None
     state: ExchangeState = ExchangeState.OPEN
     sent: int = 0
     timer: asyncio.TimerHandle | None = None
@@ -96,7 +93,6 @@ class ProviderExchange:
                 subjects=prepared.subject_proofs,
                 rows=prepared.row_count,
                 outcome_record=self.outcome_record,
-                second_record=self.second_record,
                 consents=self.gate.consents,
                 warnings=prepared.warnings,
             )
@@ -209,19 +205,15 @@ class ExchangeTable:
         exchange.settled = True
         request = exchange.prepared.request
         gate = exchange.gate
-        records = {request.exchange_id: exchange.receipt_record}
-        if exchange.second_record is not None:
-            records[derive_second_exchange_id(request.exchange_id)] = exchange.second_record
         if exchange.is_complete:
             self.served += 1
-            for exchange_id in records:
-                self._vault.end(exchange_id)
+            self._vault.end(request.exchange_id)
             return
         assert gate.stopped is not None, "the exchange has ended"
         delivered_bytes = round_up_bytes(gate.delivered_bytes) if gate.delivered_bytes else 0
-        for exchange_id, record_id in records.items():
-            void = Void(exchange_id, record_id, delivered_bytes, gate.stopped.code[:200])
-            self._voids.record(request.grant_id, void)
+        reason = gate.stopped.code[:200]
+        void = Void(request.exchange_id, exchange.receipt_record, delivered_bytes, reason)
+        self._voids.record(request.grant_id, void)
 
 
 def _set_timer(

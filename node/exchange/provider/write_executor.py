@@ -9,7 +9,7 @@
 
 Each marker is on disk before its step begins. A node never continues a write after a restart: it
 only certifies the marker. The response then takes the ordinary release path, under the receipt and
-the outcome's commitment. If it is or may be about further persons, it gets a second receipt first.
+the outcome's commitment. Both have the same blinding, so the consumer can verify both.
 
 Another node can execute the write at once only if this one has not submitted `write.request`, or
 has certified that it never sent it. Only then may the error be `not-ready` or `source-unavailable`.
@@ -20,9 +20,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-import msgspec
-
-from contracts.exchanges import ExchangeRequest
+from contracts.exchanges import ExchangeRequest, response_commitment
 from contracts.grants import Grant
 from contracts.limits import Counts
 from contracts.services import encode_write
@@ -31,7 +29,6 @@ from contracts.writes import (
     WriteRequest,
     call_commitment,
     classify_status,
-    derive_second_exchange_id,
     derive_write_id,
     get_write,
 )
@@ -145,8 +142,6 @@ class WriteExecutor:
             response = await self._send(write, exchange, job, slot if may_send else None)
             if response.denied is not None:
                 exchange.gate.stop(response.denied)
-            if adapter.subjects != named.subjects:
-                exchange.second_record = await self._certify_second_receipt(response)
             # The gate does not know the grant's version, and the window has restarted.
             check_refusal(self._authorizer.find_grant_change_refusal(request))
             if exchange.gate.stopped is None:  # its row was charged with the receipt
@@ -190,20 +185,6 @@ class WriteExecutor:
                 raise RpcError("not-ready", error.detail) from None
             raise
 
-    async def _certify_second_receipt(self, response: PreparedResponse) -> bytes:
-        """Certify the response's own receipt under another exchange id. Return its record id."""
-        assert response.vault_entry is not None, "the receipt was not submitted yet"
-        exchange_id = derive_second_exchange_id(response.request.exchange_id)
-        second = replace(
-            response,
-            receipt=msgspec.structs.replace(response.receipt, exchange_id=exchange_id),
-            vault_entry=replace(response.vault_entry, exchange_id=exchange_id),
-        )
-        if not self._authorizer.claim_id(exchange_id):
-            raise RpcError("repeated-exchange", "the id of the second receipt was already used")
-        outcome = await self._certifier.submit(second, on_stall=lambda: None)
-        return self._certifier.require_certified(second, outcome).record.record_id
-
     async def _certify_request(self, preparation: Preparation, write: WriteRequest) -> None:
         never_sent = WriteOutcome(write, "rejected")
         await self._write_marker(never_sent)
@@ -225,7 +206,7 @@ class WriteExecutor:
         Args:
             slot: None if the request was certified too late to be sent.
         """
-        adapter, prepared, response = job.adapter, exchange.prepared, None
+        adapter, prepared, digest = job.adapter, exchange.prepared, None
         assert isinstance(adapter, CallAdapter), "only a call can be a write"
         try:
             # Promise P2: no write is sent after a revocation, and no gate stands before the call.
@@ -235,13 +216,19 @@ class WriteExecutor:
             await self._write_marker(WriteOutcome(write, "unknown"))
             response = await self._builder.prepare(job, slot.run)
             prepared.result.discard()
-            prepared.result, prepared.blinding = response.result, response.blinding
+            prepared.result = response.result
             prepared.row_count = 0
+            if response.denied is None:
+                digest = response_commitment(
+                    self._node.first_ledger_id,
+                    blinding=prepared.blinding,
+                    media_type=prepared.media_type,
+                    hashes=response.result.hashes,
+                )
             return response
         finally:
             outcome = WriteOutcome(write, "rejected")
             if adapter.may_have_arrived:
-                digest = None if response is None or response.denied else response.receipt.response
                 status = adapter.status
                 outcome = WriteOutcome(write, classify_status(status), status, digest)
             with suppress(RpcError):  # the previous marker remains true, if less precise

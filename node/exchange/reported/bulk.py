@@ -30,6 +30,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from audit.ledger_reader import read_item, read_items_by_line
 from contracts.exchanges import (
     LINES_MAX,
     TOTAL_MAX,
@@ -38,18 +39,19 @@ from contracts.exchanges import (
     Item,
     Receipt,
     Receipts,
+    build_acknowledgement,
     parse_item,
 )
 from contracts.grants import get_grant
 from contracts.refusals import Refusal
-from contracts.reports import Report, encode_report
+from contracts.reports import REPORTED_ID_SUFFIX, Report, encode_report
 from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.attachments import attachment_error, parse_items
 from ledger.blocks import parse_any_leaf
 from ledger.codec import encode
 from ledger.errors import Malformed
-from ledger.records import Record, RecordLeaf, parse_record, record_of_leaf
+from ledger.records import Record, RecordLeaf, parse_leaf, parse_record, record_of_leaf
 from ledger.store_keys import find_header, find_record, hash_key
 from ledger.tree import leaf_hashes, root_of
 from ledger.types import LeafIndex
@@ -597,7 +599,7 @@ class ReportImporter(BulkImporter):
 class AcknowledgementImporter(BulkImporter):
     """Imports a consumer's acknowledgements of reported exchanges.
 
-    They repeat the receipt's commitments, which the consumer cannot open. So they confirm that the
+    The consumer cannot open the receipt's commitments, so they repeat none. They confirm that the
     exchange took place, and not its content.
     """
 
@@ -643,19 +645,25 @@ class AcknowledgementImporter(BulkImporter):
             number += 1
             location = find_record(store.get, record_id)
             assert location is not None, "a listed receipt is on the ledger"
-            attached = store.get(store_keys.attached_key(location.leaf_index))
-            parsed = () if attached is None else _parse_valid_items(attached)
             items = {
-                item.exchange_id: Acknowledgement(
-                    item.exchange_id, record_id, item.request, item.response
-                )
-                for item in parsed
-                if isinstance(item, Receipt)
+                receipt.exchange_id: build_acknowledgement(receipt, record_id)
+                for receipt in self._read_reported_receipts(grant_id, location.leaf_index)
             }
             if location.height <= certified_height:
                 self._journal.index_receipts(grant_id, number, items.values())
             found = items.get(exchange_id)
         return found
+
+    def _read_reported_receipts(self, grant_id: bytes, leaf_index: int) -> Iterator[Receipt]:
+        """Yield the receipts of a grant's reported exchanges in one record."""
+        store = self._node.store
+        record = parse_leaf(store_keys.read_leaf(store.get, leaf_index))
+        for line, items in read_items_by_line(store, leaf_index, record) or ():
+            if line.grant_id != grant_id:
+                continue
+            for item in map(read_item, items):
+                if isinstance(item, Receipt) and item.exchange_id.endswith(REPORTED_ID_SUFFIX):
+                    yield item
 
 
 def _parse_if_intact(record_id: bytes, raw: bytes) -> Record | None:

@@ -7,6 +7,8 @@ import pytest
 from starlette.requests import Request
 from support.grant_harness import Harness, run
 
+from contracts.exchanges import Acknowledgement
+from ledger.codec import encode
 from node.console.grant_cache import GrantCache
 from node.console.i18n import Translator
 from node.console.page_context import PageContext
@@ -109,3 +111,10 @@ def test_colleagues_names_are_shown_only_to_deciding_and_auditing_roles(tmp_path
         assert [seen(role) for role in ("steward", "auditor", "app")] == ["Ann", "Ann", ann]
 
     run(tmp_path, scenario)
+
+
+def test_acknowledgement_among_the_voids_of_the_provider_is_ignored() -> None:
+    item = Acknowledgement(*4 * [bytes(32)])
+    attachment = encode((encode(item),))
+    assert exchange._find_outcome("exchange.acknowledgements", attachment, item.exchange_id) == item
+    assert exchange._find_outcome("exchange.voids", attachment, item.exchange_id) is None

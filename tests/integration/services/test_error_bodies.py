@@ -7,6 +7,8 @@ import pytest
 from support.service_application import Application, run_application
 from support.services import JSON, Reply
 
+from node.exchange.vault import ProviderEntry
+
 pytestmark = pytest.mark.slow
 
 XML = "application/xml"
@@ -36,7 +38,7 @@ async def quoted_persons_are_tagged(app: Application) -> None:
             app.set_reply(reply)
             response = await app.call(method)
             assert (response.status_code, response.content) == (status, reply.content)
-            assert app.count_accesses(ssn) == 1
+            assert app.count_accesses(ssn) == (1 if method == "GET" else 0)
 
 
 async def bodies_that_no_locator_can_read_pass(app: Application) -> None:
@@ -52,9 +54,10 @@ async def bodies_that_no_locator_can_read_pass(app: Application) -> None:
 
 async def validation_message_is_no_person(app: Application) -> None:
     app.set_reply(Reply({"existing": {"ssn": ["This number is taken."]}}, 400))
-    receipts = len(app.pair.receipts())
-    assert (await app.call("PUT")).status_code == 400
-    assert len(app.pair.receipts()) == receipts + 1, "further persons would need a second receipt"
+    response = await app.call("GET")
+    entry = app.pair.provider.vault.get(bytes.fromhex(response.headers["Concordat-Exchange"]))
+    assert response.status_code == 400 and isinstance(entry, ProviderEntry)
+    assert [len(group.tags) for group in entry.subjects] == [1]
 
 
 def test_error_body_passes_unchanged(tmp_path: Path) -> None:

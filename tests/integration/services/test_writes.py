@@ -372,12 +372,12 @@ async def _revocation_stops_call_or_response(harness: CrashableCluster) -> None:
         assert (harness.get_grant().exchanges, harness.count_tags()) == (1, [1])
 
 
-async def _further_person_gets_second_receipt(harness: CrashableCluster) -> None:
+async def _further_person_gets_no_entry(harness: CrashableCluster) -> None:
     births = "/persons/SYN-0007/births"
     assert (await harness.send("h", path=births), harness.count_tags()) == (201, [1])
     harness.reply = Reply({"id": "SYN-0008"}, 201)
-    assert (await harness.send("i", path=births), harness.count_tags()) == (201, [1, 1, 2])
-    await harness.wait_until(lambda: harness.get_grant().acknowledged == 3)
+    assert (await harness.send("i", path=births), harness.count_tags()) == (201, [1, 1])
+    await harness.wait_until(lambda: harness.get_grant().acknowledged == 2)
 
 
 def test_retries_limits_and_revocations_of_writes(tmp_path: Path) -> None:
@@ -392,7 +392,7 @@ def test_retries_limits_and_revocations_of_writes(tmp_path: Path) -> None:
         _rejection_passes_through,
         _limits_apply_before_the_call,
         _revocation_stops_call_or_response,
-        _further_person_gets_second_receipt,
+        _further_person_gets_no_entry,
     )
 
 

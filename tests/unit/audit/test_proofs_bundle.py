@@ -11,11 +11,13 @@ from support.browser_verifier import verify_in_browser
 from support.bundles import FIELDS, ROWS, BundleLedger
 from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
+from support.ledger_checks import reconcile
 from support.mirrors import create_mirror
 
 from audit.proofs.format import BundleOpenings, InvalidProof, parse_proof
 from audit.proofs.verify import check_proof
 from cli.main import main
+from contracts.exchanges import Acknowledgement, parse_item
 
 BUNDLE_JS = (
     Path(__file__).resolve().parents[3] / "client" / "concordat_client" / "browser" / "bundle.js"
@@ -71,6 +73,19 @@ def test_reported_exchange_is_said_to_be_reported() -> None:
     ledger = create_ledger(is_reported=True)
     said = str(describe(ledger, ledger.prove(ledger.exchange("A-1"), BundleOpenings())))
     assert "health reported releasing" in said and "The content is not attached" in said
+
+
+def test_acknowledgement_of_a_report_confirms_no_details() -> None:
+    ledger = create_ledger(is_reported=True)
+    exchange = ledger.exchange("A-1")
+    ledger.acknowledge(exchange)
+    bundle = ledger.prove(exchange)
+    proof: Any = parse_proof(bundle)
+    item = parse_item(proof.statement.acknowledgement.item)
+    assert item == Acknowledgement(exchange.receipt.exchange_id, exchange.record_id, None, None)
+    said = str(describe(ledger, bundle))
+    assert "housing confirmed only that" in said and "housing acknowledged" not in said
+    assert reconcile(ledger.branch) == []
 
 
 def test_parts_of_two_exchanges_cannot_be_mixed() -> None:

@@ -19,7 +19,7 @@ from contracts.exchanges import (
     Void,
     Voids,
 )
-from contracts.writes import Outcome, WriteOutcome, WriteRequest, derive_second_exchange_id
+from contracts.writes import Outcome, WriteOutcome, WriteRequest
 from ledger.attachments import items_root
 from ledger.codec import Format, encode
 
@@ -63,16 +63,14 @@ class Records:
     ("outcome", "status", "expected"),
     [("completed", 201, (1, 0, 0)), ("rejected", 409, (0, 1, 0)), ("unknown", 500, (0, 0, 1))],
 )
-def test_write_with_two_receipts_counts_once(
+def test_write_counts_by_its_outcome(
     outcome: Outcome, status: int, expected: tuple[int, int, int]
 ) -> None:
-    records, second_id = Records(), derive_second_exchange_id(EXCHANGE)
+    records = Records()
     records.receipt(EXCHANGE)
     records.put("write.request", WRITE)
     records.put("write.outcome", WriteOutcome(WRITE, outcome, status, HASH))
-    records.receipt(second_id)
     records.acknowledge(EXCHANGE)
-    records.acknowledge(second_id)
     totals = records.totals
     assert (totals.served, totals.denied, totals.failed) == expected
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from contracts.exchanges import Acknowledgement
 from node.admin.init import init_node
 from node.credentials.identity import load_identity
 from node.exchange.consumer import idempotency_store
@@ -17,6 +18,7 @@ from node.system.alarms import Alarms
 
 CHUNKS = 12
 ZERO = bytes(32)
+ACKNOWLEDGEMENT = Acknowledgement(ZERO, ZERO, ZERO, ZERO, ZERO)
 
 
 def now_ms() -> int:
@@ -42,7 +44,9 @@ def test_response_evicted_while_being_written_leaves_no_chunks(
             for _ in range(CHUNKS):
                 result.add(os.urandom(250_000))
             result.finish()
-            received = DataResponse(name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO)
+            received = DataResponse(
+                name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO, acknowledgement=ACKNOWLEDGEMENT
+            )
             await store.put(received, app="app", voided=0)
             received.close()
 
@@ -69,7 +73,9 @@ def test_small_multi_chunk_response_is_stored_completely(tmp_path: Path) -> None
         for chunk in chunks:
             result.add(chunk)
         result.finish()
-        received = DataResponse(name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO)
+        received = DataResponse(
+            name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO, acknowledgement=ACKNOWLEDGEMENT
+        )
         await store.put(received, app="app", voided=0)
         assert [store.read_chunk(name, number) for number in range(2)] == chunks
         received.close()
