@@ -49,6 +49,7 @@ from contracts.refusals import Refusal
 from contracts.reports import REPORTED_ID_SUFFIX
 from contracts.state import Context, View, receipts_list
 from contracts.vocabularies import TermName
+from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.codec import Decoder, Format, encode
 from ledger.records import AttachmentRef
@@ -184,7 +185,7 @@ class Receipt(Format, frozen=True, tag=1):
     """The provider's attestation of one exchange, stored as an attachment item.
 
     Attributes:
-        exchange_id: 32 random bytes chosen by the consumer.
+        exchange_id: As in the request, or derived from the message id of a report.
         request: Commitment to the requested fields and the query.
         response: Commitment to the media type and the content of the response.
         case: Commitment to the case number.
@@ -284,7 +285,7 @@ class ExchangeRequest(Format, frozen=True):
     """The request that the consumer's node sends to the provider's node.
 
     Attributes:
-        exchange_id: 32 random bytes.
+        exchange_id: Derived from the grant, the serving node, `created_ms` and `nonce`.
         actor: Commitment to the pseudonym of the requesting official or application.
         grant_version: The current grant version as known to the consumer.
         purpose: The grant's purpose.
@@ -300,6 +301,7 @@ class ExchangeRequest(Format, frozen=True):
         application: The requesting application, or None for a steward and for My data.
         access_log_period: For the dataset `access-log`, the number of the requested period
             (`contracts.periods`). Otherwise None.
+        nonce: 32 random bytes, new for each exchange.
     """
 
     version: Literal[1]
@@ -319,6 +321,17 @@ class ExchangeRequest(Format, frozen=True):
     id_token: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)] = ""
     application: Identifier | None = None
     access_log_period: Natural | None = None
+    nonce: Hash = bytes(32)
+
+
+def derive_exchange_id(*, grant_id: bytes, node_id: bytes, created_ms: int, nonce: bytes) -> bytes:
+    """Derive the 32-byte id of an exchange that the provider's node `node_id` serves.
+
+    Only that node accepts the id, under one grant and for a few minutes. So it can ensure on its
+    own that the id names one exchange. The id has a time prefix, like that of a record.
+    """
+    preimage = b"concordat/exchange/id/v1\x00" + encode((grant_id, node_id, created_ms, nonce))
+    return store_keys.record_id(preimage, created_ms)
 
 
 class SignedRequest(Format, frozen=True):

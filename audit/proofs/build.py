@@ -9,6 +9,7 @@ never an invalid proof.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps
+from itertools import islice
 from typing import Concatenate, ParamSpec
 
 import msgspec
@@ -101,6 +102,9 @@ from ledger.tree import (
     root_of,
 )
 from ledger.types import HASH_BYTES, Height, LeafIndex, TreeSize
+
+RECEIPTS_PER_ID_MAX = 100
+"""The search for an exchange id ends at this many receipts. Honest providers write only one."""
 
 _CORRUPT_REMEDY = "Run `concordat audit verify` on the data directory to find out what is corrupt."
 
@@ -493,15 +497,47 @@ class Prover:
 
     @_as_proof
     def receipt(self, exchange_id: bytes, record_id: bytes | None = None) -> ReceiptStatement:
-        """Prove that an exchange has a receipt. If it has several, the first is used.
+        """Prove that an exchange has a receipt. It must have only one; see `find_receipts`."""
+        return self._find_only_receipt(exchange_id, record_id)
+
+    @_as_proof
+    def found_receipt(self, receipt: ReceiptStatement) -> ReceiptStatement:
+        """Prove one of the results of `find_receipts`."""
+        return receipt
+
+    def find_receipts(
+        self, exchange_id: bytes, record_id: bytes | None = None
+    ) -> list[ReceiptStatement]:
+        """Return the 1 to `RECEIPTS_PER_ID_MAX` receipts with an exchange id, in ledger order.
 
         Args:
-            record_id: The record that contains the receipt. Without it, all of the ledger's
-                attachments are searched.
+            record_id: The record to search. Without it, all of the ledger's attachments are
+                searched.
         """
-        return self._receipt_statement(exchange_id, record_id)
+        try:
+            found = list(islice(self._iter_receipts(exchange_id, record_id), RECEIPTS_PER_ID_MAX))
+        except LedgerError as error:
+            raise _invalid_proof_error(error) from None
+        if not found:
+            raise Unprovable(
+                f"the store contains no receipt for exchange {exchange_id.hex()} up to height "
+                f"{self._certificate.height}",
+                "Check the id, or try another department's copy of the ledger.",
+            )
+        return found
 
-    def _receipt_statement(self, exchange_id: bytes, record_id: bytes | None) -> ReceiptStatement:
+    def _find_only_receipt(self, exchange_id: bytes, record_id: bytes | None) -> ReceiptStatement:
+        found = self.find_receipts(exchange_id, record_id)
+        if len(found) > 1:
+            raise Unprovable(
+                f"at least {len(found)} receipts have the exchange id {exchange_id.hex()}",
+                "Run `concordat audit prove`, which writes a file for each, and tell an auditor.",
+            )
+        return found[0]
+
+    def _iter_receipts(
+        self, exchange_id: bytes, record_id: bytes | None
+    ) -> Iterator[ReceiptStatement]:
         if record_id is None:
             stop = store_keys.attached_key(LeafIndex(self._size))
             pairs = self._source.scan(store_keys.ATTACHED, stop)
@@ -518,35 +554,27 @@ class Prover:
             record = parse_leaf(self._read_leaf(index))
             if record.header.kind != "exchange.receipts":
                 continue
-            statement = self._find_receipt(exchange_id, record, parse_items(data))
-            if statement is not None:
-                return statement
-        raise Unprovable(
-            f"the store contains no receipt for exchange {exchange_id.hex()} up to height "
-            f"{self._certificate.height}",
-            "Check the id, or try another department's copy of the ledger.",
-        )
+            items = parse_items(data)
+            for position, item in enumerate(map(read_item, items)):
+                if isinstance(item, Receipt) and item.exchange_id == exchange_id:
+                    yield self._receipt_statement(record, items, position)
 
-    def _find_receipt(
-        self, exchange_id: bytes, record: Record, items: tuple[bytes, ...]
-    ) -> ReceiptStatement | None:
-        """Find the exchange's receipt among one record's items, or return None."""
+    def _receipt_statement(
+        self, record: Record, items: tuple[bytes, ...], position: int
+    ) -> ReceiptStatement:
+        """Build the statement about the receipt at a position among all of a record's items."""
         start = 0
-        for position, line in enumerate(receipt_lines(record)):
-            line_items = items[start : start + line.count]
-            start += line.count
-            for item_index, data in enumerate(line_items):
-                item = parse_item(data)
-                if not isinstance(item, Receipt) or item.exchange_id != exchange_id:
-                    continue
+        for line_index, line in enumerate(receipt_lines(record)):
+            if position < start + line.count:
                 return ReceiptStatement(
-                    item=data,
-                    line=position,
-                    item_index=item_index,
-                    path=_item_inclusion_path(line_items, item_index),
+                    item=items[position],
+                    line=line_index,
+                    item_index=position - start,
+                    path=_item_inclusion_path(items[start : start + line.count], position - start),
                     record=self._record_part(record.record_id),
                 )
-        return None
+            start += line.count
+        raise Malformed("items", "more items are attached than the lines count")
 
     @_as_proof
     def bundle(
@@ -563,9 +591,20 @@ class Prover:
             leaves_max: How many leaves after the receipt to search for its acknowledgement, void
                 and outcome. By default, all.
         """
-        receipt = ItemPart(
-            *msgspec.structs.astuple(self._receipt_statement(exchange_id, record_id))
-        )
+        found = self._find_only_receipt(exchange_id, record_id)
+        return self._bundle_statement(found, openings, leaves_max)
+
+    @_as_proof
+    def found_bundle(
+        self, receipt: ReceiptStatement, openings: BundleOpenings | None
+    ) -> BundleStatement:
+        """Build the evidence bundle for one of the results of `find_receipts`."""
+        return self._bundle_statement(receipt, openings, None)
+
+    def _bundle_statement(
+        self, found: ReceiptStatement, openings: BundleOpenings | None, leaves_max: int | None
+    ) -> BundleStatement:
+        receipt = ItemPart(*msgspec.structs.astuple(found))
         record = parse_leaf(receipt.record.leaf)
         line = receipt_lines(record)[receipt.line]
         grant = self._get_grant(line.grant_id)
@@ -720,12 +759,11 @@ class Prover:
             store_keys.attached_key(LeafIndex(index)), f"items of leaf {index}"
         )
         items = parse_items(attached)
-        receipt = parse_item(items[int.from_bytes(missing.access[32:], "big")])
-        receipt_statement = None
-        if isinstance(receipt, Receipt):
-            receipt_statement = self._find_receipt(receipt.exchange_id, record, items)
-        if not isinstance(receipt, Receipt) or receipt_statement is None:
+        position = int.from_bytes(missing.access[32:], "big")
+        receipt = parse_item(items[position])
+        if not isinstance(receipt, Receipt):
             raise Malformed("items", "the item at this index is not a receipt")
+        receipt_statement = self._receipt_statement(record, items, position)
         tag = missing.tagged.key[HASH_BYTES:]
         if tag not in opened.tags:
             raise Malformed("tags", "the receipt does not contain this subject tag")

@@ -41,13 +41,13 @@ UPDATE_STATEMENTS = (
 
 IN_PERIOD = "time_ms >= $from_ms AND time_ms < $to_ms"
 
-_NEAR_PERIOD = f"""time_ms >= greatest($from_ms, 0)::BIGINT - {SETTLEMENT_MS}
-                   AND time_ms < least($to_ms, {2**62})::BIGINT + {SETTLEMENT_MS}"""
+NEAR_PERIOD = f"""time_ms >= greatest($from_ms, 0)::BIGINT - {SETTLEMENT_MS}
+                  AND time_ms < least($to_ms, {2**62})::BIGINT + {SETTLEMENT_MS}"""
 
 PERIOD_OUTCOMES = f"""(
-    SELECT o.*, leaf_index FROM (FROM outcomes WHERE kind <> 'denial' AND {_NEAR_PERIOD}) o
-    JOIN (FROM records WHERE {_NEAR_PERIOD}) USING (record_id)
-    UNION ALL FROM distant_outcomes WHERE NOT ({_NEAR_PERIOD}))"""
+    SELECT o.*, leaf_index FROM (FROM outcomes WHERE kind <> 'denial' AND {NEAR_PERIOD}) o
+    JOIN (FROM records WHERE {NEAR_PERIOD}) USING (record_id)
+    UNION ALL FROM distant_outcomes WHERE NOT ({NEAR_PERIOD}))"""
 """A subquery that includes the acknowledgements and voids of the receipts in [$from_ms, $to_ms).
 
 If an exchange was receipted twice, which is a finding, it may lack those of the other receipt.

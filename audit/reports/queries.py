@@ -5,7 +5,7 @@
 from dataclasses import dataclass
 
 from audit.reports.denial_codes import DENIED_CODES
-from audit.reports.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
+from audit.reports.derived_tables import IN_PERIOD, NEAR_PERIOD, PERIOD_OUTCOMES
 from audit.reports.request_counter import INTERRUPTIONS
 from audit.reports.usage_stats import NUMBER_MAX
 from contracts.limits import ROWS_MIN
@@ -275,20 +275,25 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     ),
     "exchanges": NamedQuery(
         "Each exchange under one grant: receipt, acknowledgement, void and outcome.",
-        f"""SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
+        f"""SELECT * EXCLUDE (copies, copy_number),
+                    CASE WHEN copies > 1 THEN 'receipted twice'
+                         WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
                          ELSE 'complete' END AS outcome
            FROM (SELECT exchange_id, l.mode, r.application, r.rows_at_most, r.subjects_at_most,
-                   r.size_bytes_at_most, g.reported, r.time_ms AS receipt_ms,
+                   r.size_bytes_at_most, g.reported, r.time_ms AS receipt_ms, copies, copy_number,
                    min(o.time_ms) FILTER (WHERE kind = 'acknowledgement') AS acknowledged_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'void') AS void_ms,
                    min(o.delivered_bytes) AS delivered_bytes,
                    min(o.code) FILTER (WHERE kind = 'void') AS void_reason
-                 FROM receipts r LEFT JOIN {PERIOD_OUTCOMES} o USING (grant_id, exchange_id)
+                 FROM (SELECT *, count(*) OVER id AS copies, row_number() OVER id AS copy_number
+                       FROM receipts WHERE grant_id = $grant AND {NEAR_PERIOD}
+                       WINDOW id AS (PARTITION BY exchange_id)) r
+                   LEFT JOIN {PERIOD_OUTCOMES} o USING (grant_id, exchange_id)
                    JOIN grants g USING (grant_id)
                    JOIN (FROM receipt_lines WHERE {IN_PERIOD}) l
                      ON (l.record_id, l.grant_id) = (r.record_id, r.grant_id)
-                 WHERE r.grant_id = $grant AND r.time_ms >= $from_ms AND r.time_ms < $to_ms
+                 WHERE r.time_ms >= $from_ms AND r.time_ms < $to_ms
                  GROUP BY ALL) ORDER BY receipt_ms, exchange_id""",
         ("grant",),
         has_period=True,

@@ -11,6 +11,7 @@ misconduct.
             ── neither, after the grace period  a discrepancy
 
 Exchanges are keyed by grant and exchange id, so an item under another grant never matches.
+Receipts with one id are a discrepancy under any grants.
 Reported exchanges need no acknowledgement, because the consumer may not use a node for them.
 
 Records with missing items cannot be compared, and an exchange that such a record might complete is
@@ -81,6 +82,10 @@ DISCREPANCIES: dict[str, Explanation] = {
     ),
     "receipted-twice": Explanation(
         "The provider wrote two receipts for one exchange.", _ASK_BOTH_PARTIES
+    ),
+    "exchange-id-copied": Explanation(
+        "Two providers wrote receipts with the same exchange id, so one of them copied it.",
+        "Run `concordat audit prove bundle` for both, and ask the consumers who requested it.",
     ),
     "acknowledged-twice": Explanation(
         "The consumer acknowledged one exchange twice.", _ASK_BOTH_PARTIES
@@ -265,6 +270,8 @@ class Reconciler:
             detail = f"the first one is in record {exchange[kind].location.record_id.hex()}"
             yield self._build(_CODES[kind].repeated, exchange_id, at, detail)
             return
+        if kind == "Receipt":
+            yield from self._compare_with_other_grants(exchange_id, at)
         known = set(_compare_items(exchange))
         exchange[kind] = new
         if "Receipt" in exchange and len(exchange) > 1:
@@ -279,6 +286,20 @@ class Reconciler:
         for code, detail in _compare_items(exchange):
             if (code, detail) not in known:
                 yield self._build(code, exchange_id, at, detail)
+
+    def _compare_with_other_grants(
+        self, exchange_id: bytes, at: ItemLocation
+    ) -> Iterator[Discrepancy]:
+        """Report a new receipt whose exchange id already has a receipt under another grant."""
+        sql = """SELECT record_id, grant_id FROM items WHERE exchange_id = ? AND kind = 'Receipt'
+            LIMIT 1"""
+        for record_id, grant_id in self._db.execute(sql, (exchange_id,)).fetchall():
+            _, provider = self._grants.get_parties(at.grant_id)
+            _, other_provider = self._grants.get_parties(grant_id)
+            # The earlier receipt may be the copy, so the order blames neither provider.
+            code = "receipted-twice" if provider == other_provider else "exchange-id-copied"
+            detail = f"an earlier one, by {other_provider}, is in record {record_id.hex()}"
+            yield self._build(code, exchange_id, at, detail)
 
     def _build(
         self, code: str, exchange_id: bytes, location: ItemLocation, detail: str = ""

@@ -46,7 +46,8 @@ FROM read_json($path, format = 'newline_delimited', columns = {{
        number: BIGINT, exchange_id: VARCHAR, grant_id: VARCHAR, root: VARCHAR, has_tags: BOOLEAN,
        stated_fields: VARCHAR, all_fields: VARCHAR, is_committed: BOOLEAN}})
 LEFT JOIN receipted USING (exchange_id, grant_id)
-QUALIFY row_number() OVER (PARTITION BY number ORDER BY time_ms DESC) = 1"""
+QUALIFY row_number() OVER ( -- a dishonest provider can give several receipts one id
+  PARTITION BY number ORDER BY result = 'mismatched', time_ms DESC) = 1"""
 
 _SELECT_CHANGES_SQL = f"""
 CREATE OR REPLACE TEMP TABLE changes AS
@@ -54,10 +55,10 @@ WITH best AS (
   SELECT exchange_id, grant_id, version, time_ms, fields, result = 'verified' AS verified
   FROM matched WHERE result IN ('verified', 'stated')
   QUALIFY row_number() OVER (
-    PARTITION BY exchange_id, grant_id ORDER BY verified DESC, len(fields) DESC) = 1)
+    PARTITION BY exchange_id, grant_id, time_ms ORDER BY verified DESC, len(fields) DESC) = 1)
 SELECT best.*, known.row_id, known.fields AS old_fields, known.verified AS old_verified
 FROM best LEFT JOIN (SELECT *, rowid AS row_id FROM openings.requested_fields WHERE {IN_PERIOD})
-  known USING (exchange_id, grant_id)
+  known USING (exchange_id, grant_id, time_ms)
 WHERE row_id IS NULL OR (best.verified, len(best.fields)) > (known.verified, len(known.fields))"""
 """The openings that are new, or better than the stored one: verified, or with more fields."""
 

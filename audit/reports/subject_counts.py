@@ -236,15 +236,10 @@ def recount(
     grants = GrantTracker()
     for _, record in _read_records(source, indexes):
         grants.apply(record)
-    receipts = {
-        (tracked.location.grant_id, tracked.receipt.exchange_id): tracked
-        for tracked in _iter_limited_receipts(source, indexes, grants, result)
-    }
-    for key in _iter_unreleased(source, indexes):
-        if key in receipts:
-            receipts[key].is_unreleased = True
+    receipts = list(_iter_limited_receipts(source, indexes, grants, result))
+    by_exchange = _group_by_exchange(receipts, set(_iter_unreleased(source, indexes)))
     counts: dict[bytes, GrantCounts] = {}
-    for tracked in receipts.values():
+    for tracked in receipts:
         grant_id = tracked.location.grant_id
         if grant_id not in counts:
             consumer, provider = grants.get_parties(grant_id)
@@ -254,8 +249,9 @@ def recount(
     result.grants = list(counts.values())
     first_seen: dict[tuple[bytes, int], dict[bytes, int]] = {}
     for opening in openings:
-        entry = receipts.get((bytes.fromhex(opening.grant_id), bytes.fromhex(opening.exchange_id)))
-        if entry is None or entry.has_opening or opening.blinding is None:
+        key = (bytes.fromhex(opening.grant_id), bytes.fromhex(opening.exchange_id))
+        entry = _select_receipt(first_ledger_id, opening, by_exchange.get(key, ()))
+        if entry is None or opening.blinding is None:
             result.ignored += 1
             continue
         entry.has_opening = True
@@ -263,7 +259,7 @@ def recount(
         tags = first_seen.setdefault((grant_id, entry.line.subjects_epoch), {})
         _check_opening(first_ledger_id, result, counts[grant_id], entry, opening, tags)
     by_epoch: dict[tuple[bytes, int], list[_TrackedReceipt]] = {}
-    for tracked in receipts.values():
+    for tracked in receipts:
         by_epoch.setdefault((tracked.location.grant_id, tracked.line.subjects_epoch), []).append(
             tracked
         )
@@ -281,6 +277,31 @@ def recount(
             )
     result.violations.sort(key=lambda violation: violation.location.height)
     return result
+
+
+def _group_by_exchange(
+    receipts: Sequence[_TrackedReceipt], unreleased: set[tuple[bytes, bytes]]
+) -> dict[tuple[bytes, bytes], list[_TrackedReceipt]]:
+    """Group receipts by grant id and exchange id, and mark those that released nothing."""
+    groups: dict[tuple[bytes, bytes], list[_TrackedReceipt]] = {}
+    for tracked in receipts:
+        key = (tracked.location.grant_id, tracked.receipt.exchange_id)
+        groups.setdefault(key, []).append(tracked)
+    for key, group in groups.items():
+        if len(group) == 1:  # the void of a decoy must not exempt another receipt from the count
+            group[0].is_unreleased = key in unreleased
+    return groups
+
+
+def _select_receipt(
+    first_ledger_id: bytes, opening: Opening, candidates: Sequence[_TrackedReceipt]
+) -> _TrackedReceipt | None:
+    """Return the receipt that an opening is for. A dishonest provider can give several one id."""
+    if len(candidates) > 1:
+        root = opening.compute_root(first_ledger_id)
+        matching = [each for each in candidates if each.receipt.subjects_root == root]
+        candidates = matching or candidates
+    return next((each for each in candidates if not each.has_opening), None)
 
 
 def _read_records(source: KeyValueReader, indexes: Sequence[int]) -> Iterator[tuple[int, Record]]:

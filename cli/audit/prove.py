@@ -4,7 +4,7 @@ import re
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 
@@ -24,7 +24,7 @@ from cli.client import (
     connect,
     target_options,
 )
-from cli.output import CommandError, Output, console, format_option
+from cli.output import CommandError, ExitCode, Output, console, format_option
 from cli.proof_files import check_path_is_free, read_genesis, write_new_file
 from common.click_help import CommandWithLists
 from common.click_types import ExistingFile
@@ -105,6 +105,9 @@ def prove(
     that node. The node logs the disclosure on the ledger. For a bundle from a running node, the
     command first waits three seconds, in case the exchange has yet to be acknowledged.
 
+    If several receipts have the exchange ID, the command writes a numbered file for each, such as
+    bundle-1.json, and exits with 1.
+
     \b
     concordat audit prove bundle 5b88423e… audit-mirror -o bundle.json
     concordat audit prove grant $GRANT https://node.example:8400 \\
@@ -130,10 +133,17 @@ def prove(
         store = with_derived_keys(genesis, source)
         prover = Prover(genesis, store)
         values = list(_parse_arguments(store, argument_names, arguments))
-        if consumer_url:
-            values += _fetch_openings(connect(consumer_url, token), values[0], reason)
-        data = getattr(prover, kind.replace("-", "_"))(*values)
+        if kind == "bundle":
+            consumer = connect(consumer_url, token) if consumer_url else None
+            proofs = _prove_bundles(prover, values[0], consumer, reason)
+        elif kind == "receipt":
+            proofs = [prover.found_receipt(each) for each in prover.find_receipts(values[0])]
+        else:
+            proofs = [getattr(prover, kind.replace("-", "_"))(*values)]
         height, time_ms = prover.certificate.height, prover.time_ms
+    if len(proofs) > 1:
+        _report_repeated_id(path, proofs)
+    [data] = proofs
     write_new_file(path, data)
     output.result(
         {"file": path, "size_bytes": len(data), "height": height, "time_ms": time_ms},
@@ -147,6 +157,35 @@ def with_derived_keys(genesis: GenesisFile, source: LedgerSource) -> KeyValueRea
     """Return a reader with the derived keys that proofs need, replaying the ledger if necessary."""
     has_keys = source.is_full_store or isinstance(source, MirrorSource)
     return source if has_keys else ReplayedSource(genesis, source)
+
+
+def _prove_bundles(
+    prover: Prover, exchange_id: bytes, consumer: Client | None, reason: str
+) -> list[bytes]:
+    """Return a bundle for each receipt. Only the one that the consumer received gets openings."""
+    receipts = prover.find_receipts(exchange_id)
+    if consumer is None:
+        return [prover.found_bundle(each, None) for each in receipts]
+    record_id, openings = _fetch_openings(consumer, exchange_id, reason)
+    others = [each for each in receipts if parse_leaf(each.record.leaf).record_id != record_id]
+    received = prover.bundle(exchange_id, record_id, openings)
+    return [received, *(prover.found_bundle(each, None) for each in others)]
+
+
+def _report_repeated_id(path: Path, proofs: Sequence[bytes]) -> NoReturn:
+    """Write numbered files, so that none of them passes for the only receipt."""
+    paths = [path.with_stem(f"{path.stem}-{number + 1}") for number in range(len(proofs))]
+    for each in paths:
+        check_path_is_free(each)
+    for each, data in zip(paths, proofs, strict=True):
+        write_new_file(each, data)
+    raise CommandError(
+        f"at least {len(proofs)} receipts have this exchange id; their proofs are in {paths[0]} "
+        f"to {paths[-1]}",
+        "Read each with `concordat audit check`, and ask the providers. `concordat audit findings` "
+        "lists every repeated receipt.",
+        exit_code=ExitCode.FINDING,
+    )
 
 
 def _fetch_openings(node: Client, exchange_id: bytes, reason: str) -> tuple[bytes, BundleOpenings]:

@@ -4,7 +4,7 @@ from contracts.refusals import Explanation
 
 FAILURES: dict[str, Explanation] = {
     "malformed-request": Explanation(
-        "The provider could not parse the signed request.",
+        "The provider could not parse the signed request, or its exchange id is invalid.",
         "Run the same version on both nodes. If the error persists, report it.",
     ),
     "unknown-operation": Explanation(

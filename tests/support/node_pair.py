@@ -59,7 +59,7 @@ class Pair:
         consumer = self.consumer.consumer
         data_request = DataRequest(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
         kind = TableQuery(*consumer._parse_query(data_request), timeout_s=10.0)
-        return consumer._create_request(data_request, kind)[0]
+        return consumer._create_request(data_request, kind, self.provider.node.identity.node_id)[0]
 
     async def refused(self, where: dict[str, Any], *, timeout_s: float = 10.0) -> str:
         with pytest.raises(ExchangeRefused) as refused:

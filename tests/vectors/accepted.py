@@ -28,7 +28,14 @@ from vectors.sample import (
 )
 from vectors.trees import hash_vectors, key_hash_vectors, state_vectors, tile_vectors, tree_vectors
 
-from contracts.exchanges import Role, commitment, group_tags, response_commitment, subjects_root
+from contracts.exchanges import (
+    Role,
+    commitment,
+    derive_exchange_id,
+    group_tags,
+    response_commitment,
+    subjects_root,
+)
 from contracts.subjects import subject_tag, tag_proof
 from ledger import statements, store_keys
 from ledger.attachments import items_root
@@ -401,6 +408,22 @@ def commitment_vectors() -> Iterator[Vector]:
     )
 
 
+def exchange_id_vector() -> Vector:
+    """Return an exchange id with the values from which it is derived."""
+    grant_id, node_id, nonce = (sha256(name).digest() for name in (b"grant", b"node", b"nonce"))
+    created_ms = 1_790_000_000_000
+    return vector(
+        "exchange-id/derived",
+        "exchange id",
+        "The id of an exchange under a grant at a provider's node.",
+        derive_exchange_id(grant_id=grant_id, node_id=node_id, created_ms=created_ms, nonce=nonce),
+        grant_id=grant_id,
+        node_id=node_id,
+        created_ms=created_ms,
+        nonce=nonce,
+    )
+
+
 def store_vectors() -> Iterator[Vector]:
     """Yield one store key of each kind."""
     digest, page = bytes(range(32)), b"\x02\xab"
@@ -440,6 +463,7 @@ def accepted_vectors() -> Iterator[Vector]:
     yield from state_vectors()
     yield from statement_vectors()
     yield from commitment_vectors()
+    yield exchange_id_vector()
     yield from store_vectors()
     yield from governance_vectors()
     yield from evidence_vectors()

@@ -183,6 +183,7 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
             request_blinding=_OTHER,
             case=_ID,
             created_ms=1_790_000_000_000,
+            nonce=_OTHER,
         ),
     ),
     (

@@ -29,6 +29,7 @@ from contracts.exchanges import (
     ExchangeRequest,
     build_acknowledgement,
     commitment,
+    derive_exchange_id,
 )
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.periods import period_of
@@ -359,7 +360,7 @@ class Consumer:
                 await self._wait_until_ready(deadline_s)
                 while True:
                     node_id = await failover.choose_node()
-                    request, entry = self._create_request(caller, kind)
+                    request, entry = self._create_request(caller, kind, node_id)
                     result = self._create_result(caller.actor, kind.grant, kind.expected.media_type)
                     transfer = IncomingTransfer(result, kind.expected.media_type, progress)
                     attempt = Attempt(kind, request, node_id, transfer, failover, deadline_s)
@@ -619,7 +620,7 @@ class Consumer:
         )
 
     def _create_request(
-        self, caller: DataRequest | CallRequest, kind: ExchangeKind
+        self, caller: DataRequest | CallRequest, kind: ExchangeKind, node_id: bytes
     ) -> tuple[ExchangeRequest, ConsumerEntry]:
         """Create the request of a new exchange, and the vault entry that opens its commitments."""
         template = kind.template
@@ -636,13 +637,17 @@ class Consumer:
             application=template.application,
         )
         commit = partial(commitment, self._node.first_ledger_id)
+        created_ms, nonce = self._node.clock.now_ms(), secrets.token_bytes(32)
         request = replace(
             template,
-            exchange_id=secrets.token_bytes(32),
+            exchange_id=derive_exchange_id(
+                grant_id=template.grant_id, node_id=node_id, created_ms=created_ms, nonce=nonce
+            ),
             actor=commit(role="actor", blinding=entry.actor_blinding, content=entry.actor.encode()),
             request_blinding=entry.request_blinding,
             case=commit(role="case", blinding=entry.case_blinding, content=entry.case.encode()),
-            created_ms=self._node.clock.now_ms(),
+            created_ms=created_ms,
+            nonce=nonce,
         )
         return request, entry
 

@@ -198,9 +198,8 @@ class ReleaseFetcher:
             yield body[start : start + FILE_CHUNK_BYTES]
 
     def sign(self, request: ExchangeRequest, *, timeout_ms: int = 0) -> bytes:
-        """Sign the request with the current time and the time left until its deadline."""
-        now_ms = self._node.clock.now_ms()
-        encoded = encode(msgspec.structs.replace(request, created_ms=now_ms, timeout_ms=timeout_ms))
+        """Sign the request with the time left until its deadline."""
+        encoded = encode(msgspec.structs.replace(request, timeout_ms=timeout_ms))
         statement = exchange_request_statement(self._node.ledger_id, encoded)
         identity = self._author.identity
         return encode(SignedRequest(encoded, identity.record_key, identity.sign_record(statement)))
@@ -344,7 +343,8 @@ def _check_may_resend(
     if is_forgotten and attempt.transfer.header is None and attempt.kind.may_resend:
         return
     is_first_response = not is_resumption and not failures
-    if not is_first_response and code in (*NOT_EXECUTED, "repeated-exchange", "unknown-exchange"):
+    inconclusive = (*NOT_EXECUTED, "repeated-exchange", "stale-request", "unknown-exchange")
+    if not is_first_response and code in inconclusive:
         # These say nothing about what happened to the request before.
         detail = f"the provider's node may have executed the request, but lost it ({code})"
         code = "unknown-exchange"

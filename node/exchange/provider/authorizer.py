@@ -9,6 +9,7 @@ from contracts.consortium import department_of_key, may_act_for
 from contracts.exchanges import (
     ExchangeRequest,
     SignedRequest,
+    derive_exchange_id,
     find_request_refusal,
     parse_request,
     parse_signed_request,
@@ -91,10 +92,10 @@ class RequestAuthorizer:
         return signed, request
 
     def authenticate(self, signed: SignedRequest, request: ExchangeRequest) -> None:
-        """Verify that the consumer signed the request recently and for this ledger.
+        """Verify that the consumer signed the request recently, for this ledger and this node.
 
         Raises:
-            RpcError: The signature is invalid or the request is stale.
+            RpcError: The signature or the exchange id is invalid, or the request is stale.
         """
         view = self._node.executed_view()
         statement = exchange_request_statement(self._node.ledger_id, signed.request)
@@ -108,12 +109,21 @@ class RequestAuthorizer:
             )
         if abs(self._node.clock.now_ms() - request.created_ms) > REQUEST_AGE_MS_MAX:
             raise RpcError("stale-request", "the request's timestamp is too far from this clock")
+        derived_id = derive_exchange_id(
+            grant_id=request.grant_id,
+            node_id=self._node.identity.node_id,
+            created_ms=request.created_ms,
+            nonce=request.nonce,
+        )
+        if request.exchange_id != derived_id:
+            detail = "the exchange id is not derived from the grant, this node, the time and nonce"
+            raise RpcError("malformed-request", detail)
 
     def claim_id(self, exchange_id: bytes) -> bool:
         """Mark an exchange id as used. Return False if it was used before.
 
-        Ids on the ledger are public, and a second exchange must not overwrite the vault entry of
-        the first. The ids of reported exchanges are predictable, so they are reserved.
+        The vault remembers every id that may have a receipt, even after a restart. The suffix of
+        reported exchanges is reserved, because a consumer could search for a nonce that yields it.
 
         Raises:
             Unavailable: The vault cannot be read.

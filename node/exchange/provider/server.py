@@ -331,7 +331,9 @@ class Provider:
                 await self._vault.ready()
                 self._check_ready()  # `stop` must see every exchange that starts
                 self._authorizer.authenticate(signed, request)
-                if not self._authorizer.claim_id(request.exchange_id):
+                # A flood can push the id of a long read out of the authorizer's cache.
+                is_running = request.exchange_id in self._preparations
+                if is_running or not self._authorizer.claim_id(request.exchange_id):
                     raise RpcError("repeated-exchange", "this exchange id was already used")
         except BaseException:
             self._table.slots.release(request.consumer)

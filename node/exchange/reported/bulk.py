@@ -30,7 +30,6 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from audit.ledger_reader import read_item, read_items_by_line
 from contracts.exchanges import (
     LINES_MAX,
     TOTAL_MAX,
@@ -42,7 +41,7 @@ from contracts.exchanges import (
     build_acknowledgement,
     parse_item,
 )
-from contracts.grants import get_grant
+from contracts.grants import Grant, get_grant
 from contracts.refusals import Refusal
 from contracts.reports import REPORTED_ID_SUFFIX, Report, encode_report
 from contracts.state import receipts_list
@@ -51,7 +50,7 @@ from ledger.attachments import attachment_error, parse_items
 from ledger.blocks import parse_any_leaf
 from ledger.codec import encode
 from ledger.errors import Malformed
-from ledger.records import Record, RecordLeaf, parse_leaf, parse_record, record_of_leaf
+from ledger.records import Record, RecordLeaf, parse_record, record_of_leaf
 from ledger.store_keys import find_header, find_record, hash_key
 from ledger.tree import leaf_hashes, root_of
 from ledger.types import LeafIndex
@@ -64,6 +63,7 @@ from node.exchange.batcher import (
     predict_rejections,
 )
 from node.exchange.errors import ExchangeRefused
+from node.exchange.receipt_lookup import read_items
 from node.exchange.report_receipts import ReceiptPreparer, ReportedAccess, resolve_report
 from node.exchange.reported.bulk_journal import BulkJournal
 from node.exchange.vault import Vault
@@ -617,7 +617,7 @@ class AcknowledgementImporter(BulkImporter):
                 result.refuse(entry.position, "not-the-consumer", detail)
             return []
         items = await in_thread(
-            lambda: [self.build_acknowledgement(grant_id, entry.exchange_id) for entry in entries]
+            lambda: [self.build_acknowledgement(grant, entry.exchange_id) for entry in entries]
         )
         prepared = []
         for entry, item in zip(entries, items, strict=True):
@@ -627,11 +627,12 @@ class AcknowledgementImporter(BulkImporter):
                 prepared.append(_PreparedEntry(entry.position, grant_id, item))
         return prepared
 
-    def build_acknowledgement(self, grant_id: bytes, exchange_id: bytes) -> Acknowledgement | None:
+    def build_acknowledgement(self, grant: Grant, exchange_id: bytes) -> Acknowledgement | None:
         """Return the acknowledgement for an exchange, or None if it has no receipt. Blocking.
 
         The grant's receipt lines are indexed on demand, so each certified line is read only once.
         """
+        grant_id = grant.grant_id
         list_id = hash_key(receipts_list(grant_id))
         store = self._node.store
         certified_height = self._node.events.certified_height
@@ -647,23 +648,21 @@ class AcknowledgementImporter(BulkImporter):
             assert location is not None, "a listed receipt is on the ledger"
             items = {
                 receipt.exchange_id: build_acknowledgement(receipt, record_id)
-                for receipt in self._read_reported_receipts(grant_id, location.leaf_index)
+                for receipt in self._read_reported_receipts(grant, location.leaf_index)
             }
             if location.height <= certified_height:
                 self._journal.index_receipts(grant_id, number, items.values())
             found = items.get(exchange_id)
         return found
 
-    def _read_reported_receipts(self, grant_id: bytes, leaf_index: int) -> Iterator[Receipt]:
+    def _read_reported_receipts(self, grant: Grant, leaf_index: int) -> Iterator[Receipt]:
         """Yield the receipts of a grant's reported exchanges in one record."""
-        store = self._node.store
-        record = parse_leaf(store_keys.read_leaf(store.get, leaf_index))
-        for line, items in read_items_by_line(store, leaf_index, record) or ():
-            if line.grant_id != grant_id:
-                continue
-            for item in map(read_item, items):
-                if isinstance(item, Receipt) and item.exchange_id.endswith(REPORTED_ID_SUFFIX):
-                    yield item
+        for line, item in read_items(
+            self._node, leaf_index, kind="exchange.receipts", department=grant.request.provider
+        ):
+            is_reported = item.exchange_id.endswith(REPORTED_ID_SUFFIX)
+            if isinstance(item, Receipt) and is_reported and line.grant_id == grant.grant_id:
+                yield item
 
 
 def _parse_if_intact(record_id: bytes, raw: bytes) -> Record | None:

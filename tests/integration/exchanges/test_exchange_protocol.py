@@ -15,11 +15,10 @@ from support.provider_pipeline import prepare
 from support.transfers import wait_until_reading
 
 from contracts.emergencies import EmergencyReview
-from contracts.exchanges import Receipt, SignedRequest
+from contracts.exchanges import Receipt
 from contracts.grants import GrantDecision, get_grant
 from ledger.codec import encode
 from ledger.records import assemble_record
-from ledger.statements import exchange_request_statement
 from node.admin.dev import _submit
 from node.consent.lookup import ConsentLookup
 from node.credentials.record_signer import UnsignedRecord
@@ -323,22 +322,19 @@ def test_receipts_about_people_are_indistinguishable(tmp_path: Path) -> None:
 
 
 def test_reused_exchange_id_cannot_overwrite_openings(tmp_path: Path) -> None:
-    """Exchange ids are public on the ledger, and a restart clears the provider's replay cache."""
+    """A restart clears the provider's replay cache."""
 
     async def scenario(pair: Pair) -> None:
-        (await pair.exchange({"id_number": "SYN-0001"})).close()
+        first = pair.build_request()
+        sender, sign = pair.consumer.node.identity.node_id, pair.consumer.consumer._fetcher.sign
+        await anext(pair.provider.provider.serve(sender, sign(first)))
         [receipt] = pair.receipts()
         kept = pair.provider.vault.get(receipt.exchange_id)
         pair.provider.provider._authorizer._seen_ids.clear()
         assert kept is not None
-        request = encode(
-            msgspec.structs.replace(pair.build_request(), exchange_id=receipt.exchange_id)
-        )
-        identity = pair.consumer.node.identity
-        statement = exchange_request_statement(pair.provider.node.ledger_id, request)
-        signed = SignedRequest(request, identity.record_key, identity.sign_record(statement))
+        second = msgspec.structs.replace(first, request_blinding=bytes(32))
         with pytest.raises(RpcError, match="repeated-exchange"):
-            await anext(pair.provider.provider.serve(identity.node_id, encode(signed)))
+            await anext(pair.provider.provider.serve(sender, sign(second)))
         assert pair.provider.vault.get(receipt.exchange_id) == kept
 
     run(tmp_path, scenario)

@@ -37,6 +37,7 @@ NOT_DECODED = {
     "commitment",
     "cosignature",
     "document",
+    "exchange id",
     "hash",
     "key hash",
     "state root",
@@ -449,3 +450,14 @@ def test_commitments_tags_and_hashes_match_independent_computation() -> None:
     named = BY_NAME["hash/key-id"]
     key_id = sha256(named["key_name"].encode() + b"\n\x01" + field(named, "public_key")).digest()
     assert data_of(named) == key_id[:4]
+
+
+def test_exchange_id_follows_the_specification() -> None:
+    vector = BY_NAME["exchange-id/derived"]
+    grant, node, nonce = (
+        b"\xc4\x20" + field(vector, name) for name in ("grant_id", "node_id", "nonce")
+    )
+    time = b"\xcf" + vector["created_ms"].to_bytes(8, "big")
+    digest = sha256(b"concordat/exchange/id/v1\x00\x94" + grant + node + time + nonce).digest()
+    prefix = vector["created_ms"] // 4_096 % 65_536
+    assert data_of(vector) == prefix.to_bytes(2, "big") + digest[2:]

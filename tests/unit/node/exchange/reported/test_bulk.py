@@ -9,8 +9,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 from support.factories import START_MS
+from support.leveldb_ledger import GRANT_TERMS
 
-from contracts.exchanges import Receipt, Receipts
+from contracts.exchanges import Receipt, ReceiptLine, Receipts
+from contracts.reports import reported_exchange_id
 from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.codec import encode
@@ -33,7 +35,8 @@ class FakeLedger(dict[bytes, bytes]):
 
     def add(self, author: RecordSigner, height: int, actor: str) -> None:
         item = Receipt(exchange(height), ZERO, ZERO, ZERO, 1, 1, 1, ZERO)
-        draft = UnsignedRecord("exchange.receipts", Receipts(()), actor, items=(encode(item),))
+        line = ReceiptLine(ZERO, *GRANT_TERMS, 1, 1, 1, ZERO)
+        draft = UnsignedRecord("exchange.receipts", Receipts((line,)), actor, items=(encode(item),))
         record, first = author.build(draft), LeafIndex(2 * height - 2)
         assert record.attached is not None
         self[store_keys.leaf_key(first)] = record.leaf_bytes
@@ -47,7 +50,7 @@ class FakeLedger(dict[bytes, bytes]):
 
 
 def exchange(height: int) -> bytes:
-    return bytes([height]) * 32
+    return reported_exchange_id(ZERO, str(height))
 
 
 @pytest.fixture
@@ -107,10 +110,13 @@ def test_receipts_are_found_immediately_and_indexed_once_certified(
     events = Notifier(height=3, certified_height=1)
     node: Any = SimpleNamespace(store=ledger, events=events)
     bulk = AcknowledgementImporter(node=node, author=author, journal=journal)
+    grant: Any = SimpleNamespace(grant_id=ZERO, request=SimpleNamespace(provider="housing"))
     for certified in (1, 3):
         events.notify_certified(certified)
-        assert all(bulk.build_acknowledgement(ZERO, exchange(height)) for height in range(1, 4))
-        assert bulk.build_acknowledgement(ZERO, exchange(4)) is None
+        for height in range(1, 4):
+            item = bulk.build_acknowledgement(grant, exchange(height))
+            assert item is not None and (item.request, item.response) == (None, None)
+        assert bulk.build_acknowledgement(grant, exchange(4)) is None
         assert journal.indexed_line_count(ZERO) == certified
     journal.close()
 
