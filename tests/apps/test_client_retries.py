@@ -188,3 +188,11 @@ def test_retried_codes_exist() -> None:
     own_codes = {"unreachable", "response-mismatch"}
     retried = retries.UNAVAILABLE_CODES | retries.FAILED_EXCHANGE_CODES
     assert retries.NOT_EXECUTED_CODES <= retried <= {*PROBLEMS, *FAILURES, *own_codes}
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"])
+def test_only_calls_with_unsafe_methods_get_a_key(fake: FakeNode, method: str) -> None:
+    with fake.connect(iter([lose_response, succeed])) as client:
+        client.call("registry/persons", "/persons/7", method=method)
+    [key] = {request.headers.get("Idempotency-Key") for request in fake.requests}
+    assert (key is None) == (method in ("GET", "HEAD"))
