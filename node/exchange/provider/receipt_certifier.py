@@ -84,13 +84,13 @@ class ReceiptCertifier:
             if (refusal := self._reservations.charge(grant, amount)) is not None:
                 outcome = ports.Rejected(refusal.code, refusal.detail)
             else:
-                outcome = await self.submit(prepared, on_stall)
+                outcome = await self._submit(prepared, on_stall)
                 self._reservations.settle(grant, amount, refund=isinstance(outcome, ports.Rejected))
             if isinstance(outcome, ports.Rejected) and outcome.code in AMOUNT_REJECTIONS:
                 excess = prepared.denied or RpcError(outcome.code, outcome.detail)
                 prepared = self._builder.replace_with_refusal(prepared, excess)
-                outcome = await self.submit(prepared, on_stall)
-            receipt = self.require_certified(prepared, outcome)
+                outcome = await self._submit(prepared, on_stall)
+            receipt = self._require_certified(prepared, outcome)
         except BaseException:
             prepared.result.discard()
             raise
@@ -99,7 +99,7 @@ class ReceiptCertifier:
         return ProviderExchange(prepared, gate, receipt.record.record_id)
 
     @tracing.traced("wait for certification")
-    async def submit(self, prepared: PreparedResponse, on_stall: Callable[[], None]) -> Outcome:
+    async def _submit(self, prepared: PreparedResponse, on_stall: Callable[[], None]) -> Outcome:
         """Submit a receipt without charging for it, and wait for the outcome like `certify`."""
         vault_entry, prepared.vault_entry = prepared.vault_entry, None
         expiry_ms = self._clock.monotonic_ms() + 1_000 * TIMEOUT_S
@@ -117,7 +117,7 @@ class ReceiptCertifier:
             on_stall()
         return await queued
 
-    def require_certified(self, prepared: PreparedResponse, outcome: Outcome) -> CertifiedItem:
+    def _require_certified(self, prepared: PreparedResponse, outcome: Outcome) -> CertifiedItem:
         """Return a certified receipt, or raise the `RpcError` that explains why there is none."""
         if isinstance(outcome, CertifiedItem):
             return outcome

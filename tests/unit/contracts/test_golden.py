@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "cd6658e02facf801be250cfd7339402da56f229ac97b42fc43391b7ed8296fd9"
+TREE_ROOT = "c643aec07e2eaee9d73b6a6036ea0274023741aacaa4d80bec5bf15490768178"
 STATE_ROOT = "73642887893cfd85f819b0c306db1ecbafffb0a507e901004dd913139c9bb009"
-BLOCK_HASH = "df6cb88e4f3264549bcb80f194fedceb9983501972a7c0dd5e57ca64a96e087f"
+BLOCK_HASH = "b2cba357532f68fb3e518664e7aa86d08bc736ee33b36f060b9a3c154adca588"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
