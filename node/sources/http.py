@@ -8,7 +8,6 @@ so an API cannot widen a result.
 
 import time
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from pathlib import Path
@@ -184,9 +183,11 @@ class HttpSource(Source):
         pages = [self._probe.read_sample(query, PROBE_TIMEOUT_S) for query in queries]
         rows = [row for page in pages for row in page.rows[:SAMPLE_ROWS]]
         paths = [path for row in rows for path in list_paths(row.members)]
-        paths += map(self._reader.get_column, [*self._columns, *self._optional])
+        optional = list(map(self._reader.get_column, self._optional))
+        paths += [*self._columns.values(), *optional]
         columns = {
-            path: Column(path, _get_type(rows, path), "JSON") for path in dict.fromkeys(paths)
+            path: Column(path, _get_type(rows, path, is_optional=path in optional), "JSON")
+            for path in dict.fromkeys(paths)
         }
         for field, _, _ in queries[0].conditions:  # the API may not find "1" for 1
             path = self._reader.get_column(field.name)
@@ -255,12 +256,15 @@ class HttpSource(Source):
         )
 
 
-def _get_type(rows: Sequence[JsonRow], path: str) -> FieldType | None:
-    """Return the field type of a column's values, or None if they differ or there are none."""
+def _get_type(rows: Sequence[JsonRow], path: str, *, is_optional: bool) -> FieldType | None:
+    """Return the field type of a column's values, or None if they differ or one is missing."""
     types: set[type] = set()
     for row in rows:
-        with suppress(KeyError):
+        try:
             types.add(type(row.get(path)))
+        except KeyError:
+            if not is_optional:
+                return None
     types.discard(type(None))
     if types == {int, Decimal}:
         return "decimal"
