@@ -501,7 +501,7 @@ class Prover:
         return self._find_only_receipt(exchange_id, record_id)
 
     @_as_proof
-    def found_receipt(self, receipt: ReceiptStatement) -> ReceiptStatement:
+    def prove_receipt(self, receipt: ReceiptStatement) -> ReceiptStatement:
         """Prove one of the results of `find_receipts`."""
         return receipt
 
@@ -595,7 +595,7 @@ class Prover:
         return self._bundle_statement(found, openings, leaves_max)
 
     @_as_proof
-    def found_bundle(
+    def prove_bundle(
         self, receipt: ReceiptStatement, openings: BundleOpenings | None
     ) -> BundleStatement:
         """Build the evidence bundle for one of the results of `find_receipts`."""

@@ -137,7 +137,7 @@ def prove(
             consumer = connect(consumer_url, token) if consumer_url else None
             proofs = _prove_bundles(prover, values[0], consumer, reason)
         elif kind == "receipt":
-            proofs = [prover.found_receipt(each) for each in prover.find_receipts(values[0])]
+            proofs = [prover.prove_receipt(each) for each in prover.find_receipts(values[0])]
         else:
             proofs = [getattr(prover, kind.replace("-", "_"))(*values)]
         height, time_ms = prover.certificate.height, prover.time_ms
@@ -165,11 +165,11 @@ def _prove_bundles(
     """Return a bundle for each receipt. Only the one that the consumer received gets openings."""
     receipts = prover.find_receipts(exchange_id)
     if consumer is None:
-        return [prover.found_bundle(each, None) for each in receipts]
+        return [prover.prove_bundle(each, None) for each in receipts]
     record_id, openings = _fetch_openings(consumer, exchange_id, reason)
     others = [each for each in receipts if parse_leaf(each.record.leaf).record_id != record_id]
     received = prover.bundle(exchange_id, record_id, openings)
-    return [received, *(prover.found_bundle(each, None) for each in others)]
+    return [received, *(prover.prove_bundle(each, None) for each in others)]
 
 
 def _report_repeated_id(path: Path, proofs: Sequence[bytes]) -> NoReturn:

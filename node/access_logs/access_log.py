@@ -426,7 +426,7 @@ class _SingleAccessLogSource(Source):
         """List the columns."""
         return tuple(Column(f.name, cast("FieldType", f.type), f.type) for f in DESCRIPTION.fields)
 
-    def probe(self) -> None:
+    def check_access(self) -> None:
         """Do nothing: there is no connection to check."""
 
     def close(self) -> None:

@@ -110,7 +110,7 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
         _check_totals(mapped, checked, columns, settings.get("decimal_sign", "."))
     _check_placeholders(settings.get("null_values"), columns, list(fields))
     source = create_source(settings, base)
-    source.probe()  # takes over the loaded table
+    source.check_access()  # takes over the loaded table
     skipped = [] if outline is None else list(map(layouts.describe_record, outline.skipped))
     return FileProposal(_without_empty(settings), source, skipped)
 

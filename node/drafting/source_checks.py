@@ -24,7 +24,7 @@ class SourceCheck(NamedTuple):
     advice: Sequence[str] = ()
 
 
-def check_source(
+def examine_source(
     source: Source, fields: Sequence[SourceField], published: Collection[SourceField]
 ) -> SourceCheck:
     """Sample a source. A check that cannot run is an error. This call blocks.
@@ -35,7 +35,7 @@ def check_source(
     errors: list[str] = []
     try:
         if not source.list_sample_queries(fields, 1):
-            source.probe()
+            source.check_access()
         mismatches = source.sample(fields)
         warnings = [f"{name}: {mismatch.message}" for name, mismatch in mismatches.items()]
         untested = source.find_untested_fields(fields)

@@ -13,7 +13,7 @@ from node.credentials.tokens import Token
 from node.drafting.datasets import infer_draft
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import check_expressions
-from node.drafting.source_checks import SourceCheck, check_source
+from node.drafting.source_checks import SourceCheck, examine_source
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import (
@@ -92,7 +92,7 @@ async def change_dataset(
     )
 
 
-async def _check_source(
+async def _examine_source(
     department: DepartmentContext, name: str, description: catalogue.Description
 ) -> SourceCheck:
     sources = await department.sources_after_reload()
@@ -106,7 +106,7 @@ async def _check_source(
     current = catalogue.get_dataset(department.node.view(), department.name, name)
     published = catalogue.source_fields(current) if current else ()
     fields = catalogue.source_fields(description)
-    return await sources.run_in_thread(check_source, source, fields, published)
+    return await sources.run_in_thread(examine_source, source, fields, published)
 
 
 async def _service_warnings(
@@ -188,7 +188,7 @@ async def _write_dataset(
     check_scope(token, f"{department.name}/{offer.name}")
     check = SourceCheck()
     if offer.delivery == "nodes":
-        check = await _check_source(department, offer.name, description)
+        check = await _examine_source(department, offer.name, description)
     is_retry = options.key and department.signer.find_first_attempt(token.name, options.key)
     if check.errors and not (skip_source_check or options.dry_run or is_retry):
         raise Problem("source-check-failed", ". ".join(check.errors))

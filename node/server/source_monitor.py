@@ -69,7 +69,7 @@ def find_source_errors(
             and emails.
     """
     try:
-        source.probe()
+        source.check_access()
         mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
     except (SourceUnavailable, SourceDataError) as error:
         is_slow = isinstance(error, SourceUnavailable) and error.cause == "timeout"

@@ -251,7 +251,7 @@ class Source(ABC):
         """List the source's columns in order. Raises SourceUnavailable or SourceDataError."""
 
     @abstractmethod
-    def probe(self) -> None:
+    def check_access(self) -> None:
         """Check that the source can be opened, without comparing it with the dataset's description.
 
         Raises:

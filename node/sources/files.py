@@ -211,7 +211,7 @@ class FileSource(Source):
             cells = f"FROM {file.table.relation} SELECT {columns}"
             return cursor.execute(f"WITH cells AS ({cells}) {select}", parameters).fetchall()
 
-    def probe(self) -> None:
+    def check_access(self) -> None:
         """Check that the file has a header and the configured columns."""
         with self._open(DESCRIBE_TIMEOUT_S) as file, _connect(file, PROBE_TIMEOUT_S) as connection:
             for column in self._columns.values():
@@ -221,7 +221,7 @@ class FileSource(Source):
     def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, FieldMismatch]:
         """Wait until the file is loaded, which may take longer than a sample, and then read one."""
         with suppress(SourceDataError):  # the sample reports it for each field
-            self.probe()
+            self.check_access()
         return super().sample(fields, **options)
 
     def ignores_case(self, field: SourceField) -> bool:

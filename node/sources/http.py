@@ -194,8 +194,8 @@ class HttpSource(Source):
             columns[path] = Column(path, cast("FieldType", field.type), "JSON", is_declared=True)
         return tuple(columns.values())
 
-    def probe(self) -> None:
-        """See `Source.probe`. This reads no rows, unlike `check_query` and `sample`."""
+    def check_access(self) -> None:
+        """See `Source.check_access`. This reads no rows, unlike `check_query` and `sample`."""
         self._reader.check_connection(time.monotonic() + PROBE_TIMEOUT_S)
 
     def version(self) -> object:

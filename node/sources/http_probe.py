@@ -215,13 +215,15 @@ class Probe:
             each.field: (query, each.value) for query in pages for each in naming_conditions(query)
         }
         for field, (query, identifier) in lookups.items():
-            is_taken_for = partial(self._is_taken_for, query, pages[query], field, timeout_s)
+            returns_test_record = partial(
+                self._returns_test_record, query, pages[query], field, timeout_s
+            )
             nobody = _invent_identifier(identifier)
-            if field.name in reader.unconfirmed and is_taken_for(nobody):
+            if field.name in reader.optional_placeholders and returns_test_record(nobody):
                 raise SourceDataError(reader.describe_ignored_filter(field))
             for difference, spelling in _list_spellings(field, identifier):
                 # Some APIs answer every unknown identifier alike, for example with "no debts".
-                if is_taken_for(spelling) and not is_taken_for(nobody):
+                if returns_test_record(spelling) and not returns_test_record(nobody):
                     raise SourceDataError(
                         f"{reader.name}: the API ignores {difference} in {field.name} and does not "
                         "return the stored spelling, so access logs would miss lookups; map "
@@ -229,7 +231,7 @@ class Probe:
                         "normalization for case and whitespace, or publish numbers as integer"
                     )
 
-    def _is_taken_for(
+    def _returns_test_record(
         self, query: Query, expected: RowPage, field: SourceField, timeout_s: float, value: Value
     ) -> bool:
         """Return whether a lookup of another identifier would release the test record."""

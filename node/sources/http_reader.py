@@ -89,7 +89,7 @@ class HttpReader:
     """Reads rows from a declared API. All methods are blocking and thread-safe.
 
     Attributes:
-        unconfirmed: The placeholders that a response need not repeat.
+        optional_placeholders: The placeholders that a response need not repeat.
     """
 
     def __init__(
@@ -106,7 +106,7 @@ class HttpReader:
         self.name = name
         self.settings = settings
         self.template = RequestTemplate(settings, columns)
-        self.unconfirmed = self.template.required.intersection(settings.optional)
+        self.optional_placeholders = self.template.required.intersection(settings.optional)
         self._columns = columns
         self._notations = notations
         self._paginator = Paginator(settings, self._identify)
@@ -145,7 +145,7 @@ class HttpReader:
             requests_max = LOOKUP_REQUESTS_MAX
         plan = self.template.plan(conditions, requests_max)
         return add_spellings(
-            plan, query.spellings, excluded=self.unconfirmed, requests_max=requests_max
+            plan, query.spellings, excluded=self.optional_placeholders, requests_max=requests_max
         )
 
     def read(
@@ -232,7 +232,7 @@ class HttpReader:
                     "optional if the API omits empty values"
                 ) from None
             value = None
-        if value is None and name in self.unconfirmed:
+        if value is None and name in self.optional_placeholders:
             return self.template.get_placeholder_values(sent)[name]
         if isinstance(value, list | dict) and field.type == "text" and not field.is_subject:
             with suppress(UnicodeError, RecursionError):  # the conversion then refuses the value
@@ -266,7 +266,7 @@ class HttpReader:
         release that person's record under the tag of somebody who does not exist.
         """
         for condition in naming_conditions(query):
-            if condition.field.name in self.unconfirmed and not all(
+            if condition.field.name in self.optional_placeholders and not all(
                 map(_PLAIN_IDENTIFIER.fullmatch, named_identifiers(condition))
             ):
                 raise QueryRefused(

@@ -205,7 +205,7 @@ class ServiceSource(Source):
         if not self._leases:
             self._client.close()
 
-    def probe(self) -> None:
+    def check_access(self) -> None:
         """Check that the description is readable. The service itself is not contacted."""
         try:
             self.description_path.open("rb").close()

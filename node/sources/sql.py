@@ -224,7 +224,7 @@ class SqlSource(Source):
         """List the columns, bypassing the schema cache."""
         return self._get_table(refresh=True).columns
 
-    def probe(self) -> None:
+    def check_access(self) -> None:
         """Check that the table exists and has the configured columns."""
         available = [column.name for column in self.describe()]
         names = [find_column(name, available, source=self.name) for name in self._columns.values()]

@@ -83,7 +83,7 @@ def create_register(file: Path) -> list[Any]:
 
 def test_columns_are_described(register: Register) -> None:
     source, _ = register
-    source.probe()
+    source.check_access()
     described = [(column.name, column.type, column.is_key) for column in source.describe()]
     assert described == [(field.name, field.type, field.is_subject) for field in FIELDS]
 

@@ -70,4 +70,4 @@ def test_array_in_place_of_a_published_object_is_not_served_as_null(tmp_path: Pa
     source = create_source(suggest(tmp_path / "t.json", '[{"a": {"c": "x"}}]'), tmp_path)
     (tmp_path / "t.json").write_text('[{"a": {"c": "x"}}, {"a": [{"c": "y"}]}]')
     with pytest.raises(SourceDataError, match="no column a.c"):
-        source.probe()
+        source.check_access()

@@ -187,7 +187,7 @@ def test_a_source_that_sends_a_little_now_and_then_is_unavailable_in_time(
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         found = create_source(f"http://127.0.0.1:{listener.getsockname()[1]}/")
-        for ask in (found.probe, lambda: read(found, timeout_s=0.2)):
+        for ask in (found.check_access, lambda: read(found, timeout_s=0.2)):
             answering = threading.Thread(target=answer, args=(listener,))
             answering.start()
             with pytest.raises(SourceUnavailable):

@@ -22,7 +22,7 @@ class FailingSource:
     def version(self) -> None:
         self.threads.append(threading.current_thread().name)
 
-    def probe(self) -> None:
+    def check_access(self) -> None:
         self.threads.append(threading.current_thread().name)
         raise self.error
 

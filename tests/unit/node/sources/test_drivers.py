@@ -485,7 +485,7 @@ def test_reader_logs_in_with_either_scheme(
         mariadb_or_mysql.source(name, url=url, password_file=str(file)) as source,
         pytest.raises(SourceUnavailable, match="Access denied"),
     ):
-        source.probe()
+        source.check_access()
 
 
 @pytest.mark.parametrize("listed", [0, 1, 64])

@@ -62,7 +62,7 @@ class FakeSource(Source):
     def describe(self) -> tuple[Column, ...]:
         return ()
 
-    def probe(self) -> None:
+    def check_access(self) -> None:
         pass
 
     def close(self) -> None:

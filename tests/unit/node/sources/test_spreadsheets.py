@@ -74,7 +74,7 @@ def test_one_of_several_sheets_must_be_declared(tmp_path: Path) -> None:
         ({"sheet": "Huge"}, "too large when unpacked"),
     ):
         with pytest.raises(SourceDataError, match=reason):
-            open_workbook(tmp_path, None, **settings).probe()
+            open_workbook(tmp_path, None, **settings).check_access()
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -83,4 +83,4 @@ def test_truncated_workbook_is_refused(tmp_path: Path, kind: str) -> None:
     content = (tmp_path / f"t.{kind}").read_bytes()
     (tmp_path / f"t.{kind}").write_bytes(content[: len(content) // 2])
     with pytest.raises(SourceDataError, match="cannot be opened as a workbook"):
-        source.probe()
+        source.check_access()

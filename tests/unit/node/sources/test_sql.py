@@ -161,7 +161,7 @@ def test_database_with_all_hosts_down_is_unavailable() -> None:
             closing(source),
             pytest.raises(SourceUnavailable, check=lambda error: error.cause == "unreachable"),
         ):
-            source.probe()
+            source.check_access()
 
 
 def test_missing_sqlite_file_is_unavailable_and_not_created(
@@ -504,7 +504,7 @@ def test_hanging_postgres_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     with databases.hanging_postgres() as url:
         source = SqlSource("residents", url=url, table="residents")
         with pytest.raises(SourceUnavailable):
-            source.probe()
+            source.check_access()
         source.close()
 
 
@@ -630,7 +630,7 @@ def test_postgres_probe_requires_configured_columns(postgres: str) -> None:
     for column, is_there in (("age", True), ("AGE%", False)):
         source = SqlSource("residents", url=postgres, table="residents", columns={"a": column})
         with nullcontext() if is_there else pytest.raises(SourceDataError, match="no column AGE%"):
-            source.probe()
+            source.check_access()
         source.close()
 
 
@@ -661,7 +661,7 @@ def test_config_directory_name_may_contain_url_characters(tmp_path: Path) -> Non
     table = {"kind": "sql", "dataset": "d", "url": "sqlite:///ten#1.db", "table": "residents"}
     sources = load_sources({"residents": table}, base)
     for _, source in sources:
-        source.probe()
+        source.check_access()
     sources.close()
     assert [path.name for path in base.iterdir()] == ["ten#1.db"]
 

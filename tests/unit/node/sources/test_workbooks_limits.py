@@ -128,7 +128,7 @@ def test_small_file_is_refused_before_it_takes_much_memory(tmp_path: Path, name:
     tracemalloc.start()
     try:
         with pytest.raises(SourceDataError, match=reason):
-            source.probe()
+            source.check_access()
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -138,7 +138,7 @@ def test_small_file_is_refused_before_it_takes_much_memory(tmp_path: Path, name:
 def test_shared_string_of_an_xls_file_counts_for_each_cell(tmp_path: Path) -> None:
     source = open_workbook(tmp_path, [["name"], *[["x" * 30_000]] * 3_000], "xls")
     with pytest.raises(SourceDataError, match=TOO_LARGE):
-        source.probe()
+        source.check_access()
 
 
 def test_cycle_of_sectors_in_an_xls_file_is_refused(tmp_path: Path) -> None:
@@ -167,9 +167,9 @@ def test_unpacked_bytes_of_all_parts_are_limited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(archives, "UNPACKED_BYTES_MAX", 100_000)
-    pack(tmp_path, xlsx(" " * 60_000)).probe()
+    pack(tmp_path, xlsx(" " * 60_000)).check_access()
     with pytest.raises(SourceDataError, match=TOO_LARGE):
-        pack(tmp_path, xlsx(" " * 60_000, strings=" " * 60_000)).probe()
+        pack(tmp_path, xlsx(" " * 60_000, strings=" " * 60_000)).check_access()
 
 
 def test_small_file_cannot_have_one_part_read_hundreds_of_times(tmp_path: Path) -> None:
@@ -178,19 +178,19 @@ def test_small_file_cannot_have_one_part_read_hundreds_of_times(tmp_path: Path) 
     parts = xlsx("", strings=" " * 1_000_000)
     parts["xl/_rels/workbook.xml.rels"] = RELATIONSHIPS.replace("</", f"{links}</")
     with pytest.raises(SourceDataError, match=TOO_LARGE):
-        pack(tmp_path, parts).probe()
+        pack(tmp_path, parts).check_access()
 
 
 def test_compression_that_cannot_be_read_in_pieces_is_refused(tmp_path: Path) -> None:
     with pytest.raises(SourceDataError, match="cannot be opened"):
-        pack(tmp_path, xlsx(""), ZIP_BZIP2).probe()
+        pack(tmp_path, xlsx(""), ZIP_BZIP2).check_access()
 
 
 def test_ods_file_with_unusual_prefixes_is_refused(tmp_path: Path) -> None:
     content = ods(ods_row("name"))["content.xml"]
     renamed = content.replace("xmlns:text=", "xmlns:t=").replace("text:p", "t:p")
     with pytest.raises(SourceDataError, match="cannot be opened"):
-        pack(tmp_path, {"content.xml": renamed}).probe()
+        pack(tmp_path, {"content.xml": renamed}).check_access()
 
 
 @pytest.mark.parametrize("kind", ["xlsx", "ods"])

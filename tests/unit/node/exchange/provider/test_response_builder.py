@@ -235,7 +235,7 @@ def test_source_that_vanishes_after_its_check_has_no_receipt(
 ) -> None:
     path = tmp_path / f"marriages.{suffix}"
     source = write_source(path, COUPLES)
-    source.probe()
+    source.check_access()
     monkeypatch.setattr(source, "check_query", lambda *_, **__: path.unlink())
     with pipeline.session(source, modes=TABLE_MODES) as session:
         outcome = session.request(["person"], QUERIES[mode])
