@@ -121,7 +121,7 @@ class CombinedTerms(Format, frozen=True):
 
     Attributes:
         fields: Those that any version allowed, or revealed through a condition that is not in
-            `row_filter`. Sorted. A dataset never loses a field, so it has all of them.
+            `row_filter`. Sorted. All are still fields of the dataset.
         row_filter: The conditions that all versions have.
         description: Empty unless all versions have the same.
         legal_reference: Empty unless all versions have the same.

@@ -175,7 +175,7 @@ class _TrackedReceipt:
         sequence: Its sequence number among all such receipts in the ledger.
         is_unreleased: Whether the provider voided it without having sent any data.
         has_no_subjects: Whether its opening has no tags, for example because the query names no one
-            and matched no row, or the request was denied because of the data.
+            and matched no row, or the read failed or was refused.
     """
 
     receipt: Receipt

@@ -42,7 +42,7 @@ Status = Literal[
     "needs-renewal",
 ]
 """A withdrawal is `withdrawing` until it is certified. A consent is `outdated` while its grant has
-further fields or another purpose, and `replaced` after a later consent or withdrawal. It is
+further fields or another description, and `replaced` after a later consent or withdrawal. It is
 `needs-renewal` if a party could not recover or verify it, and `ended` once its portal or its issuer
 has been deregistered."""
 

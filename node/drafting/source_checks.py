@@ -67,7 +67,7 @@ def _find_advice(source: Source, fields: Sequence[SourceField]) -> Iterator[str]
             if remedy := source.suggest_index(field):
                 yield f"{field.name}: lookups use no index. {remedy}"
     except _SOURCE_ERRORS:
-        yield "lists and indexes could not be checked; run `concordat-node doctor`"
+        yield "lists and indexes could not be checked; `concordat-node doctor` checks indexes"
 
 
 def _is_json_structure(value: object) -> bool:

@@ -40,7 +40,7 @@ FAILURES: dict[str, Explanation] = {
         "Ask the provider's operator to add `[sources.…]` with this dataset.",
     ),
     "source-unavailable": Explanation(
-        "The provider's source cannot be reached, rejects the login, or fails its check. It did "
+        "The provider's source cannot be reached, or refused the node before the read. It did "
         "not get the request.",
         "Retry later. The provider's operator can find the cause in the node's log.",
     ),

@@ -38,6 +38,10 @@ _CONNECTION_REMEDY = (
     "correct, and that the node's user may read its file. A database must accept two connections "
     "more than `concurrency_max`. After changing node.toml, run `systemctl reload concordat`."
 )
+_PROBE_REMEDY = (
+    "The dataset is not served until the API finds its test records. After changing node.toml, run "
+    "`systemctl reload concordat`."
+)
 _SCHEMA_REMEDY = (
     "Correct the source, or its `columns` setting. If a field has the wrong type, correct it "
     "with `concordat dataset change`."
@@ -68,12 +72,16 @@ def find_source_errors(
         identify_rows: See `Source.sample`. Alarms do not identify rows, because they end up in logs
             and emails.
     """
+    is_accessible = False
     try:
         source.check_access()
+        is_accessible = True
         mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
     except (SourceUnavailable, SourceDataError) as error:
         is_slow = isinstance(error, SourceUnavailable) and error.cause == "timeout"
         remedy = _TIMEOUT_REMEDY if is_slow else _CONNECTION_REMEDY
+        if is_accessible and isinstance(error, SourceDataError):
+            remedy = _PROBE_REMEDY
         return [ConfigInvalid(f"sources.{error}", remedy=remedy)]
     fields_by_reason: dict[str, list[str]] = {}
     for name, mismatch in mismatches.items():
@@ -114,7 +122,7 @@ class SourceMonitor:
         """Monitor the sources until cancelled.
 
         A source is checked in full whenever it, its file or its dataset changes, and again with
-        exponential backoff while it fails. A healthy source is only probed.
+        exponential backoff while it fails. A healthy source is only connected to.
         """
         await run_periodically(self._check_due_sources, interval_s=POLL_INTERVAL_S)
 
@@ -141,7 +149,7 @@ class SourceMonitor:
             last = None
         if last is not None and now_s() < last.next_check_s:
             return
-        was_healthy = last is not None and last.is_healthy  # a probe is then enough
+        was_healthy = last is not None and last.is_healthy  # connecting is then enough
         errors = await run_in_thread(
             find_source_errors, name, source, () if was_healthy else fields
         )

@@ -43,6 +43,10 @@ EXPORT_BYTES_MAX = 64 * 1024 * 1024
 PROBE_TIMEOUT_S_MAX = 30.0
 """An export may take an hour, but the lookups that wait for its probe may not."""
 
+_BROKEN_FILTER = (
+    "the API does not find a test record by its own value of this field; correct filter_names, or "
+    "remove the field from filters"
+)
 _NO_SNAPSHOT = (
     "the source is an HTTP API whose rows do not come in one response, so it has no consistent "
     "snapshot to export; use queries"
@@ -104,10 +108,7 @@ class HttpSource(Source):
             name = condition.field.name
             # A secrecy flag that is misspelt or was renamed would be null for everybody.
             if condition.tests_null and name in self._optional and name not in present:
-                raise SourceDataError(
-                    f"{self.name}: {name} cannot be tested for null: {self._describe_absent(name)}",
-                    public_detail=f"the provider cannot confirm that its source still sends {name}",
-                )
+                raise self._create_absent_error(name, "cannot be tested for null")
 
     def select_lookup_conditions(self, query: Query) -> tuple[Condition, ...]:
         """See `Source.select_lookup_conditions`. They include those on placeholders."""
@@ -160,7 +161,8 @@ class HttpSource(Source):
         queries = self._probe.list_queries(fields)
         sampled = {condition.field for query in queries for condition in query.conditions}
         template = self._reader.template
-        warnings = {}
+        broken = self._probe.find_broken_filters(fields, PROBE_TIMEOUT_S)
+        warnings = dict.fromkeys(broken, _BROKEN_FILTER)
         for field in fields:
             name = field.name
             is_key = name in template.required or (field.is_subject and template.can_match(name))
@@ -199,8 +201,8 @@ class HttpSource(Source):
         self._reader.check_connection(time.monotonic() + PROBE_TIMEOUT_S)
 
     def version(self) -> object:
-        """Return whether the latest probe failed, so that the node's alarm follows it at once."""
-        return self._probe.has_failed
+        """Return the findings of the latest probe, so that the alarm follows them at once."""
+        return self._probe.has_failed, self._probe.vanished
 
     def close(self) -> None:
         """Close all connections."""
@@ -213,15 +215,7 @@ class HttpSource(Source):
         return self._reader.read(sent, page_bytes_max=page_bytes_max, deadline_s=deadline_s)
 
     def _remove_unreliable_filters(self, query: Query) -> Query:
-        """Remove the conditions on fields that the API is known to write in another format."""
-
-        def is_reliable(field: SourceField) -> bool:
-            if field.is_subject or field.name in self._reader.template.required:
-                return True  # the request needs it, and the probe tests it
-            return (
-                not self._notations.for_field(field) and field.name not in self._probe.reformatted
-            )
-
+        is_reliable = self._probe.is_filter_reliable
         conditions = tuple(each for each in query.conditions if is_reliable(each.field))
         return replace(query, conditions=conditions)
 
@@ -239,6 +233,8 @@ class HttpSource(Source):
         deadline_s: float,
     ) -> Iterator[Row]:
         reader, columns = self._reader, required_fields(fields, query)
+        for field in self._probe.vanished.intersection(columns):
+            raise self._create_absent_error(field.name, "has disappeared")
         raw = (
             [reader.get_raw_value(row, column, page.sent) for column in columns]
             for page in pages
@@ -247,6 +243,12 @@ class HttpSource(Source):
         )
         return convert_and_filter(
             fields, raw, query=query, deadline_s=deadline_s, notations=self._notations
+        )
+
+    def _create_absent_error(self, field_name: str, problem: str) -> SourceDataError:
+        return SourceDataError(
+            f"{self.name}: {field_name} {problem}: {self._describe_absent(field_name)}",
+            public_detail=f"the provider cannot confirm that its source still sends {field_name}",
         )
 
     def _describe_absent(self, field_name: str) -> str:

@@ -18,6 +18,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import islice, product
 from typing import NamedTuple
 
 from contracts.access_modes import naming_conditions
@@ -51,7 +52,7 @@ class Probe:
     """Probes one source, and caches the outcome. All methods are blocking and thread-safe.
 
     Attributes:
-        reformatted: The date fields that the API was seen to write otherwise than as `YYYY-MM-DD`.
+        vanished: The optional fields that had a value in the test records, but have none now.
     """
 
     def __init__(self, reader: HttpReader, samples: Sequence[Sample]) -> None:
@@ -67,7 +68,9 @@ class Probe:
         self._samples = samples
         self._lock = threading.Lock()
         self._last: _Run | None = None
-        self.reformatted: set[str] = set()
+        self._reformatted: set[str] = set()  # dates that the API does not write as YYYY-MM-DD
+        self.vanished: frozenset[SourceField] = frozenset()
+        self._ever_present: set[SourceField] = set()
 
     @property
     def has_failed(self) -> bool:
@@ -157,6 +160,34 @@ class Probe:
             "then check url, rows, filters, filter_names and the dataset's normalization"
         )
 
+    def find_broken_filters(self, fields: Sequence[SourceField], timeout_s: float) -> Iterator[str]:
+        """Yield the fields by whose declared filter the API does not find the first test record."""
+        reader = self._reader
+        # Without subject fields, the queries are no lookups, so their filters are sent.
+        fields = [field._replace(is_subject=False) for field in fields]
+        for query in self.list_queries(fields)[:1]:
+            page = next(self._read_pages(query, timeout_s))
+            for row, field in product(islice(reader.select(page, page.sent), 1), fields):
+                declared = (reader.settings.filters or {}).get(field.name, ())
+                with suppress(CoercionError, QueryRefused, SourceDataError):  # those are not silent
+                    value = reader.get_value(row, field, page.sent)
+                    matching = [
+                        Condition(field, "=" if operator == "in" else operator, value)
+                        for operator in declared
+                        if operator not in ("<", ">")
+                    ]
+                    if value is None or not matching or not self.is_filter_reliable(field):
+                        continue
+                    narrowed = replace(query, conditions=(*query.conditions, *matching))
+                    if not any(each.rows for each in self._read_pages(narrowed, timeout_s)):
+                        yield field.name
+
+    def is_filter_reliable(self, field: SourceField) -> bool:
+        """Return False if the API is known to write a field's values otherwise than a filter."""
+        if field.is_subject or field.name in self._reader.template.required:
+            return True  # the request needs it, and the probe tests it
+        return not self._reader.notations.for_field(field) and field.name not in self._reformatted
+
     def _run(self, fields: Sequence[SourceField], timeout_s: float) -> _Run:
         key, started_s = frozenset(fields), time.monotonic()
         has_passed = self._last is not None and self._last.fields == key and not self.has_failed
@@ -188,8 +219,13 @@ class Probe:
                         continue
                     present.add(field.name)
                     if field.type == "date" and value != reader.get_raw_value(row, field, sent):
-                        self.reformatted.add(field.name)
+                        self._reformatted.add(field.name)
                     break
+        if all(self._samples):  # the rows of a first page come and go
+            optional = {field for field in fields if field.name in reader.settings.optional}
+            absent = {field for field in optional if field.name not in present}
+            self._ever_present |= optional - absent
+            self.vanished = frozenset(absent & self._ever_present)
         return frozenset(present)
 
     def _check_filter(self, query: Query, page: RowPage, timeout_s: float) -> None:
@@ -209,12 +245,12 @@ class Probe:
             raise SourceDataError(reader.describe_ignored_filter(ignored))
 
     def _check_spellings(self, pages: Mapping[Query, RowPage], timeout_s: float) -> None:
-        """Check rule 3, and rule 2 for an identifier that the responses do not repeat."""
+        """Check rule 3, and rule 2 for a placeholder that the responses do not repeat."""
         reader = self._reader
-        lookups = {
-            each.field: (query, each.value) for query in pages for each in naming_conditions(query)
-        }
-        for field, (query, identifier) in lookups.items():
+        keys = {each.field: (query, each.value) for query in pages for each in query.conditions}
+        for field, (query, identifier) in keys.items():
+            if field.type not in ("text", "integer"):
+                continue
             returns_test_record = partial(
                 self._returns_test_record, query, pages[query], field, timeout_s
             )
@@ -248,7 +284,9 @@ class Probe:
         try:
             return next(self._read_pages(replace(query, conditions=tuple(conditions)), timeout_s))
         except (QueryRefused, SourceDataError, SourceUnavailable) as error:
-            if isinstance(error, SourceUnavailable) and error.cause in ("timeout", "unreachable"):
+            # An API may crash on a malformed value, but an outage or a rate limit shows nothing.
+            rejections = ("rejected", "interrupted")
+            if isinstance(error, SourceUnavailable) and error.cause not in rejections:
                 raise
             return RowPage([], ())
 
@@ -266,7 +304,7 @@ def _invent_identifier(model: Value) -> Value:
 
 def _list_spellings(field: SourceField, identifier: Value) -> Iterator[tuple[str, Value]]:
     """Yield spellings that APIs often accept, but that the dataset takes for other persons."""
-    if not isinstance(identifier, str):
+    if not field.is_subject or not isinstance(identifier, str):
         return
     spellings = {
         "case": identifier.swapcase(),

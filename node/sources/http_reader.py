@@ -108,7 +108,7 @@ class HttpReader:
         self.template = RequestTemplate(settings, columns)
         self.optional_placeholders = self.template.required.intersection(settings.optional)
         self._columns = columns
-        self._notations = notations
+        self.notations = notations
         self._paginator = Paginator(settings, self._identify)
         self._rows = RowSelector(name, settings.rows, single=settings.single)
         self._error = Selector("error", settings.error)
@@ -195,7 +195,7 @@ class HttpReader:
             for row in page.rows:
                 with suppress(CoercionError):  # reported when the row is converted
                     value = self.get_value(row, field, page.sent)
-                    if value is None and self._notations.get_null_values(field):
+                    if value is None and self.notations.get_null_values(field):
                         continue
                     if value is None or _fold(field, value) not in requested:
                         return field
@@ -214,7 +214,7 @@ class HttpReader:
 
     def get_value(self, row: JsonRow, field: SourceField, sent: Sequence[Condition]) -> Value:
         """Return a field's canonical value. Raises CoercionError or SourceDataError."""
-        return self._notations.convert(field, self.get_raw_value(row, field, sent))
+        return self.notations.convert(field, self.get_raw_value(row, field, sent))
 
     def get_raw_value(self, row: JsonRow, field: SourceField, sent: Sequence[Condition]) -> object:
         """Return a field's value as the API sent it, and a list or object as JSON text.

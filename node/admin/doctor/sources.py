@@ -62,6 +62,7 @@ def _iter_source_problems(
                     checks += _check_service(source)
                 elif not errors:
                     checks += _check_indexes(name, source, published.get(name, ()))
+                    checks += _check_untested_fields(name, source, published.get(name, ()))
             results[name] = checks
 
     # Daemon threads, not an executor, so that a hung source cannot block the command's exit.
@@ -89,6 +90,16 @@ def _check_indexes(
             "source-indexes", "warning", f"lookups in {dataset} by {field} use no index", remedy
         )
         for field, remedy in find_missing_indexes(source, fields).items()
+    ]
+
+
+def _check_untested_fields(
+    dataset: str, source: Source, fields: Sequence[SourceField]
+) -> list[HealthCheck]:
+    untested = source.find_untested_fields(fields) if fields else {}
+    return [
+        HealthCheck("sources", "warning", f"the sample of {dataset} does not confirm {field}", text)
+        for field, text in untested.items()
     ]
 
 

@@ -3,7 +3,7 @@
 The ledger counts an exchange with its receipt, after the source was read. Without reservations, a
 burst of requests would pass a limit that allows only one of them, and the rejections of their
 receipts would reveal something about the data. So each exchange is reserved before its source is
-read, which also leaves capacity for the receipt of a refusal caused by the data.
+read, which also leaves capacity for the receipt of a read that fails or is refused.
 
 Receipts round rows and bytes, so the node keeps the exact totals of each limited grant version in
 its vault. A response is charged once it is read. The charge is on disk before the receipt is

@@ -444,10 +444,10 @@ class ResponseBuilder:
         Raises:
             SubjectLimitExceeded: The response has more data subjects than the grant allows.
         """
-        (request, grant, dataset), adapter, key = job.authorized, job.adapter, job.key
+        (request, grant, dataset), adapter = job.authorized, job.adapter
         adapter.check()
         job.acquire_claim()
-        self._tag_subjects(grant, key, job)
+        self._tag_subjects(job)
         job.read_started_s = time.monotonic()
         job.claim.release()
         try:
@@ -470,17 +470,17 @@ class ResponseBuilder:
     def _tag_found_subjects(self, job: ReadJob) -> None:
         job.acquire_claim()
         if job.adapter.subjects != job.named:
-            self._tag_subjects(job.authorized.grant, job.key, job)
+            self._tag_subjects(job)
 
-    def _tag_subjects(self, grant: Grant, key: TagKey | None, job: ReadJob) -> None:
+    def _tag_subjects(self, job: ReadJob) -> None:
         """Tag the data subjects known so far, and count them against the grant. Blocking.
 
         Raises:
             SubjectLimitExceeded: The grant's limit on subjects would be exceeded.
         """
+        grant, adapter, key = job.authorized.grant, job.adapter, job.key
         if key is None:
             return
-        adapter = job.adapter
         identifiers = sorted(adapter.subjects)
         try:
             tags = self._vault.tag_subjects(

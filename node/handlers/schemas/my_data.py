@@ -173,7 +173,7 @@ class GrantNotice(BaseModel):
         has_voids: Some receipts under the grant were voided, so the numbers may include requests
             that failed.
         calls: Number of calls of a service. Any of them may have concerned the person, even if she
-            has no entry for it. A write may be counted twice.
+            has no entry for it.
         fields: The fields or operations that any version of the grant allowed.
         row_filter: The conditions on rows that all versions have. Empty means all rows.
         amended: The grant has had several versions, each of which may have allowed less.

@@ -240,10 +240,10 @@ async def publish_dataset(
 ) -> PublishResult | PublishDryRunResult:
     """Publish a new dataset of this department.
 
-    Unless `skip_source_check` is true, nothing is written if the source is down, or if its
-    identifiers cannot be read or need a normalization. `warnings` lists these findings, the fields
-    that the source cannot supply, and the checks that could not run. Except in a dry run, it also
-    has the SQL that creates an index that lookups lack.
+    Unless `skip_source_check` is true, nothing is written if the source is down, if its identifiers
+    cannot be read or need a normalization, or if an API's test records do not confirm its settings.
+    `warnings` lists these findings, and the fields that the source cannot supply. Except in a dry
+    run, it also has advice, such as the SQL that creates an index that lookups lack.
     """
     return await datasets.publish_dataset(
         department, token, offer, options, skip_source_check=skip_source_check

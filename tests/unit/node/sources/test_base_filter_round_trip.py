@@ -150,8 +150,7 @@ def assert_round_trip(
                 continue
             shown = read(source, field, Query())
             counts["shown"] += 1
-            if not isinstance(source, HttpSource):
-                assert_nulls_found(source, field, shown)
+            assert_nulls_found(source, field, shown)
             counts["values"] += assert_values_found(source, field, shown)
     source.close()
     print(

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.json_api import CODE, ID, Call, JsonApi, json_api, make_people, serve
+from support.json_api import CODE, ID, Call, JsonApi, Reply, json_api, make_people, serve
 
 from contracts.catalogue import SourceField
 from node.sources import http_probe
-from node.sources.base import SourceDataError
+from node.sources.base import SourceDataError, SourceUnavailable
 
 FIELDS = [ID, CODE]
 SETTINGS: dict[str, Any] = {"filters": {"code": ["="]}, "sample": {"code": "SYN-1"}}
@@ -148,3 +148,36 @@ def test_null_test_is_served_only_while_a_sample_has_the_column(
 def test_identifier_that_no_sample_uses_is_reported(api: JsonApi) -> None:
     source = api.create_source(**SETTINGS | {"filters": {"code": ["="], "id": ["="]}})
     assert list(source.find_untested_fields([CODE, ID._replace(is_subject=True)])) == ["id"]
+
+
+def test_rate_limit_does_not_pass_for_a_rejected_spelling(api: JsonApi) -> None:
+    api.reply_with(make_people(1), Reply(status=429))
+    with pytest.raises(SourceUnavailable, match="status 429"):
+        api.create_source(**SETTINGS).sample(FIELDS)
+
+
+def test_ignored_placeholder_of_a_search_fails_the_probe(api: JsonApi) -> None:
+    api.reply_with(make_people(2))
+    source = api.create_source("/?n={house}", optional=["house"], sample={"house": 1})
+    with pytest.raises(SourceDataError, match="ignored the filter on house"):
+        serve(source, [CODE, SourceField("house", "integer")], house=77)
+
+
+def test_optional_column_that_disappears_is_not_null(
+    api: JsonApi, people: People, clock: SimpleNamespace
+) -> None:
+    source = api.create_source(**SETTINGS, optional=["id"])
+    assert serve(source, FIELDS, code="SYN-2") == [(2, "SYN-2")]
+    version = source.version()
+    for person in people:
+        person["renamed"] = person.pop("id")
+    clock.ahead_s += 60
+    with pytest.raises(SourceDataError, match="id has disappeared"):
+        serve(source, FIELDS, code="SYN-2")
+    assert source.version() != version and list(source.sample(FIELDS)) == ["id"]
+
+
+def test_filter_that_misses_the_test_record_is_reported(api: JsonApi) -> None:
+    api.respond = lambda call: make_people(1) if call.query == {"code": "SYN-1"} else []
+    source = api.create_source(**SETTINGS | {"filters": {"code": ["="], "id": ["="]}})
+    assert list(source.find_untested_fields(FIELDS)) == ["id"]

@@ -73,7 +73,8 @@ def ckan(call: Call) -> object:
 
 
 def odata(call: Call) -> object:
-    rows = select(call.query.get("$filter", "1").replace(" eq ", " = "))
+    where = call.query.get("$filter", "1")
+    rows = select(where.replace(" eq ", " = ").replace(" ge ", " >= ").replace(" le ", " <= "))
     start = int(call.query.get("$skiptoken", 0))
     page: dict[str, Any] = {"value": rows[start : start + 1_000]}
     if call.query.get("$count") == "true":
