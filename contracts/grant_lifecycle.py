@@ -325,7 +325,11 @@ def _intersect_approvals(
             "approvals-disjoint",
             f"it would end before its start at {format_time(intersection.valid_from_ms)}",
         )
-    return check_requested_modes(intersection, dataset) or intersection
+    return (
+        check_requested_modes(intersection, dataset)
+        or _check_hidden_persons(intersection, dataset)
+        or intersection
+    )
 
 
 def refuse(context: Context, body: GrantReply) -> Refusal | None:
@@ -629,6 +633,7 @@ def _validate_request(
     deferred_until_ms = None if amended is None else amended.deferred_until_ms
     return (
         check_requested_modes(body, dataset)
+        or _check_hidden_persons(body, dataset)
         or _check_validity_period(context, body)
         or check_still_shared(context.state, body)
         or _check_disclosure(context, body, dataset, deferred_until_ms)
@@ -666,6 +671,24 @@ def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
     if limits.subjects_max and dataset.subject_field is None:
         return f"{dataset.publisher}/{dataset.offer.name} has no subject field"
     return limits.find_error()
+
+
+def _check_hidden_persons(terms: GrantRequest, dataset: Dataset) -> Refusal | None:
+    """Refuse a limit on persons that would count further persons whom the grant hides.
+
+    At the limit, only lookups of persons who were counted succeed. A consumer could so find the
+    child of a parent whom the row filter leaves out.
+    """
+    if not terms.limits.subjects_max:
+        return None
+    for name, identifier in dataset.about:
+        if name in terms.fields and (terms.row_filter or identifier not in terms.fields):
+            detail = (
+                f"{name} is about a further person, whom a limit on persons would reveal where the "
+                f"grant has a row filter or lacks {identifier}; limit the exchanges instead"
+            )
+            return Refusal("invalid-limits", detail)
+    return None
 
 
 def _check_disclosure(

@@ -40,7 +40,7 @@ import asyncio
 import heapq
 import json
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -239,7 +239,15 @@ IndexedAttribute = Literal["case", "actor"]
 
 
 class SubjectLimitExceeded(Exception):
-    """A response has more data subjects than its grant allows."""
+    """A response has more data subjects than its grant allows.
+
+    Attributes:
+        is_provisional: Whether it would fit without the exchanges that have no receipt yet.
+    """
+
+    def __init__(self, subjects_max: int, *, is_provisional: bool) -> None:
+        super().__init__(f"the grant allows {subjects_max} subjects per period")
+        self.is_provisional = is_provisional
 
 
 @dataclass(frozen=True, slots=True)
@@ -664,13 +672,16 @@ class Vault:
             self._stage_subjects(key, dict.fromkeys(names, b""), count)
 
     def _count_subjects(
-        self, key: TagKey, names: Iterable[bytes], subjects_max: int
+        self, key: TagKey, names: Collection[bytes], subjects_max: int
     ) -> tuple[list[bytes], int]:
         """Return the new subjects and the count including them, or raise `SubjectLimitExceeded`."""
         seen = self._get_subject_count(key)
         new = [name for name in names if self._get_tag(key.scope, name) is None]
         if subjects_max and seen + len(new) > subjects_max:
-            raise SubjectLimitExceeded(f"the grant allows {subjects_max} subjects per period")
+            others = self._refundable_subjects.difference(names)
+            provisional = sum(name.startswith(key.prover.public_key) for name in others)
+            would_fit = seen - provisional + len(new) <= subjects_max
+            raise SubjectLimitExceeded(subjects_max, is_provisional=would_fit)
         return new, seen + len(new)
 
     def _stage_subjects(self, key: TagKey, tags: Mapping[bytes, bytes], count: int) -> None:

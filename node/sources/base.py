@@ -626,7 +626,7 @@ def find_column(name: str, available: Sequence[str], *, source: str) -> str:
         raise SourceDataError(f"{source}: {available.count(name)} columns have the name {name}")
     if name in available:
         return name
-    similar = _find_similar(name, available)
+    similar = find_similar_names(name, available)
     if len(similar) == 1:
         return similar[0]
     raise not_found_error(source, "column", name, available)
@@ -642,7 +642,8 @@ def get_codec(encoding: str) -> str:
     return {"iso8859-1": "cp1252", "gb2312": "gb18030", "gbk": "gb18030"}.get(name, name)
 
 
-def _find_similar(name: str, available: Sequence[str]) -> list[str]:
+def find_similar_names(name: str, available: Sequence[str]) -> list[str]:
+    """Return the names that differ from `name` at most in case or Unicode form."""
     return [candidate for candidate in available if _fold_name(candidate) == _fold_name(name)]
 
 
@@ -652,5 +653,5 @@ def _fold_name(name: str) -> str:
 
 def not_found_error(source: str, kind: str, name: str, available: Sequence[str]) -> SourceDataError:
     """Build the error for a missing table or column, suggesting a similar name."""
-    hint = did_you_mean(name, _find_similar(name, available) or available[:50])
+    hint = did_you_mean(name, find_similar_names(name, available) or available[:50])
     return SourceDataError(f"{source}: there is no {kind} {name}{hint}")

@@ -107,7 +107,8 @@ class HttpSource(Source):
         for condition in query.conditions:
             name = condition.field.name
             # A secrecy flag that is misspelt or was renamed would be null for everybody.
-            if condition.tests_null and name in self._optional and name not in present:
+            needs_value = name in self._optional or condition.field in self._probe.vanished
+            if condition.tests_null and needs_value and name not in present:
                 raise self._create_absent_error(name, "cannot be tested for null")
 
     def select_lookup_conditions(self, query: Query) -> tuple[Condition, ...]:
@@ -234,7 +235,8 @@ class HttpSource(Source):
     ) -> Iterator[Row]:
         reader, columns = self._reader, required_fields(fields, query)
         for field in self._probe.vanished.intersection(columns):
-            raise self._create_absent_error(field.name, "has disappeared")
+            if field.name in self._optional:
+                raise self._create_absent_error(field.name, "has disappeared")
         raw = (
             [reader.get_raw_value(row, column, page.sent) for column in columns]
             for page in pages

@@ -26,6 +26,7 @@ from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Val
 from node.sources.base import SAMPLE_BYTES, SourceDataError, SourceUnavailable
 from node.sources.coercion import CoercionError, to_value
 from node.sources.http_reader import HttpReader, RowPage
+from node.sources.http_rows import JsonRow
 
 PROBE_VALID_S = 60.0
 """How long a source is served after the start of a probe that passed."""
@@ -52,7 +53,7 @@ class Probe:
     """Probes one source, and caches the outcome. All methods are blocking and thread-safe.
 
     Attributes:
-        vanished: The optional fields that had a value in the test records, but have none now.
+        vanished: The fields that had a value in the test records, but have none now.
     """
 
     def __init__(self, reader: HttpReader, samples: Sequence[Sample]) -> None:
@@ -222,9 +223,8 @@ class Probe:
                         self._reformatted.add(field.name)
                     break
         if all(self._samples):  # the rows of a first page come and go
-            optional = {field for field in fields if field.name in reader.settings.optional}
-            absent = {field for field in optional if field.name not in present}
-            self._ever_present |= optional - absent
+            absent = {field for field in fields if field.name not in present}
+            self._ever_present |= set(fields) - absent
             self.vanished = frozenset(absent & self._ever_present)
         return frozenset(present)
 
@@ -271,10 +271,20 @@ class Probe:
         self, query: Query, expected: RowPage, field: SourceField, timeout_s: float, value: Value
     ) -> bool:
         """Return whether a lookup of another identifier would release the test record."""
+        reader = self._reader
         page = self._read_instead(query, field, value, timeout_s)
+        found = list(reader.select(page, page.sent))
+        if not found:
+            return False
+        repeated = self.read_sample(query, timeout_s).rows
+
+        def is_as_expected(rows: Sequence[JsonRow], name: str) -> bool:
+            values = {reader.get_key(row, [name]) for row in rows}
+            return values == {reader.get_key(row, [name]) for row in expected.rows}
+
+        # A field that differs in every response, such as a timestamp, shows nothing.
         names = [each.name for each in query.published if each != field]
-        found = {self._reader.get_key(row, names) for row in self._reader.select(page, page.sent)}
-        return found == {self._reader.get_key(row, names) for row in expected.rows}
+        return all(is_as_expected(found, name) for name in names if is_as_expected(repeated, name))
 
     def _read_instead(
         self, query: Query, field: SourceField, value: Value, timeout_s: float

@@ -35,7 +35,7 @@ from node.sources.http_requests import (
     RequestTemplate,
     add_spellings,
 )
-from node.sources.http_rows import PARENT, JsonRow, RowSelector, parse_json
+from node.sources.http_rows import PARENT, JsonRow, RowSelector, WrongStructure, parse_json
 from node.sources.pagination import (
     IncompleteResponse,
     JsonObject,
@@ -225,6 +225,9 @@ class HttpReader:
         name, column = field.name, self.get_column(field.name)
         try:
             value = row.get(column)
+        except WrongStructure:
+            message = f"{self.name}: a row has another structure than the column {column} expects"
+            raise SourceDataError(message) from None
         except KeyError:
             if name not in self.settings.optional:
                 raise SourceDataError(

@@ -12,7 +12,7 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any, NamedTuple
 
-from node.sources.base import SourceDataError, find_column, get_codec
+from node.sources.base import SourceDataError, find_similar_names, get_codec
 from node.sources.pagination import JsonObject, Page, Selector
 
 PARENT = "../"
@@ -25,6 +25,10 @@ COLUMN_DEPTH_MAX = 20
 _WILDCARD = re.compile(r"\[\*\]|\.\*")
 _LAST_MEMBER = re.compile(r"(.+?)(\.[^.\[\]]+|\[[^\[\]]+\])")
 _MISSING = object()
+
+
+class WrongStructure(KeyError):
+    """A column's path leads through a value of another structure, so it may not be absent."""
 
 
 class JsonRow(NamedTuple):
@@ -104,17 +108,19 @@ def _resolve(value: Any, path: str) -> object:
     """Follow a path such as `names.0.given`. A null on the way gives None. Raises KeyError."""
     if value is None:
         return None
-    if isinstance(value, list):
+    head, _, rest = path.partition(".")
+    if value in ([], ""):  # how PHP and XML gateways write an empty object
+        raise KeyError(path)
+    if isinstance(value, list) and head.isdecimal():
         value = {str(index): item for index, item in enumerate(value)}
     if not isinstance(value, dict):
-        raise KeyError(path)
+        raise WrongStructure(path)
     if path in value:
         return value[path]
-    head, _, rest = path.partition(".")
-    try:
-        child = value[head if head in value else find_column(head, list(value), source="")]
-    except SourceDataError:
-        raise KeyError(path) from None
+    names = [head] if head in value else find_similar_names(head, list(value))
+    if len(names) != 1:
+        raise WrongStructure(path) if names else KeyError(path)
+    child = value[names[0]]
     return _resolve(child, rest) if rest else child
 
 

@@ -7,6 +7,8 @@ An `Adapter` fetches the content and identifies its data subjects. The rules:
 2. The persons whom a request names are tagged before the read, so no failure can omit them.
 3. A request ends without a receipt only before the read, or with `SourceNotReached`.
 4. A lookup that lacks a consent reads nothing, but gets a receipt whose tags list no fields.
+5. So that it cannot reveal what a read without a receipt has found, a refusal that depends on the
+   persons of such a read needs a receipt too.
 
 The consumer learns the outcome only once the receipt is certified. A refusal's message states the
 limit, but never an amount that depends on the data.
@@ -406,7 +408,8 @@ class ResponseBuilder:
             failure = adapter.describe_failure(error, is_reached=is_reached)
         else:
             failure = _translate_error(error, name)
-        if not is_reached:
+        is_provisional = isinstance(error, SubjectLimitExceeded) and error.is_provisional
+        if not is_reached and not is_provisional:
             raise failure from None
         return self._prepare_refusal(request, grant, adapter.mode, failure, job.subjects)
 
@@ -490,8 +493,9 @@ class ResponseBuilder:
                 subjects_max=grant.request.limits.subjects_max,
                 exchange_id=job.authorized.request.exchange_id,
             )
-        except SubjectLimitExceeded:
-            if adapter.mode == "lookup" and job.read_started_s is not None:
+        except SubjectLimitExceeded as error:
+            gets_receipt = job.read_started_s is not None or error.is_provisional
+            if adapter.mode == "lookup" and gets_receipt:
                 # The refusal reveals that the rows have further persons. They are tagged, but only
                 # the named ones count.
                 found = {

@@ -206,5 +206,9 @@ def test_concurrent_lookup_beyond_the_limit_on_persons_does_not_reach_the_source
         second = await ask(pair, {"id_number": "SYN-0002"})
         await asyncio.to_thread(barrier.wait)
         assert await first == "served" and second.startswith("subjects-exhausted")
+        # That refusal depended on a read without a receipt, so it needed one. The next does not.
+        assert len(pair.receipts()) == 2
+        assert (await ask(pair, {"id_number": "SYN-0002"})).startswith("subjects-exhausted")
+        assert len(pair.receipts()) == 2
 
     run(tmp_path, scenario)

@@ -106,8 +106,8 @@ def test_similar_identifier_does_not_fail_the_probe(api: JsonApi) -> None:
 def test_api_must_not_pass_a_record_off_under_another_spelling(
     api: JsonApi, stored: str, fold: Callable[[str], str], difference: str, repeats_request: bool
 ) -> None:
-    def respond(call: Call) -> object:
-        record = {"id": 1, **(call.query if repeats_request else {})}
+    def respond(call: Call) -> object:  # the ID differs in every response, as a timestamp may
+        record = {"id": len(api.calls), **(call.query if repeats_request else {})}
         return [record] if fold(call.query["code"]) == fold(stored) else []
 
     api.respond = respond
@@ -181,3 +181,25 @@ def test_filter_that_misses_the_test_record_is_reported(api: JsonApi) -> None:
     api.respond = lambda call: make_people(1) if call.query == {"code": "SYN-1"} else []
     source = api.create_source(**SETTINGS | {"filters": {"code": ["="], "id": ["="]}})
     assert list(source.find_untested_fields(FIELDS)) == ["id"]
+
+
+def test_flag_that_becomes_null_for_everybody_cannot_be_tested(
+    api: JsonApi, people: People, clock: SimpleNamespace
+) -> None:
+    source = api.create_source(**SETTINGS)
+    assert serve(source, FIELDS, code="SYN-2", id=None) == []
+    for person in people:
+        person["id"] = None
+    clock.ahead_s += 60
+    with pytest.raises(SourceDataError, match="id cannot be tested for null"):
+        serve(source, FIELDS, code="SYN-2", id=None)
+
+
+@pytest.mark.parametrize("flags", ["SECRET", [{"secret": True}], {"Secret": 1, "SECRET": 1}])
+def test_flag_in_another_shape_is_not_null(api: JsonApi, people: People, flags: object) -> None:
+    people[0]["flags"], people[1]["flags"], people[2]["flags"] = {"secret": True}, flags, []
+    source = api.create_source(**SETTINGS, columns={"secret": "flags.secret"}, optional=["secret"])
+    fields = [CODE, SourceField("secret", "boolean")]
+    assert serve(source, fields, code="SYN-3", secret=None) == [("SYN-3", None)]
+    with pytest.raises(SourceDataError, match="another structure"):
+        serve(source, fields, code="SYN-2", secret=None)
