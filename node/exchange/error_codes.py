@@ -52,7 +52,7 @@ FAILURES: dict[str, Explanation] = {
     ),
     "source-error": Explanation(
         "The provider's source answered this query with an error. The request has a receipt.",
-        "Contact the provider, with the exchange id. The source may withhold these rows.",
+        "Contact the provider, with the time of the request. The source may withhold these rows.",
     ),
     "source-timeout": Explanation(
         "The provider's source did not respond in time.",

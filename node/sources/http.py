@@ -103,7 +103,11 @@ class HttpSource(Source):
     def check_query(self, query: Query, *, timeout_s: float) -> None:
         """See `Source.check_query`. It runs the probe unless one has passed within a minute."""
         self._reader.plan(self._remove_unreliable_filters(query))
-        present = self._probe.check(query.published, timeout_s=min(timeout_s, PROBE_TIMEOUT_S_MAX))
+        present = self._probe.check(
+            query.published,
+            timeout_s=min(timeout_s, PROBE_TIMEOUT_S_MAX),
+            force=query.select_all,  # an empty export would replace the consumer's whole copy
+        )
         for condition in query.conditions:
             name = condition.field.name
             # A secrecy flag that is misspelt or was renamed would be null for everybody.

@@ -8,7 +8,8 @@ source with the setting `sample` is served only while a recent probe has passed,
 3. It does not pass a record off as that of another spelling of the identifier. The person would
    get no entry for a lookup of that spelling.
 
-Only the time decides when a probe runs, so its failure never depends on a requested person.
+A probe runs before each export, and otherwise by the time alone. So its failure never depends on a
+requested person.
 """
 
 import copy
@@ -46,7 +47,8 @@ _PROBE_FAILED = (
 class _Run(NamedTuple):
     fields: frozenset[SourceField]
     outcome: frozenset[str] | SourceUnavailable | SourceDataError
-    valid_until_s: float
+    started_s: float
+    finished_s: float
 
 
 class Probe:
@@ -130,8 +132,14 @@ class Probe:
         key, called_s = frozenset(fields), time.monotonic()
 
         def get_valid_run() -> _Run | None:
-            run = None if force else self._last
-            return run if run and run.fields == key and called_s < run.valid_until_s else None
+            run = self._last
+            if run is None or run.fields != key:
+                return None
+            if run.finished_s > called_s:  # this call has waited for it
+                return run
+            if force or isinstance(run.outcome, Exception):
+                return None
+            return run if called_s < run.started_s + PROBE_VALID_S else None
 
         run = get_valid_run()
         if run is None:
@@ -201,9 +209,9 @@ class Probe:
         except (SourceUnavailable, SourceDataError) as error:
             if isinstance(error, SourceDataError):
                 error.public_detail = _PROBE_FAILED
-            return _Run(key, error, time.monotonic())  # only for the calls that have waited
+            return _Run(key, error, started_s, time.monotonic())
         return _Run(
-            key, self._examine_values(fields, list(pages.values())), started_s + PROBE_VALID_S
+            key, self._examine_values(fields, list(pages.values())), started_s, time.monotonic()
         )
 
     def _examine_values(

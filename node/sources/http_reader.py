@@ -349,6 +349,9 @@ class HttpReader:
             message += (
                 "; check url, or set no_rows_statuses = [404] if it means that no row matches"
             )
+        elif status in (400, 422):
+            detail = "the source rejected the request; check the format of the query's values"
+            raise SourceDataError(message, public_detail=detail)
         if status not in (200, 206):
             raise SourceDataError(message)
 

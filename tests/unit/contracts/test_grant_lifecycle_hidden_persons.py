@@ -28,7 +28,9 @@ def test_limit_in_a_request_or_an_approval(terms: dict[str, Any], codes: list[st
     scenario.accept(
         scenario.sign(PROVIDER, "dataset.publish", offer("marriages"), document=encode(MARRIAGES))
     )
-    grant_id = scenario.add_request(dataset="marriages", modes=("lookup",), **terms)
+    grant_id = scenario.add_request(
+        dataset="marriages", modes=("lookup",), limits=Limits(), **terms
+    )
     request = replace(scenario.grant(grant_id).request, limits=limits)
     assert scenario.codes(scenario.sign(CONSUMER, "grant.request", request)) == codes
     assert scenario.codes(scenario.approve_part(PROVIDER, grant_id, limits=limits)) == codes

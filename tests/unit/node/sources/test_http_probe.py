@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from support.json_api import CODE, ID, Call, JsonApi, Reply, json_api, make_people, serve
 
-from contracts.catalogue import SourceField
+from contracts.catalogue import Query, SourceField
 from node.sources import http_probe
 from node.sources.base import SourceDataError, SourceUnavailable
 
@@ -203,3 +203,11 @@ def test_flag_in_another_shape_is_not_null(api: JsonApi, people: People, flags: 
     assert serve(source, fields, code="SYN-3", secret=None) == [("SYN-3", None)]
     with pytest.raises(SourceDataError, match="another structure"):
         serve(source, fields, code="SYN-2", secret=None)
+
+
+def test_export_does_not_rely_on_an_earlier_probe(api: JsonApi, people: People) -> None:
+    source = api.create_source(**SETTINGS)
+    assert source.sample(FIELDS) == {}
+    people.clear()
+    with pytest.raises(SourceDataError, match="no row matches sample"):
+        source.check_query(Query(select_all=True, published=tuple(FIELDS)), timeout_s=30)
