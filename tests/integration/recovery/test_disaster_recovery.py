@@ -169,6 +169,8 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
         cluster[name].start()
     for name in REMAINING:
         cluster.wait_ready(cluster[name])
+    # A node can be ready before the successor's first certificate, which the client needs.
+    housing.client("steward").post("/v1/datasets", offer("flats"))
     verified_exchange(cluster, complete, grant_id)
     with Client(cluster["housing"].url, cluster["housing"].tokens["app"], genesis=complete) as app:
         assert app.verify_receipt(before) == before.receipt
