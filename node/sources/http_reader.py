@@ -226,8 +226,10 @@ class HttpReader:
         try:
             value = row.get(column)
         except WrongStructure:
-            message = f"{self.name}: a row has another structure than the column {column} expects"
-            raise SourceDataError(message) from None
+            raise SourceDataError(
+                f"{self.name}: a row has no column {column}, but a value of another structure on "
+                "its path; correct columns, or the record in the source"
+            ) from None
         except KeyError:
             if name not in self.settings.optional:
                 raise SourceDataError(
