@@ -450,7 +450,7 @@ class ResponseBuilder:
         (request, grant, dataset), adapter = job.authorized, job.adapter
         adapter.check()
         job.acquire_claim()
-        self._tag_subjects(job)
+        self._tag_subjects(grant, job.key, job)
         job.read_started_s = time.monotonic()
         job.claim.release()
         try:
@@ -473,17 +473,17 @@ class ResponseBuilder:
     def _tag_found_subjects(self, job: ReadJob) -> None:
         job.acquire_claim()
         if job.adapter.subjects != job.named:
-            self._tag_subjects(job)
+            self._tag_subjects(job.authorized.grant, job.key, job)
 
-    def _tag_subjects(self, job: ReadJob) -> None:
+    def _tag_subjects(self, grant: Grant, key: TagKey | None, job: ReadJob) -> None:
         """Tag the data subjects known so far, and count them against the grant. Blocking.
 
         Raises:
             SubjectLimitExceeded: The grant's limit on subjects would be exceeded.
         """
-        grant, adapter, key = job.authorized.grant, job.adapter, job.key
         if key is None:
             return
+        adapter = job.adapter
         identifiers = sorted(adapter.subjects)
         try:
             tags = self._vault.tag_subjects(
