@@ -30,7 +30,7 @@ from contracts import (
 from contracts.refusals import Refusal
 from contracts.state import Context
 from ledger.codec import Decoder
-from ledger.records import HEADER_BYTES_MAX
+from ledger.records import HEADER_BYTES_MAX, RecordHeader
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,3 +157,13 @@ CONTRACTS: Mapping[str, Contract] = {
     "write.outcome": _contract(writes.WriteOutcome, writes.record_outcome, while_suspended=True),
 }
 """The latest contract for each record kind."""
+
+
+def decode_body(header: RecordHeader) -> Any:
+    """Decode a record's body in the format of its kind.
+
+    Raises:
+        KeyError: The kind is unknown.
+        Malformed: The body is not in that format. Neither happens for a record on the ledger.
+    """
+    return CONTRACTS[header.kind].body.decode(bytes(header.body))

@@ -29,6 +29,7 @@ from node.errors import StoreInUse, StoreMissing, Unavailable
 from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, StoreReader, Watermark
 from node.replica.raft import read_hard_state
+from node.storage.ledger_view import LedgerView
 from node.storage.torn_write import truncate_torn_writes
 from node.storage.watermark import WatermarkFile, check_not_behind
 from node.system.files import make_private_directory, remedy_for_message, unavailable
@@ -342,17 +343,7 @@ def read_error(
     )
 
 
-class StateView:
-    """The contract state in a store or in one of its snapshots."""
-
-    __slots__ = ("reader",)
-
-    def __init__(self, reader: StoreReader) -> None:
-        self.reader = reader
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return the state value at `key`, or None."""
-        return self.reader.get(store_keys.state_key(key))
+StateView = LedgerView
 
 
 def tree_node_reader(reader: StoreReader, size: TreeSize, roots: TileRoots) -> NodeReader:

@@ -1,0 +1,240 @@
+"""Typed read access to a node's ledger: its state, lists, records and blocks.
+
+Routes, handlers and pages read through `LedgerView`, and never see the store's key layout
+(`ledger.store_keys`). All methods block. Nothing is verified again: the node validated each block
+before storing it.
+
+A node that joined by state sync has the whole state, but lacks earlier records, blocks and list
+items until it has backfilled them. The `find_…` methods return None for those, and iterators skip
+them.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import islice
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from contracts.catalogue import Dataset, Description, parse_dataset, parse_description
+from contracts.consortium import Member, parse_member
+from contracts.governance import Proposal, parse_proposal
+from contracts.grants import Grant, parse_grant
+from contracts.registry import decode_body
+from contracts.state import grant_key, proposal_key
+from contracts.state_machine import Tip, parse_tip
+from ledger import store_keys
+from ledger.blocks import BlockHeader, block_hash, parse_block_header, reread_leaf
+from ledger.checkpoints import Certificate, parse_certificate
+from ledger.records import Record, RecordHeader, parse_leaf, record_of_leaf
+from ledger.types import Height, LeafIndex
+from node.replica.ports import StoreReader
+
+Item = TypeVar("Item")
+
+
+@dataclass(frozen=True)
+class StoredRecord:
+    """A record on the ledger, without its attachment.
+
+    Attributes:
+        height: Of its block.
+        leaf_index: Its position in the Merkle tree, which orders all records.
+    """
+
+    signed: Record
+    height: int
+    leaf_index: int
+
+    @property
+    def record_id(self) -> bytes:
+        """The record's ID, 32 bytes."""
+        return self.signed.record_id
+
+    @property
+    def header(self) -> RecordHeader:
+        """What the author signed."""
+        return self.signed.header
+
+    @cached_property
+    def body(self) -> Any:
+        """The decoded body, in the format that `contracts.registry` gives for the kind."""
+        return decode_body(self.header)
+
+
+class StoredBlock(NamedTuple):
+    """A block's header and its hash of 32 bytes."""
+
+    header: BlockHeader
+    hash: bytes
+
+    @property
+    def record_leaves(self) -> range:
+        """The leaf indexes of the block's records. The header's own leaf follows them."""
+        return range(self.header.tree_size, self.header.tree_size + self.header.record_count)
+
+
+@dataclass(frozen=True, slots=True)
+class KeyRange(Generic[Item]):
+    """The values under one key prefix, which are read and parsed lazily in key order."""
+
+    reader: StoreReader
+    prefix: bytes
+    parse: Callable[[bytes], Item]
+
+    def __iter__(self) -> Iterator[Item]:
+        return (self.parse(value) for _, value in self.scan())
+
+    def __reversed__(self) -> Iterator[Item]:
+        return (self.parse(value) for _, value in self.scan(reverse=True))
+
+    def latest(self, count: int) -> Iterator[Item]:
+        """Yield at most `count` items, starting with the last."""
+        return islice(reversed(self), count)
+
+    def scan(self, after: bytes = b"", *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys that are greater than `after`, each with its encoded value."""
+        start = max(self.prefix, after + b"\x00")
+        return self.reader.scan(start, store_keys.prefix_end(self.prefix), reverse=reverse)
+
+
+class LedgerView:
+    """The ledger in a store or in one of its snapshots. It is also a `contracts.state.View`."""
+
+    __slots__ = ("reader",)
+
+    def __init__(self, reader: StoreReader) -> None:
+        self.reader = reader
+
+    # The state.
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the state value at `key`, or None."""
+        return self.reader.get(store_keys.state_key(key))
+
+    def grants(self) -> KeyRange[Grant]:
+        """Return the grants of any status, ordered by ID."""
+        return self._state(grant_key(b""), parse_grant)
+
+    def proposals(self) -> KeyRange[Proposal]:
+        """Return the proposals of any status, ordered by ID."""
+        return self._state(proposal_key(b""), parse_proposal)
+
+    def datasets(self, publisher: str | None = None) -> KeyRange[Dataset]:
+        """Return the datasets of any status, ordered by publisher and name."""
+        prefix = "dataset/" if publisher is None else f"dataset/{publisher}/"
+        return self._state(prefix.encode(), parse_dataset)
+
+    def iter_offered_datasets(self, *, after: str = "") -> Iterator[Dataset]:
+        """Yield the offered datasets in order, starting after the "publisher/name" `after`."""
+        datasets = self.datasets()
+        for _, value in datasets.scan(datasets.prefix + after.encode()):
+            dataset = datasets.parse(value)
+            if dataset.status == "offered":
+                yield dataset
+
+    def read_members(self) -> dict[str, Member]:
+        """Return every department that is or was a member, ordered by name."""
+        members = self._state(b"department/", parse_member)
+        return {
+            key.removeprefix(members.prefix).decode("ascii"): members.parse(value)
+            for key, value in members.scan()
+        }
+
+    def read_description(self, dataset: Dataset) -> Description:
+        """Return the description that a dataset was published with."""
+        return parse_description(store_keys.read_document(self.reader.get, dataset.document))
+
+    def _state(self, prefix: bytes, parse: Callable[[bytes], Item]) -> KeyRange[Item]:
+        return KeyRange(self.reader, store_keys.state_key(prefix), parse)
+
+    # Append-only lists. `contracts.state` defines their names.
+
+    def list_items(self, name: bytes) -> KeyRange[bytes]:
+        """Return the items of a list, oldest first."""
+        return KeyRange(self.reader, store_keys.LIST_ITEM + store_keys.hash_key(name), bytes)
+
+    def listed_records(self, name: bytes) -> KeyRange[StoredRecord]:
+        """Return the records of a list whose items start with a record ID, oldest first."""
+
+        def load(item: bytes) -> StoredRecord:
+            record = self.find_record(item[:32])
+            assert record is not None, "a list item is stored together with its record"
+            return record
+
+        return KeyRange(self.reader, self.list_items(name).prefix, load)
+
+    # Records.
+
+    def find_record(self, record_id: bytes) -> StoredRecord | None:
+        """Return the record with this ID, or None."""
+        location = store_keys.find_record(self.reader.get, record_id)
+        if location is None:
+            return None
+        signed = parse_leaf(self.read_leaf(location.leaf_index))
+        return StoredRecord(signed, location.height, location.leaf_index)
+
+    def iter_records(
+        self, leaves: range, *, kinds: Collection[str] = (), reverse: bool = False
+    ) -> Iterator[StoredRecord]:
+        """Yield the records in a range of leaf indexes, in ledger order or in reverse.
+
+        Args:
+            kinds: Only records whose kind starts with one of these, such as "grant.". Most other
+                leaves are skipped without parsing. Empty for all kinds.
+        """
+        prefixes = tuple(kinds) or ("",)
+        encoded_prefixes = [prefix.encode() for prefix in prefixes]
+        start, stop = (store_keys.leaf_key(LeafIndex(i)) for i in (leaves.start, leaves.stop))
+        for _, data in self.reader.scan(start, stop, reverse=reverse):
+            if not any(prefix in data for prefix in encoded_prefixes):
+                continue
+            leaf = reread_leaf(data)
+            if isinstance(leaf, BlockHeader):
+                continue
+            signed = record_of_leaf(leaf, data)
+            if signed.header.kind.startswith(prefixes):
+                location = store_keys.find_record(self.reader.get, signed.record_id)
+                assert location is not None, "a record is stored together with its location"
+                yield StoredRecord(signed, location.height, location.leaf_index)
+
+    def find_attachment(self, record: StoredRecord) -> bytes | None:
+        """Return a record's attachment (`ledger.attachments`), or None if the store has none."""
+        return self.reader.get(store_keys.attached_key(LeafIndex(record.leaf_index)))
+
+    def read_leaf(self, index: int) -> bytes:
+        """Return the encoded record or block header at a leaf index that the store has."""
+        return store_keys.read_leaf(self.reader.get, index)
+
+    # Blocks.
+
+    def find_block(self, height: int) -> StoredBlock | None:
+        """Return the block at a height, or None. The genesis, at height 0, is not a block."""
+        index = store_keys.find_header(self.reader.get, height)
+        if index is None:
+            return None
+        leaf = self.read_leaf(index)
+        return StoredBlock(parse_block_header(leaf), block_hash(leaf))
+
+    def find_certificate(self, height: int) -> Certificate | None:
+        """Return the earliest stored certificate that covers the block at a height, or None.
+
+        A certificate covers all blocks up to its own, so a node keeps only about one for each day.
+        """
+        start = store_keys.certificate_key(Height(height))
+        for _, value in self.reader.scan(start, store_keys.prefix_end(store_keys.CERTIFICATE)):
+            return parse_certificate(value)
+        return None
+
+    def find_tip(self) -> Tip | None:
+        """Return the position of the latest executed block, or None in an empty store."""
+        encoded = self.reader.get(store_keys.TIP_MARK)
+        return None if encoded is None else parse_tip(encoded)
+
+    def available_leaves(self) -> range:
+        """Return the leaf indexes that the store has without a gap, up to the latest block.
+
+        The range starts at 0 unless the node is still backfilling.
+        """
+        tip, synced = self.find_tip(), self.reader.get(store_keys.BACKFILL_MARK)
+        start = 0 if synced is None else parse_tip(synced).tree_size
+        return range(start, 0 if tip is None else tip.tree_size)
