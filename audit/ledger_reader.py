@@ -24,7 +24,7 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, GrantRequest, intersect_approval
 from contracts.limits import Limits
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from contracts.retention import RetentionExpire
 from contracts.state import receipts_list
 from contracts.subjects import SubjectsKey
@@ -84,7 +84,7 @@ class GrantTracker:
         kind = record.header.kind
         if kind not in TRACKED_KINDS:
             return
-        body = CONTRACTS[kind].body.decode(bytes(record.header.body))
+        body = decode_body(record.header)
         if kind == "dataset.publish":
             if body.delivery == "external":
                 self._external_datasets.add((record.header.department, body.name))
@@ -220,7 +220,7 @@ def read_item(data: bytes) -> Item | None:
 
 def get_lines(record: Record) -> Sequence[ReceiptLine | SummaryLine]:
     """Return the per-grant lines of an exchange record."""
-    body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
+    body = decode_body(record.header)
     lines: Sequence[ReceiptLine | SummaryLine] = body.lines
     return lines
 

@@ -29,7 +29,7 @@ from contracts import (
 )
 from contracts.refusals import Refusal
 from contracts.state import Context
-from ledger.codec import Decoder
+from ledger.codec import Decoder, Format
 from ledger.records import HEADER_BYTES_MAX, RecordHeader
 
 
@@ -167,3 +167,12 @@ def decode_body(header: RecordHeader) -> Any:
         Malformed: The body is not in that format. Neither happens for a record on the ledger.
     """
     return CONTRACTS[header.kind].body.decode(bytes(header.body))
+
+
+def list_grant_ids(body: Format) -> list[bytes]:
+    """List the grants that a record body refers to, directly or in its lines."""
+    if isinstance(body, writes.WriteOutcome):
+        return [body.request.grant_id]
+    parts = getattr(body, "lines", (body,))
+    grant_ids = (getattr(part, "grant_id", None) for part in parts)
+    return [grant_id for grant_id in grant_ids if grant_id is not None]

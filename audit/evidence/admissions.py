@@ -19,7 +19,7 @@ from audit.evidence.statements import Signatory, genesis_signatories
 from contracts.consortium import DEPARTMENTS_MAX
 from contracts.governance import Ballot, Propose
 from contracts.membership import AdmitDepartment, AdmitNode, ReplaceNode
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from ledger.errors import BadSignature, LedgerError, Malformed
 from ledger.genesis import EnrolmentFile, GenesisFile, open_enrolment
 from ledger.records import Record, parse_leaf
@@ -136,7 +136,7 @@ def _verify_founders(records: Sequence[Record], genesis: GenesisFile) -> tuple[s
 def _is_new_department(proposal: Record) -> bool:
     if proposal.header.kind != "consortium.propose":
         return False
-    body = CONTRACTS[proposal.header.kind].body.decode(bytes(proposal.header.body))
+    body = decode_body(proposal.header)
     return isinstance(body.action, AdmitDepartment)
 
 
@@ -144,7 +144,7 @@ def _parse_enrolment(record: Record) -> EnrolmentFile:
     """Return a proposal's enrolment. Raises a LedgerError unless all of its keys signed it."""
     if record.header.kind != "consortium.propose":
         raise Malformed("admission", f"expected a proposal, found {record.header.kind}")
-    body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
+    body = decode_body(record.header)
     assert isinstance(body, Propose)
     if not isinstance(body.action, AdmitDepartment | AdmitNode | ReplaceNode):
         raise Malformed("admission", "the proposal does not add a node")
@@ -158,7 +158,7 @@ def _parse_enrolment(record: Record) -> EnrolmentFile:
 def _parse_ballot(record: Record) -> Ballot:
     if record.header.kind != "consortium.ballot":
         raise Malformed("admission", f"expected a ballot, found {record.header.kind}")
-    body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
+    body = decode_body(record.header)
     assert isinstance(body, Ballot)
     return body
 

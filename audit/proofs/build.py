@@ -63,7 +63,7 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, get_grant
 from contracts.periods import get_provider_periods
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from contracts.state import (
     PROVIDERS_LIST,
     consent_key,
@@ -650,7 +650,7 @@ class Prover:
             record = parse_leaf(data)
             kind = record.header.kind
             if kind == "write.outcome" and line.mode == "write":
-                write = CONTRACTS[kind].body.decode(bytes(record.header.body)).request
+                write = decode_body(record.header).request
                 if (write.grant_id, write.exchange_id) == (grant.grant_id, receipt.exchange_id):
                     outcome_ids.append(record.record_id)
             elif kind == "exchange.acknowledgements":

@@ -25,7 +25,7 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, GrantRequest
 from contracts.refusals import escape_control_characters
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from contracts.services import CALL_MEDIA_TYPE
 from contracts.state import dataset_key
 from ledger.codec import encode
@@ -121,7 +121,7 @@ def _require(belongs: bool) -> None:
 
 
 def _decode_body(record: Record) -> Any:
-    return CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
+    return decode_body(record.header)
 
 
 def _verify_outcome(

@@ -11,7 +11,7 @@ from hashlib import sha256
 from audit.cedar import PolicyResult, evaluate_policy
 from audit.ledger_reader import GrantTracker
 from contracts.catalogue import Dataset, parse_description
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from ledger.records import Record
 
 DEFINITION_KINDS = ("policy.publish", "dataset.publish", "dataset.change")
@@ -53,7 +53,7 @@ class PolicyReplayer:
         if header.kind == "policy.publish":
             self._policies[digest] = document.decode("utf-8", "replace")
             return
-        offer = CONTRACTS[header.kind].body.decode(bytes(header.body))
+        offer = decode_body(header)
         service = parse_description(document).service
         # Policies see only the offer and the service.
         self._datasets[header.department, offer.name] = Dataset(
@@ -63,7 +63,7 @@ class PolicyReplayer:
     def replay(self, record: Record) -> ReplayedDecision:
         """Re-evaluate a record of one of the `DECISION_KINDS`."""
         header = record.header
-        body = CONTRACTS[header.kind].body.decode(bytes(header.body))
+        body = decode_body(header)
         citation = body.citation
         recorded = PolicyResult(
             "permit" if header.kind == "grant.permit" else "forbid", citation.policies

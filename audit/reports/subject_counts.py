@@ -46,7 +46,7 @@ from contracts.exchanges import Receipt, ReceiptLine, Void, commitment, list_tag
 from contracts.grants import GrantRequest
 from contracts.limits import round_up_count
 from contracts.refusals import Explanation
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from contracts.reports import classify_report, list_subjects, parse_report
 from contracts.services import parse_call
 from contracts.subjects import verify_tag_proof
@@ -201,7 +201,7 @@ class _DescriptionTracker:
     def apply(self, index: int, record: Record) -> None:
         if record.header.kind not in ("dataset.publish", "dataset.change"):
             return
-        body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
+        body = decode_body(record.header)
         assert isinstance(body, DatasetOffer)
         document = read_attachment(self._source, index, record)
         description = None if document is None else parse_description(document)

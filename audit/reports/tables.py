@@ -37,7 +37,7 @@ from contracts.grants import (
     serves_my_data,
 )
 from contracts.periods import get_next_cutoff_ms, get_provider_periods
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from contracts.row_filters import format_row_filter
 from contracts.state import View
 from contracts.usage_index import IndexState, parse_index
@@ -357,7 +357,7 @@ class TableWriter:
                 header.created_ms,
             )
         )
-        body = CONTRACTS[header.kind].body.decode(bytes(header.body))
+        body = decode_body(header)
         if header.kind == "dataset.publish":
             self._published[header.department, body.name] = block.time_ms
             if body.delivery == "external":

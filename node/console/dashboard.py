@@ -21,7 +21,6 @@ from contracts.consortium import (
 )
 from contracts.grants import Grant, find_grant_status_refusal, get_grant
 from contracts.state import View
-from ledger.blocks import find_block_time
 from node.console.page_context import PageContext
 from node.errors import StatsNotReady
 from node.statistics.reader import Dimension, FailingService, Selection, UsageStatsReader
@@ -162,7 +161,7 @@ def get_status(ctx: PageContext, selection: Selection) -> Status:
     if ctx.is_halted:
         return Status(failing, in_force, unreachable, as_of_ms, now_ms - as_of_ms, "no-quorum")
     # An idle ledger has no new blocks, so the lag is the age of the first uncounted one.
-    uncounted_ms = find_block_time(node.store.get, counted.height + 1)
+    uncounted_ms = view.find_block_time(counted.height + 1)
     age_ms = 0 if uncounted_ms is None else max(0, now_ms - uncounted_ms)
     unknown: Literal["lagging"] | None = "lagging" if age_ms > LAG_MS_MAX else None
     return Status(failing, in_force, unreachable, as_of_ms, age_ms, unknown)

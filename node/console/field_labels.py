@@ -5,8 +5,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from common.i18n import Language
-from contracts.catalogue import Description, Field, get_dataset, parse_description
-from ledger.store_keys import read_document
+from contracts.catalogue import Description, Field, get_dataset
 from node.console.i18n import Translator
 from node.handlers.grant_descriptions import get_field_title
 from node.storage.leveldb import StateView
@@ -18,7 +17,7 @@ def load_description(
     """Return the description of a dataset that exists, in the reader's language. Blocks."""
     dataset = get_dataset(view, provider, name)
     assert dataset is not None, "datasets are never deleted"
-    description = parse_description(read_document(view.reader.get, dataset.document))
+    description = view.read_description(dataset)
     return replace(
         description,
         title=translator.localize(description),

@@ -13,14 +13,8 @@ from typing import NamedTuple
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
-from contracts.grants import Grant, get_grant, get_next_action, parse_grant
-from contracts.registry import CONTRACTS
-from contracts.state_machine import parse_tip
-from ledger import store_keys
-from ledger.blocks import parse_any_leaf
+from contracts.grants import Grant, get_grant, get_next_action
 from ledger.quotas import select_fairly
-from ledger.records import RecordLeaf, record_of_leaf
-from ledger.types import LeafIndex
 from node.storage.leveldb import StateView
 
 INCREMENTAL_LEAVES_MAX = 50_000
@@ -35,9 +29,7 @@ The limit is divided fairly among consumers, so that none can crowd out the othe
 RECENT_MS = 14 * DAY_MS
 """How long a consumer is shown that its access has changed. Ended grants stay indexed that long."""
 
-_KIND_PREFIXES = (b"grant.", b"emergency.", b"retention.hold", b"retention.release")
-_CREATING_KINDS = ("grant.request", "emergency.start")
-_PREFIX = store_keys.STATE_VALUE + b"grant/"
+_KIND_PREFIXES = ("grant.", "emergency.", "retention.hold", "retention.release")
 
 
 class _Summary(NamedTuple):
@@ -171,15 +163,15 @@ class GrantCache:
 
     def _refresh(self, view: StateView) -> None:
         """Update the index from the blocks added since the last call."""
-        encoded_tip = view.reader.get(store_keys.TIP_MARK)
-        tree_size = 0 if encoded_tip is None else parse_tip(encoded_tip).tree_size
+        tree_size = view.available_leaves().stop
         if self._tree_size is None or tree_size - self._tree_size > INCREMENTAL_LEAVES_MAX:
             self._summaries = {}
-            for _, value in view.reader.scan(_PREFIX, store_keys.prefix_end(_PREFIX)):
-                self._index(view, parse_grant(value))
+            for each in view.grants():
+                self._index(view, each)
         else:
-            for grant_id in self._changed_grant_ids(view, self._tree_size, tree_size):
-                grant = get_grant(view, grant_id)
+            new_leaves = range(self._tree_size, tree_size)
+            for record in view.iter_records(new_leaves, kinds=_KIND_PREFIXES):
+                grant = get_grant(view, record.grant_ids[0])
                 if grant is not None:
                     self._index(view, grant)
         self._tree_size = max(tree_size, self._tree_size or 0)
@@ -207,20 +199,3 @@ class GrantCache:
             open_until_ms=open_until_ms,
             evict_at_ms=max(open_until_ms, end_ms + RECENT_MS if was_granted else 0),
         )
-
-    def _changed_grant_ids(
-        self, view: StateView, start_index: int, end_index: int
-    ) -> Iterator[bytes]:
-        """Yield the ids of the grants that the records in a leaf range refer to."""
-        start = store_keys.leaf_key(LeafIndex(start_index))
-        for _, leaf in view.reader.scan(start, store_keys.leaf_key(LeafIndex(end_index))):
-            if not any(kind in leaf for kind in _KIND_PREFIXES):  # avoids parsing most leaves
-                continue
-            parsed = parse_any_leaf(leaf)
-            if not isinstance(parsed, RecordLeaf):
-                continue
-            record = record_of_leaf(parsed, leaf)
-            if record.header.kind in _CREATING_KINDS:
-                yield record.record_id
-            elif record.header.kind.encode().startswith(_KIND_PREFIXES):
-                yield CONTRACTS[record.header.kind].body.decode(bytes(record.header.body)).grant_id

@@ -22,7 +22,7 @@ from contracts.exchanges import (
     Void,
     parse_item,
 )
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import parse_any_leaf
@@ -115,7 +115,7 @@ def _lines_with_items(
     record: Record, attached: bytes
 ) -> Iterator[tuple[ReceiptLine | SummaryLine, bytes]]:
     items = iter(parse_items(attached))
-    for line in CONTRACTS[record.header.kind].body.decode(bytes(record.header.body)).lines:
+    for line in decode_body(record.header).lines:
         for data in itertools.islice(items, line.count):
             yield line, data
 

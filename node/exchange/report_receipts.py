@@ -213,6 +213,7 @@ class ReceiptPreparer:
             subjects_blinding=subjects_blinding,
             subjects_epoch=epoch,
             application=report.application,
+            prepared_height=self._node.events.height,
         )
         terms = ReceiptTerms(
             grant.version, grant.request.purpose, grant.request.legal_basis, epoch, access.mode

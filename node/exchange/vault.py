@@ -171,6 +171,7 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
         subjects: Tags of the response's data subjects, with the fields about them.
         subjects_epoch: Epoch of the tag key, or 0 if the dataset has no subject field.
         application: The consumer's application, as in the receipt.
+        prepared_height: The ledger's height when the receipt was built. It is in a later block.
     """
 
     grant_id: bytes
@@ -182,6 +183,7 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
     subjects_blinding: bytes
     subjects_epoch: int
     application: str | None = None
+    prepared_height: int = 0
 
 
 class StoredFailure(msgspec.Struct, frozen=True, array_like=True):
@@ -567,6 +569,12 @@ class Vault:
         scope = self.get_scope(exchange_id)
         content = None if scope is None else self._scoped.get(scope, "exchange", exchange_id)
         return None if content is None else _ENTRY.decode(content)
+
+    def find_by_prefix(self, prefix: bytes) -> Entry | None:
+        """Return the entry of the first exchange whose id starts with `prefix`, or None."""
+        for key in self._store.keys(b"x" + prefix, page_keys=1):
+            return self.get(key[1:])
+        return None
 
     def find_requests(
         self, attribute: IndexedAttribute, value: str, *, after: bytes = b""

@@ -8,7 +8,6 @@ from contracts.calendars import DAY_MS, get_working_days
 from contracts.state import consumer_grants_list
 from node.errors import StatsNotReady
 from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import iter_latest_items
 from node.storage.leveldb import StateView
 from node.system.disconnects import watch_client
 
@@ -71,7 +70,7 @@ def _new_fields(
         return ()
     list_key = consumer_grants_list(names.consumer, *names.dataset.split("/"))
     others = []
-    for other_id in iter_latest_items(view.reader, list_key, EARLIER_GRANTS_MAX + 1):
+    for other_id in view.list_items(list_key).latest(EARLIER_GRANTS_MAX + 1):
         other_usage = None if other_id == grant_id else department.vault.get_field_usage(other_id)
         if other_usage is not None:
             others.append((other_usage.first, other_usage.exchanges))

@@ -8,9 +8,8 @@ import re
 import unicodedata
 from typing import NamedTuple
 
-from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Field, parse_description
+from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Field
 from contracts.consortium import get_member
-from ledger.store_keys import read_document
 from ledger.translations import Translations
 from node.storage.leveldb import StateView
 
@@ -71,7 +70,7 @@ def match_dataset(view: StateView, dataset: Dataset, query: str) -> Match | None
     missing = terms - in_title - in_department
     if not missing:
         return Match(by_department=True)
-    description = parse_description(read_document(view.reader.get, dataset.document))
+    description = view.read_description(dataset)
     in_fields = [(field, find(field_text(field))) for field in description.fields]
     if complete := tuple(field for field, found in in_fields if missing <= found):
         return Match(fields=complete)

@@ -8,19 +8,18 @@ from msgspec.structs import asdict
 from contracts import governance
 from contracts.consortium import (
     Host,
+    Member,
     get_active_departments,
     get_next_rules,
     get_node,
     get_setting,
     get_supported_rules,
     get_target_voters,
-    parse_member,
     settings_for_rules,
 )
 from contracts.governance import tally
 from contracts.issuers import Issuer, get_issuers, get_portal
 from contracts.membership import ACTIONS, Action, action_from_json, list_deregistered_issuers
-from ledger import store_keys
 from ledger.blocks import VoterSets
 from ledger.errors import LedgerError
 from ledger.genesis import SignedEnrolment, open_enrolment
@@ -32,8 +31,6 @@ from node.handlers.schemas import consortium as models
 from node.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.handlers.submit import WriteOptions, write
 from node.storage.leveldb import StateView
-
-_DEPARTMENTS = store_keys.STATE_VALUE + b"department/"
 
 
 def get_consortium(department: DepartmentContext) -> models.Consortium:
@@ -74,10 +71,9 @@ def list_members(view: StateView, voters: VoterSets) -> list[models.MemberView]:
             return "leaving"
         return "joining" if node_id in target or node_id in voters.incoming else "learner"
 
-    def member(key: bytes, value: bytes) -> models.MemberView:
-        parsed = parse_member(value)
+    def member(name: str, parsed: Member) -> models.MemberView:
         return models.MemberView(
-            department=key.removeprefix(_DEPARTMENTS).decode("ascii"),
+            department=name,
             title=parsed.title,
             translations=dict(parsed.translations),
             status=parsed.status,
@@ -87,10 +83,7 @@ def list_members(view: StateView, voters: VoterSets) -> list[models.MemberView]:
             host=_host_view(parsed.host),
         )
 
-    return [
-        member(key, value)
-        for key, value in view.reader.scan(_DEPARTMENTS, store_keys.prefix_end(_DEPARTMENTS))
-    ]
+    return [member(name, each) for name, each in view.read_members().items()]
 
 
 async def cast_ballot(

@@ -4,22 +4,18 @@ from collections.abc import Iterator
 
 from common.i18n import Language
 from contracts.calendars import DAY_MS
-from contracts.catalogue import Dataset, Field, get_dataset, parse_description
+from contracts.catalogue import Dataset, Field, get_dataset
 from contracts.consortium import get_member
-from contracts.grants import Grant, parse_grant
+from contracts.grants import Grant
 from contracts.retention import get_holds
 from contracts.state import View
 from contracts.vocabularies import get_current_terms
-from ledger import store_keys
-from ledger.store_keys import read_document
 from node.storage.leveldb import StateView
 
 
 def iter_grants(view: StateView, department: str) -> Iterator[Grant]:
     """Yield all grants that a department provides or holds. Blocks, and reads every grant."""
-    prefix = store_keys.state_key(b"grant/")
-    for _, value in view.reader.scan(prefix, store_keys.prefix_end(prefix)):
-        grant = parse_grant(value)
+    for grant in view.grants():
         if department in (grant.consumer, grant.request.provider):
             yield grant
 
@@ -52,7 +48,7 @@ def load_field_titles(view: StateView, dataset_id: str, language: Language) -> d
     dataset = get_dataset(view, publisher, name) if name else None
     if dataset is None:
         return {}
-    fields = parse_description(read_document(view.reader.get, dataset.document)).fields
+    fields = view.read_description(dataset).fields
     return {field.name: title for field in fields if (title := get_field_title(field, language))}
 
 

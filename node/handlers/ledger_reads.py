@@ -2,10 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import islice
 
-from contracts.catalogue import Dataset, parse_dataset
-from contracts.state_machine import parse_tip
 from ledger import store_keys
 from ledger.store_keys import find_header
 from node.handlers.context import DepartmentContext
@@ -30,26 +27,8 @@ def check_leaf_backfilled(department: DepartmentContext, view: StateView, index:
     Args:
         index: A leaf index or a tree size.
     """
-    sync_tip = view.reader.get(store_keys.BACKFILL_MARK)
-    if sync_tip is not None and index < parse_tip(sync_tip).tree_size:
+    if index < view.available_leaves().start:
         raise blocks_missing(department.node.replica.blocks_missing)
-
-
-def iter_offered_datasets(view: StateView, *, after: str = "") -> Iterator[Dataset]:
-    """Yield the offered datasets in order, starting after the "publisher/name" `after`."""
-    prefix = store_keys.STATE_VALUE + b"dataset/"
-    start = prefix + after.encode() + b"\x00" if after else prefix
-    for _, value in view.reader.scan(start, store_keys.prefix_end(prefix)):
-        dataset = parse_dataset(value)
-        if dataset.status == "offered":
-            yield dataset
-
-
-def iter_latest_items(reader: StoreReader, list_key: bytes, count: int) -> Iterator[bytes]:
-    """Iterate over the last `count` items of an append-only list, newest first."""
-    prefix = store_keys.LIST_ITEM + store_keys.hash_key(list_key)
-    rows = reader.scan(prefix, store_keys.prefix_end(prefix), reverse=True)
-    return (item for _, item in islice(rows, count))
 
 
 def height_of_leaf(reader: StoreReader, leaf_index: int) -> int:

@@ -22,7 +22,7 @@ from audit.usage_index import (
     read_access,
 )
 from contracts.calendars import DAY_MS
-from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset, parse_dataset
+from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member, get_setting
 from contracts.exchanges import Receipt
 from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_tag_key
@@ -30,10 +30,8 @@ from contracts.periods import Period, get_provider_periods, period_end_ms, perio
 from contracts.refusals import REFUSALS
 from contracts.retention import get_holds
 from contracts.state import View
-from contracts.state_machine import parse_tip
 from contracts.usage_index import get_index, get_latest_index
 from contracts.vocabularies import is_consent
-from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import LedgerError
 from ledger.timestamps import format_time
@@ -253,9 +251,9 @@ def _load_periods(department: DepartmentContext) -> AccessLogPeriods:
 
 def _read_periods(view: StateView) -> AccessLogPeriods:
     """Return the periods as of the view's newest block, as a verifier derives them. Blocks."""
-    get = view.reader.get
-    providers = iter_providers(get)
-    return AccessLogPeriods(view, providers, parse_tip(get(store_keys.TIP_MARK) or b"").time_ms)
+    tip = view.find_tip()
+    assert tip is not None, "a running node has a tip"
+    return AccessLogPeriods(view, iter_providers(view.reader.get), tip.time_ms)
 
 
 def _select_period(
@@ -304,11 +302,8 @@ def _is_late(department: DepartmentContext, period: Period) -> bool:
 
 def _list_providers(department: DepartmentContext) -> list[str]:
     """Return all departments that publish, or once published, personal data. Blocks."""
-    prefix = store_keys.state_key(b"dataset/")
     with open_snapshot(department) as view:
-        rows = view.reader.scan(prefix, store_keys.prefix_end(prefix))
-        datasets = (parse_dataset(value) for _, value in rows)
-        names = {dataset.publisher for dataset in datasets if dataset.subject_field is not None}
+        names = {each.publisher for each in view.datasets() if each.subject_field is not None}
     return sorted(names)
 
 

@@ -1,14 +1,16 @@
-"""Cursor pagination over a range of store keys."""
+"""Cursor pagination over the state and its lists."""
 
 import base64
 import binascii
 from collections.abc import Callable
-from typing import Any
+from typing import TypeVar
 
-from ledger import store_keys
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import KeyRange
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
 
 PAGE_ROWS_MAX = 2_000
 PAGE_BYTES_MAX = 4 * 1024 * 1024
@@ -35,30 +37,28 @@ def encode_cursor(key: bytes) -> str:
 
 def paginate(
     department: DepartmentContext,
-    view: StateView,
-    prefix: bytes,
+    source: KeyRange[Item],
     cursor: str | None,
     limit: int,
-    parse: Callable[[bytes, bytes], Any],
-) -> tuple[list[Any], str | None]:
-    """Return one page of the items under a key prefix, and the next cursor.
+    convert: Callable[[Item], Result | None],
+) -> tuple[list[Result], str | None]:
+    """Return one page of a key range, and the next cursor.
 
     The scan is bounded, so a page may be short or even empty and still have a cursor.
 
     Args:
-        parse: Converts a key and its value to an item, or returns None to skip it.
+        convert: Converts an item for the response, or returns None to skip it.
     """
     limit = min(limit, department.node.config.http.page_max)
-    after = decode_cursor(cursor, prefix=prefix)
-    start = prefix if after is None else after + b"\x00"
-    items: list[Any] = []
+    after = decode_cursor(cursor, prefix=source.prefix)
+    items: list[Result] = []
     last = b""
     size = 0
-    for scanned, (key, value) in enumerate(view.reader.scan(start, store_keys.prefix_end(prefix))):
+    for scanned, (key, value) in enumerate(source.scan(after or b"")):
         if len(items) >= limit or scanned >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX:
             return items, encode_cursor(last)
         size += len(value)
-        item = parse(key, value)
+        item = convert(source.parse(value))
         if item is not None:
             items.append(item)
         last = key

@@ -7,7 +7,7 @@ from contracts.grants import get_grant
 from contracts.state import grants_list
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import iter_latest_items, open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.policies import PolicyBody, PolicySimulationResult
 from node.handlers.schemas.sharing import DryRunResult, WriteResult
@@ -46,7 +46,7 @@ def simulate_policy(
         if offered is None:
             raise Problem("not-found", f"there is no dataset {publisher}/{name}")
         results: list[PolicySimulationResult] = []
-        for grant_id in iter_latest_items(view.reader, grants_list(publisher, name), SIMULATED_MAX):
+        for grant_id in view.list_items(grants_list(publisher, name)).latest(SIMULATED_MAX):
             grant_state = get_grant(view, grant_id)
             assert grant_state is not None, "a listed grant is in the state"
             if grant_state.emergency is not None:

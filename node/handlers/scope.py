@@ -10,17 +10,17 @@ from contracts.catalogue import Dataset, DatasetOffer, DatasetWithdraw, get_data
 from contracts.emergencies import EmergencyStart
 from contracts.grants import Grant, GrantRequest, get_grant
 from contracts.policies import PolicyPublish, PolicyWithdraw
-from contracts.registry import CONTRACTS
+from contracts.registry import CONTRACTS, decode_body, list_grant_ids
 from contracts.state import View
-from contracts.writes import WriteOutcome
 from ledger.codec import Format
 from ledger.errors import Malformed
-from ledger.records import Record, parse_leaf
-from ledger.store_keys import find_record, read_leaf
+from ledger.records import Record
 from node.credentials.tokens import Token
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
+from node.handlers.ledger_reads import check_leaf_backfilled
 from node.handlers.problems import Problem
+from node.storage.ledger_view import LedgerView, StoredRecord
 
 
 def check_scope(token: Token, dataset: str) -> None:
@@ -81,14 +81,19 @@ def get_visible_grant(department: DepartmentContext, token: Token, grant_id: str
 
 def check_record_visible(department: DepartmentContext, token: Token, record_id: str) -> None:
     """Raise Problem if the token is restricted, and the record is hidden or missing. Blocks."""
-    if not token.is_restricted:
-        return
-    get = department.node.store.get
-    location = find_record(get, bytes.fromhex(record_id))
-    if location is None or not may_see_record(
-        token, department.name, department.node.view(), read_leaf(get, location.leaf_index)
-    ):
-        raise Problem("not-found", f"there is no record {record_id}{_describe_limits(token)}")
+    if token.is_restricted:
+        get_visible_record(department, department.node.view(), token, record_id)
+
+
+def get_visible_record(
+    department: DepartmentContext, view: LedgerView, token: Token, record_id: str
+) -> StoredRecord:
+    """Return a record. Raises the same Problem if it is missing and if it is hidden. Blocks."""
+    record = view.find_record(bytes.fromhex(record_id))
+    if record is not None and may_see_record(token, department.name, view, record):
+        return record
+    check_leaf_backfilled(department, view, 0)
+    raise Problem("not-found", f"there is no record {record_id}{_describe_limits(token)}")
 
 
 def _describe_limits(token: Token) -> str:
@@ -96,24 +101,20 @@ def _describe_limits(token: Token) -> str:
     return application + (f" on {', '.join(token.datasets)}" if token.datasets else "")
 
 
-def may_see_record(token: Token, department: str, view: View, leaf: bytes) -> bool:
-    """Return whether a token of `department` may see the record in a leaf.
+def may_see_record(token: Token, department: str, view: View, record: StoredRecord) -> bool:
+    """Return whether a token of `department` may see a record.
 
     A batch of receipts is visible if one of its grants is, because it can only be verified whole.
     Records about no dataset, such as ballots, are hidden only from applications.
     """
     if not token.is_restricted:
         return True
-    record = parse_leaf(leaf)
-    body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
     if token.application is None:
-        datasets = _list_datasets(view, record.header.department, body)
+        datasets = list_datasets(view, record.header.department, record.body)
         return not datasets or any(map(token.covers, datasets))
-    creates_grant = isinstance(body, GrantRequest | EmergencyStart)
     if not record.header.kind.startswith(("grant.", "emergency.", "exchange.", "write.")):
         return False
-    grant_ids = [record.record_id] if creates_grant else _list_grant_ids(body)
-    return any(may_see_grant_id(token, department, view, grant_id) for grant_id in grant_ids)
+    return any(may_see_grant_id(token, department, view, each) for each in record.grant_ids)
 
 
 def may_see_grant_id(token: Token, department: str, view: View, grant_id: bytes) -> bool:
@@ -127,18 +128,17 @@ def check_write_scope(department: DepartmentContext, token: Token, record: Recor
 
     An unknown grant is outside every scope, because it could appear before the record is executed.
     """
-    contract = CONTRACTS.get(record.header.kind)
-    if not token.datasets or contract is None:
+    if not token.datasets or record.header.kind not in CONTRACTS:
         return
     try:
-        body = contract.body.decode(bytes(record.header.body))
+        body = decode_body(record.header)
     except Malformed as error:
         raise Problem("refused", str(error), code="malformed-record") from None
-    for dataset in _list_datasets(department.node.executed_view(), record.header.department, body):
+    for dataset in list_datasets(department.node.executed_view(), record.header.department, body):
         check_scope(token, dataset)
 
 
-def _list_datasets(view: View, author: str, body: Format) -> list[str]:
+def list_datasets(view: View, author: str, body: Format) -> list[str]:
     """List the datasets that a record body concerns, with "" for each unknown grant."""
     match body:
         case GrantRequest():
@@ -149,17 +149,8 @@ def _list_datasets(view: View, author: str, body: Format) -> list[str]:
             return [f"{author}/{body.name}"]
         case PolicyPublish() | PolicyWithdraw():
             return [f"{author}/{body.dataset}"]
-    grants = (get_grant(view, grant_id) for grant_id in _list_grant_ids(body))
+    grants = (get_grant(view, grant_id) for grant_id in list_grant_ids(body))
     return ["" if grant is None else grant.request.dataset_name for grant in grants]
-
-
-def _list_grant_ids(body: Format) -> list[bytes]:
-    """List the grants that a record body refers to, directly or in its lines."""
-    if isinstance(body, WriteOutcome):
-        return [body.request.grant_id]
-    parts = getattr(body, "lines", (body,))
-    grant_ids = (getattr(part, "grant_id", None) for part in parts)
-    return [grant_id for grant_id in grant_ids if grant_id is not None]
 
 
 def get_reportable_grant(

@@ -1,6 +1,5 @@
 """Converts datasets, grants and records from their ledger types to response schemas."""
 
-import base64
 from typing import Any
 
 import msgspec
@@ -18,10 +17,8 @@ from contracts.grants import (
     get_next_action,
 )
 from contracts.limits import EXCHANGE_USAGE_MIN
-from contracts.registry import CONTRACTS
 from contracts.retention import get_holds, list_unconfirmed_custodians
 from contracts.services import Service
-from ledger.records import parse_leaf
 from node.handlers.schemas.sharing import (
     CustodianView,
     DatasetView,
@@ -31,7 +28,6 @@ from node.handlers.schemas.sharing import (
     LegalHoldView,
     NextActionView,
     PendingView,
-    RecordView,
     RetentionView,
     ServiceInterface,
 )
@@ -189,34 +185,6 @@ def _emergency_view(emergency: Emergency) -> EmergencyView:
         verdict=None if review is None else review.verdict,
         findings=None if review is None else review.findings,
         reviewed=None if review is None else _event_view(review.event),
-    )
-
-
-def record_view(leaf: bytes, *, leaf_index: int, height: int, raw: bytes | None) -> RecordView:
-    """Convert a record to its response schema, with the body decoded."""
-    record = parse_leaf(leaf)
-    header = record.header
-    attached = None
-    if header.attached is not None:
-        attached = {
-            "form": header.attached.form,
-            "digest": header.attached.digest.hex(),
-            "count": header.attached.count,
-            "size_bytes": header.attached.size_bytes,
-        }
-    return RecordView(
-        record_id=record.record_id.hex(),
-        leaf_index=leaf_index,
-        height=height,
-        kind=header.kind,
-        department=header.department,
-        actor=header.actor,
-        key=header.key.hex(),
-        created_ms=header.created_ms,
-        valid_until_ms=header.valid_until_ms,
-        body=to_jsonable(CONTRACTS[header.kind].body.decode(bytes(header.body))),
-        attached=attached,
-        raw=None if raw is None else base64.b64encode(raw).decode("ascii"),
     )
 
 

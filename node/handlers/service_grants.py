@@ -4,15 +4,13 @@ import asyncio
 import time
 from functools import partial
 
-from contracts.catalogue import Dataset, get_dataset, parse_dataset
+from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.state import consumer_grants_list
-from ledger import store_keys
 from node.credentials.tokens import Token
 from node.handlers.catch_up import is_invalid, read_caught_up
 from node.handlers.context import DepartmentContext
 from node.handlers.id_resolution import resolve_id
-from node.handlers.ledger_reads import iter_latest_items
 from node.handlers.problems import Problem
 from node.handlers.scope import check_may_use, check_scope, may_see_grant
 from node.runtime.node import Node
@@ -23,8 +21,6 @@ RECENT_GRANTS_MAX = 128
 
 XROAD_INDEX_AGE_S_MAX = 10.0
 """Time after which the catalogue is scanned again for X-Road identifiers, if the ledger grew."""
-
-_DATASETS = store_keys.STATE_VALUE + b"dataset/"
 
 
 def get_service(department: DepartmentContext, token: Token, provider: str, name: str) -> Dataset:
@@ -60,7 +56,7 @@ def list_grants(
         check_may_use(department.name, token, grant)
         return [grant] if grant.request.dataset_name == f"{provider}/{name}" else []
     list_key = consumer_grants_list(department.name, provider, name)
-    grant_ids = iter_latest_items(node.store, list_key, RECENT_GRANTS_MAX)
+    grant_ids = node.view().list_items(list_key).latest(RECENT_GRANTS_MAX)
     grants = (get_grant(view, grant_id) for grant_id in grant_ids)
     return [grant for grant in grants if grant and may_see_grant(token, department.name, grant)]
 
@@ -170,8 +166,7 @@ class XRoadIndex:
 
     def _scan(self, node: Node) -> dict[str, list[tuple[str, str]]]:
         names: dict[str, list[tuple[str, str]]] = {}
-        for _, value in node.store.scan(_DATASETS, store_keys.prefix_end(_DATASETS)):
-            dataset = parse_dataset(value)
+        for dataset in node.view().datasets():
             if dataset.service and dataset.service.xroad_id:
                 name = dataset.publisher, dataset.offer.name
                 names.setdefault(dataset.service.xroad_id, []).append(name)

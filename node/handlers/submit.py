@@ -9,7 +9,7 @@ from pydantic import BaseModel
 from contracts.emergencies import EmergencyReview
 from contracts.grants import GrantDecision
 from contracts.refusals import REFUSALS
-from contracts.registry import CONTRACTS
+from contracts.registry import CONTRACTS, decode_body
 from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
@@ -85,7 +85,7 @@ def _first_attempt_body(
     header = department.signer.find_first_attempt(token.name, options.key)
     if header is None or header.kind != kind:
         return None
-    body: Format = CONTRACTS[kind].body.decode(bytes(header.body))
+    body: Format = decode_body(header)
     return body
 
 
@@ -155,7 +155,7 @@ async def submit(
         return dry_run_record(department, record)
     grant_id = None
     if record.header.kind in GRANT_STOPPING_KINDS and dry_run_record(department, record).allowed:
-        body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
+        body = decode_body(record.header)
         grant_id = stopped_grant_id(record.header.kind, body)
     if grant_id is None:
         return await _submit(department, record, sender, wait=wait)

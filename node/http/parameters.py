@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 
 from fastapi import Depends, Header, Query, Request
 
-from contracts.registry import CONTRACTS
+from node.handlers.ledger_search import check_kind
 from node.handlers.problems import Problem
 from node.handlers.submit import WriteOptions
 from node.http.authorization import AnyRole, get_department
@@ -44,11 +44,13 @@ IdempotencyKeyHeader = Annotated[
 ]
 
 
-async def validate_kind(kind: Annotated[str | None, Query(max_length=64)] = None) -> str | None:
+async def validate_kind(
+    kind: Annotated[
+        str | None, Query(max_length=64, description="such as `grant.approve` or `grant`")
+    ] = None,
+) -> str | None:
     """Return the `kind` query parameter. Raises Problem if it is not a known record kind."""
-    if kind is not None and kind not in CONTRACTS:
-        kinds = ", ".join(CONTRACTS)
-        raise Problem("invalid-request", f"{kind} is not a record kind; expected one of {kinds}")
+    check_kind(kind)
     return kind
 
 

@@ -17,13 +17,14 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from contracts.catalogue import Dataset, Description, parse_dataset, parse_description
 from contracts.consortium import Member, parse_member
+from contracts.emergencies import EmergencyStart
 from contracts.governance import Proposal, parse_proposal
-from contracts.grants import Grant, parse_grant
-from contracts.registry import decode_body
+from contracts.grants import Grant, GrantRequest, parse_grant
+from contracts.registry import decode_body, list_grant_ids
 from contracts.state import grant_key, proposal_key
 from contracts.state_machine import Tip, parse_tip
 from ledger import store_keys
-from ledger.blocks import BlockHeader, block_hash, parse_block_header, reread_leaf
+from ledger.blocks import BlockHeader, block_hash, find_block_time, parse_block_header, reread_leaf
 from ledger.checkpoints import Certificate, parse_certificate
 from ledger.records import Record, RecordHeader, parse_leaf, record_of_leaf
 from ledger.types import Height, LeafIndex
@@ -59,6 +60,13 @@ class StoredRecord:
     def body(self) -> Any:
         """The decoded body, in the format that `contracts.registry` gives for the kind."""
         return decode_body(self.header)
+
+    @property
+    def grant_ids(self) -> list[bytes]:
+        """The grants that the record creates or refers to. Those of denials need not exist."""
+        if isinstance(self.body, GrantRequest | EmergencyStart):
+            return [self.record_id]
+        return list_grant_ids(self.body)
 
 
 class StoredBlock(NamedTuple):
@@ -214,6 +222,10 @@ class LedgerView:
             return None
         leaf = self.read_leaf(index)
         return StoredBlock(parse_block_header(leaf), block_hash(leaf))
+
+    def find_block_time(self, height: int) -> int | None:
+        """Return a block's Unix time in milliseconds, or None."""
+        return find_block_time(self.reader.get, height)
 
     def find_certificate(self, height: int) -> Certificate | None:
         """Return the earliest stored certificate that covers the block at a height, or None.

@@ -13,10 +13,6 @@ from contracts.catalogue import DatasetWithdraw, get_dataset
 from contracts.consortium import get_member
 from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
-from contracts.registry import CONTRACTS
-from ledger.blocks import find_block_time, parse_block_header
-from ledger.records import parse_leaf
-from ledger.store_keys import find_header, read_leaf
 from node.console.grant_cache import RECENT_MS, GrantCache
 from node.console.views.grant_history import recent_history
 from node.storage.leveldb import StateView
@@ -91,7 +87,7 @@ class _ChangeFinder:
         if grant.status == "suspended" or grant.decided.time_ms >= self._now_ms - RECENT_MS:
             for entry in recent_history(view, grant, HISTORY_MAX):
                 if entry.kind in _DECISIONS:
-                    time_ms = find_block_time(view.reader.get, entry.height) or 0
+                    time_ms = view.find_block_time(entry.height) or 0
                     cause = _DECISIONS[entry.kind], entry.department, entry.comment
                     yield AccessChange(time_ms, *cause, is_restoring=entry.kind == "resume")
         if grant.status == "revoked":
@@ -138,16 +134,13 @@ def _find_cause(view: StateView, since_ms: int, height: int, target: str) -> lis
     Returns:
         One change without a sentence, or none if the block is older than `since_ms`.
     """
-    get = view.reader.get
-    end, time_ms = find_header(get, height), find_block_time(get, height)
-    if end is None or time_ms is None or time_ms < since_ms:
+    block = view.find_block(height)
+    if block is None or block.header.time_ms < since_ms:
         return []
-    for index in range(end - parse_block_header(read_leaf(get, end)).record_count, end):
-        record = parse_leaf(read_leaf(get, index))
-        kind, author = record.header.kind, record.header.department
-        if kind not in ("dataset.withdraw", "consortium.propose", "consortium.ballot"):
-            continue
-        body = CONTRACTS[kind].body.decode(bytes(record.header.body))
+    time_ms = block.header.time_ms
+    kinds = ("dataset.withdraw", "consortium.propose", "consortium.ballot")
+    for record in view.iter_records(block.record_leaves, kinds=kinds):
+        author, body = record.header.department, record.body
         if isinstance(body, DatasetWithdraw) and f"{author}/{body.name}" == target:
             return [AccessChange(time_ms, "", author, body.reason)]
         proposal = get_proposal(view, getattr(body, "proposal_id", record.record_id))

@@ -31,7 +31,7 @@ from node.console.views.row_filter_field import parse_row_filter_field
 from node.errors import LocalizedText
 from node.handlers.catalogue_search import QUERY_LENGTH_MAX, Match, is_internal, match_dataset
 from node.handlers.grants import request_grant
-from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import GrantRequestBody, WriteResult
 from node.handlers.submit import WriteOptions
@@ -61,7 +61,7 @@ def _show_catalogue(ctx: PageContext) -> PageResponse:
     with_internal = bool(ctx.query.get("internal"))
     datasets: list[tuple[Dataset, Match]] = []
     with open_snapshot(ctx.department) as view:
-        for dataset in iter_offered_datasets(view, after=after):
+        for dataset in view.iter_offered_datasets(after=after):
             if is_internal(dataset, ctx.department.name) and not with_internal:
                 continue
             if (match := match_dataset(view, dataset, search)) is not None:

@@ -11,7 +11,6 @@ from common.i18n import N_
 from contracts.consortium import SETTINGS
 from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
 from contracts.state import PROPOSALS_LIST
-from ledger import store_keys
 from ledger.translations import to_translations
 from node.console.cells import CellBuilder
 from node.console.confirmation import require_confirmation
@@ -203,8 +202,7 @@ def _build_members_table(
 
 def _closed_proposals(view: StateView, now_ms: int) -> Iterator[Proposal]:
     """Yield the proposals that no longer accept ballots, newest first."""
-    prefix = store_keys.LIST_ITEM + store_keys.hash_key(PROPOSALS_LIST)
-    for _, proposal_id in view.reader.scan(prefix, store_keys.prefix_end(prefix), reverse=True):
+    for proposal_id in reversed(view.list_items(PROPOSALS_LIST)):
         proposal = get_proposal(view, proposal_id)
         if proposal is not None and not is_open(proposal, time_ms=now_ms):
             yield proposal

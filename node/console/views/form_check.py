@@ -8,7 +8,7 @@ from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.handlers.catalogue_search import field_text, is_internal, parse_terms
 from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 
 FIELDS_MAX = 100
 """Maximum number of form fields checked per request."""
@@ -43,7 +43,7 @@ def _show_form_check(ctx: PageContext) -> PageResponse:
 def _published_fields(department: DepartmentContext) -> Iterator[tuple[Dataset, Field]]:
     """Yield every field of every dataset that the catalogue lists. Blocks."""
     with open_snapshot(department) as view:
-        for dataset in iter_offered_datasets(view):
+        for dataset in view.iter_offered_datasets():
             if not is_internal(dataset, department.name):
                 description = parse_description(read_document(view.reader.get, dataset.document))
                 yield from ((dataset, field) for field in description.fields)

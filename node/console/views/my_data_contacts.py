@@ -18,7 +18,7 @@ from node.console.subject_sessions import (
     run_in_thread,
 )
 from node.errors import LocalizedText
-from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 
 DATASETS_MAX = 200
@@ -59,7 +59,7 @@ async def _show_registers(ctx: PageContext) -> PageResponse:
 
 def _list_datasets(ctx: PageContext) -> list[Dataset]:
     with open_snapshot(ctx.department) as view:
-        offered = iter_offered_datasets(view, after=ctx.query.get("after", ""))
+        offered = view.iter_offered_datasets(after=ctx.query.get("after", ""))
         listed = (each for each in offered if each.is_personal and _is_about_people(each))
         return list(islice(listed, DATASETS_MAX + 1))
 

@@ -21,11 +21,9 @@ from contracts.catalogue import (
     Field,
     FieldType,
     get_dataset,
-    parse_description,
 )
 from contracts.consortium import get_active_departments, get_member, get_setting
 from contracts.retention import retention_min_ms
-from ledger.store_keys import read_document
 from node.console.confirmation import require_confirmation
 from node.console.page_context import (
     PageContext,
@@ -248,7 +246,7 @@ def parse_offer(
 def _load_published(ctx: PageContext, dataset: Dataset | None) -> Description | None:
     if dataset is None:
         return None
-    return parse_description(read_document(ctx.department.node.store.get, dataset.document))
+    return ctx.department.node.view().read_description(dataset)
 
 
 def _get_retention_ms(dataset: Dataset | None) -> int:

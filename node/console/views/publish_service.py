@@ -13,8 +13,7 @@ from typing import Any
 from starlette.datastructures import FormData
 
 from common.i18n import N_
-from contracts.catalogue import Dataset, get_dataset, parse_description
-from ledger.store_keys import read_document
+from contracts.catalogue import Dataset, get_dataset
 from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.console.views.publish_dataset import build_terms_context, parse_offer, submit_dataset
 from node.drafting.config_editor import format_source
@@ -100,9 +99,7 @@ async def _load_file(ctx: PageContext, name: str) -> bytes | None:
 def _propose(ctx: PageContext, name: str, data: bytes) -> ServiceProposal:
     node = ctx.department.node
     dataset = get_dataset(node.view(), ctx.department.name, name)
-    previous = (
-        parse_description(read_document(node.store.get, dataset.document)) if dataset else None
-    )
+    previous = node.view().read_description(dataset) if dataset else None
     identifiers = str(ctx.form.get("identifier", ""))[:200].replace(",", " ").split()
     try:
         return propose_service(data, identifiers=identifiers, previous=previous)

@@ -20,7 +20,7 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, get_subject_tag_key
 from contracts.limits import round_up_bytes, round_up_count
-from contracts.registry import CONTRACTS
+from contracts.registry import decode_body
 from contracts.services import ResponseHead, encode_write, parse_call
 from contracts.writes import WriteOutcome, call_commitment, derive_write_id
 from ledger.errors import Malformed, ProofMismatch
@@ -137,7 +137,7 @@ class ReceiptVerifier:
         if location is None:
             raise ExchangeRefused("receipt-missing", "the outcome is not certified at this node")
         record = parse_leaf(read_leaf(self._node.store.get, location.leaf_index)).header
-        outcome = CONTRACTS[record.kind].body.decode(bytes(record.body))
+        outcome = decode_body(record)
         blinding = request.request_blinding
         write = encode_write(parse_call(request.query))
         call = call_commitment(self._node.first_ledger_id, grant, blinding=blinding, call=write)

@@ -575,6 +575,7 @@ class ResponseBuilder:
                 subjects_blinding,
                 epoch,
                 request.application,
+                prepared_height=self._node.events.height,
             ),
             period if subjects is None else subjects.key.period,
             request.created_ms,

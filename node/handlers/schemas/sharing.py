@@ -747,15 +747,20 @@ class ExchangePage(BaseModel):
 
 
 class RecordView(BaseModel):
-    """A record on the ledger. `raw` is the Base64 of the bytes that `POST /v1/records` accepts."""
+    """A record on the ledger. `raw` is the Base64 of the bytes that `POST /v1/records` accepts.
+
+    `summary` is the node's description in one English sentence, and is not signed.
+    """
 
     record_id: Hex32
     leaf_index: int
     height: int
     kind: str
+    summary: str
     department: str
     actor: str
     key: Hex32
+    signature: str
     created_ms: int
     valid_until_ms: int
     body: Any
@@ -780,7 +785,11 @@ class ConsistencyView(BaseModel):
 
 
 class BlockView(BaseModel):
-    """A block's header."""
+    """A block's header, and who certified it.
+
+    A certificate also covers all earlier blocks. `certified_height` is that of the first one that
+    this node keeps for the block, or null if there is none yet. `signers` are its departments.
+    """
 
     height: int
     hash: Hex32
@@ -791,6 +800,16 @@ class BlockView(BaseModel):
     tree_root: Hex32
     state_root: Hex32
     record_count: int
+    certified_height: int | None
+    signers: list[str]
+
+
+class SearchResult(BaseModel):
+    """What a search of the ledger found: a block, a record in it, or an exchange in that record."""
+
+    height: int
+    record_id: Hex32 | None = None
+    exchange_id: Hex32 | None = None
 
 
 class DatasetPage(BaseModel):

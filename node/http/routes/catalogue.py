@@ -7,12 +7,9 @@ from fastapi import APIRouter, Path, Query, Response
 
 from contracts import calendars, catalogue
 from contracts.calendars import Calendar
-from contracts.catalogue import parse_description
 from contracts.shared_documents import DocumentKind, DocumentPublish
 from contracts.vocabularies import ApplicationTitle, Term, Vocabulary, get_current_terms
-from ledger import store_keys
 from ledger.codec import Format, encode
-from ledger.store_keys import read_document
 from ledger.translations import to_translations
 from node.credentials.tokens import Token
 from node.handlers import datasets, service_files
@@ -52,8 +49,6 @@ router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
 log = structlog.get_logger("concordat")
 
 NamePath = Annotated[Name, Path()]
-
-_PREFIX = store_keys.STATE_VALUE + b"dataset/"
 
 
 @router.get("/calendar", dependencies=[Consistent])
@@ -146,20 +141,16 @@ def list_datasets(
     its publisher, in any language. `internal` adds the access logs for My data, and other
     departments' closed datasets.
     """
-    prefix = _PREFIX if publisher is None else _PREFIX + publisher.encode() + b"/"
     with open_snapshot(department) as view:
         check_departments(view, publisher)
 
-        def parse(key: bytes, _: bytes) -> DatasetView | None:
-            owner, name = key.removeprefix(_PREFIX).decode("ascii").split("/")
-            entry = catalogue.get_dataset(view, owner, name)
-            assert entry is not None
+        def convert(entry: catalogue.Dataset) -> DatasetView | None:
             is_listed = internal or not is_internal(entry, department.name)
-            if not is_listed or not token.covers(f"{owner}/{name}"):
+            if not is_listed or not token.covers(f"{entry.publisher}/{entry.offer.name}"):
                 return None
             return None if match_dataset(view, entry, search) is None else dataset_view(entry)
 
-        items, next_cursor = paginate(department, view, prefix, cursor, limit, parse)
+        items, next_cursor = paginate(department, view.datasets(publisher), cursor, limit, convert)
     return DatasetPage(items=items, next=next_cursor)
 
 
@@ -177,7 +168,7 @@ def get_dataset_description(
 ) -> dict[str, Any]:
     """Get a dataset's description: its title, and each field's type, title and meaning."""
     entry = _get_dataset_in_scope(department, token, publisher, name)
-    description = parse_description(read_document(department.node.store.get, entry.document))
+    description = department.node.view().read_description(entry)
     value: dict[str, Any] = to_jsonable(description)
     return value
 

@@ -5,8 +5,7 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 
 from contracts import governance, keys
-from contracts.governance import parse_proposal
-from ledger import store_keys
+from contracts.governance import Proposal
 from ledger.genesis import RecordKey
 from node.handlers import consortium
 from node.handlers.consortium import parse_action, proposal_view
@@ -29,8 +28,6 @@ from node.http.routing import StrictRoute
 
 router = APIRouter(tags=["consortium"], route_class=StrictRoute)
 
-_PROPOSALS = store_keys.STATE_VALUE + b"proposal/"
-
 
 @router.get("/consortium", dependencies=[Consistent])
 def get_consortium(department: DepartmentDep, _: ReaderOrReporter) -> models.Consortium:
@@ -52,11 +49,11 @@ def list_proposals(
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
 
-        def parse(_: bytes, value: bytes) -> models.ProposalView | None:
-            item = proposal_view(view, parse_proposal(value), time_ms=now_ms)
+        def convert(proposal: Proposal) -> models.ProposalView | None:
+            item = proposal_view(view, proposal, time_ms=now_ms)
             return item if status in (None, item.status) else None
 
-        items, next_cursor = paginate(department, view, _PROPOSALS, cursor, limit, parse)
+        items, next_cursor = paginate(department, view.proposals(), cursor, limit, convert)
     return models.ProposalPage(items=items, next=next_cursor)
 
 

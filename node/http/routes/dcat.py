@@ -13,12 +13,9 @@ from anyio.to_thread import run_sync
 from fastapi import APIRouter, Query, Request, Response
 from fastapi.responses import StreamingResponse
 
-from contracts.catalogue import parse_description
 from contracts.consortium import get_member
-from ledger.blocks import parse_block_header
-from ledger.store_keys import find_header, read_document, read_leaf
 from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.http.authorization import DepartmentDep
 from node.http.openapi_bodies import produces
@@ -121,15 +118,13 @@ def _serialize(department: DepartmentContext, rdf_format: str, include_private: 
 
     datasets = []
     with open_snapshot(department) as view:
-        get = view.reader.get
-        for dataset in iter_offered_datasets(view):
+        for dataset in view.iter_offered_datasets():
             if not include_private and dataset.offer.classification != "public":
                 continue
             owner = get_member(view, dataset.publisher)
-            leaf = find_header(get, dataset.changed_height)
-            assert owner is not None and leaf is not None, "datasets have a publisher and a block"
-            description = parse_description(read_document(get, dataset.document))
-            changed_ms = parse_block_header(read_leaf(get, leaf)).time_ms
+            changed_ms = view.find_block_time(dataset.changed_height)
+            assert owner is not None and changed_ms is not None, "a department published it"
+            description = view.read_description(dataset)
             datasets.append(CatalogueEntry(dataset, description, owner.title, changed_ms))
     graph = build_graph(department.node.genesis.genesis.title, BASE_PLACEHOLDER.decode(), datasets)
     return graph.serialize(format=rdf_format, encoding="utf-8")

@@ -5,8 +5,6 @@ from fastapi import APIRouter
 from contracts import emergencies as contract
 from contracts.grants import get_grant
 from contracts.state import emergencies_list
-from ledger import store_keys
-from ledger.store_keys import hash_key
 from node.handlers import emergencies
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import paginate
@@ -15,6 +13,7 @@ from node.handlers.schemas.sharing import (
     EmergencyBody,
     EmergencyVerdict,
     GrantPage,
+    GrantView,
     WriteResult,
 )
 from node.handlers.serializers import grant_view
@@ -45,15 +44,15 @@ def list_emergencies(
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
 
-        def parse(_: bytes, grant_id: bytes) -> object:
+        def convert(grant_id: bytes) -> GrantView | None:
             grant_state = get_grant(view, grant_id)
             assert grant_state is not None, "a listed grant is in the state"
             if not token.covers(grant_state.request.dataset_name):
                 return None
             return grant_view(view, grant_state, time_ms=now_ms)
 
-        prefix = store_keys.LIST_ITEM + hash_key(emergencies_list())
-        items, next_cursor = paginate(department, view, prefix, cursor, limit, parse)
+        grant_ids = view.list_items(emergencies_list())
+        items, next_cursor = paginate(department, grant_ids, cursor, limit, convert)
     return GrantPage(items=items, next=next_cursor)
 
 

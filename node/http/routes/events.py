@@ -10,7 +10,6 @@ import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
-from functools import partial
 from typing import Annotated
 
 import anyio
@@ -19,22 +18,19 @@ from cachetools import LRUCache
 from fastapi import APIRouter, Header, Query, Request
 from starlette.responses import StreamingResponse
 
-from ledger import store_keys
-from ledger.blocks import parse_any_leaf
-from ledger.records import RecordLeaf, parse_leaf
-from ledger.types import LeafIndex
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, blocks_missing
+from node.handlers.record_descriptions import RecordDescriber
 from node.handlers.schemas.sharing import RecordView
-from node.handlers.scope import may_see_grant_id, may_see_record
-from node.handlers.serializers import record_view
+from node.handlers.scope import may_see_record
+from node.handlers.serializers import to_jsonable
 from node.http.authorization import DepartmentDep, ReaderOrApp
 from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.parameters import KindQuery
 from node.http.routing import StrictRoute
-from node.replica.ports import StoreReader
 from node.runtime.node import Node
+from node.storage.ledger_view import LedgerView, StoredRecord
 
 router = APIRouter(tags=["events"], route_class=StrictRoute)
 
@@ -96,39 +92,27 @@ class EventFeed:
         query = _BatchQuery(position, kind, (token, department) if token.is_restricted else None)
         task = self._cache.get(query)
         if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
-            task = asyncio.create_task(self._read(query))
+            task = asyncio.create_task(self._read(query, token, department))
             self._cache[query] = task
         return await asyncio.shield(task)
 
-    async def _read(self, query: _BatchQuery) -> EventBatch:
-        return await anyio.to_thread.run_sync(
-            read_batch,
-            self._node.store,
-            query.position,
-            self._node.events.certified_height,
-            query.kind,
-            partial(self._render, query),
-            limiter=self._limiter,
-        )
+    async def _read(self, query: _BatchQuery, token: Token, department: str) -> EventBatch:
+        view = self._node.view()
+        describer = RecordDescriber(view, token, department)
 
-    def _render(
-        self, query: _BatchQuery, leaf: bytes, index: int, height: int
-    ) -> RecordView | None:
-        """Return the record with only the lines that the token may see, or None if it is hidden."""
-        if query.viewer is None:
-            return record_view(leaf, leaf_index=index, height=height, raw=None)
-        token, department = query.viewer
-        state = self._node.view()
-        if not may_see_record(token, department, state, leaf):
-            return None
-        record = record_view(leaf, leaf_index=index, height=height, raw=None)
-        if "lines" in record.body:
-            record.body["lines"] = [
-                line
-                for line in record.body["lines"]
-                if may_see_grant_id(token, department, state, bytes.fromhex(line["grant_id"]))
-            ]
-        return record
+        def render(record: StoredRecord) -> RecordView | None:
+            """Return the record with only the lines that the token may see, or None to hide it."""
+            if not may_see_record(token, department, view, record):
+                return None
+            event = describer.serialize(record)
+            if "lines" in event.body:
+                event.body["lines"] = to_jsonable(describer.list_visible_lines(record))
+            return event
+
+        height = self._node.events.certified_height
+        return await anyio.to_thread.run_sync(
+            read_batch, view, query.position, height, query.kind, render, limiter=self._limiter
+        )
 
 
 @router.get("/events", **produces("text/event-stream"))
@@ -199,43 +183,34 @@ async def _wait_for_block(node: Node, height: int) -> bool:
 
 
 def read_batch(
-    reader: StoreReader,
+    view: LedgerView,
     position: Position,
     certified_height: int,
     kind: str | None,
-    render: Callable[[bytes, int, int], RecordView | None],
+    render: Callable[[StoredRecord], RecordView | None],
 ) -> EventBatch:
     """Read the next batch of certified records, optionally filtered by kind. Blocks.
 
     Args:
-        render: Converts a leaf, its index and its height to an event, or to None to omit it.
+        render: Converts a record to an event, or to None to omit it.
     """
     height, offset = position.height, position.index
-    first = _end_of_block(reader, height - 1)
-    start = store_keys.leaf_key(LeafIndex(min(first + offset, _end_of_block(reader, height) - 1)))
-    stop = store_keys.leaf_key(LeafIndex(_end_of_block(reader, certified_height)))
-    encoded: list[str] = []
-    size = 0
-    for scanned, (key, leaf) in enumerate(reader.scan(start, stop)):
-        if scanned >= BATCH_LEAVES or size >= BATCH_BYTES:
-            return EventBatch("".join(encoded), Position(height, offset))
-        index = store_keys.read_number(key[1:])
-        if not isinstance(parse_any_leaf(leaf), RecordLeaf):
-            height, offset, first = height + 1, 0, index + 1
-            continue
-        offset = index - first + 1
-        view = render(leaf, index, height) if kind in (None, parse_leaf(leaf).header.kind) else None
-        if view is not None:
-            data = json.dumps(view.model_dump(), ensure_ascii=False)
-            encoded.append(f"id: {height}/{offset - 1}\nevent: record\ndata: {data}\n\n")
-            size += len(data)
-    return EventBatch("".join(encoded), Position(certified_height + 1, 0))
-
-
-def _end_of_block(reader: StoreReader, height: int) -> int:
-    """Return the index after a block's last leaf, which is its header. Returns 0 for height 0."""
-    if height == 0:
-        return 0
-    header_index = store_keys.find_header(reader.get, height)
-    assert header_index is not None, "a certified block is stored"
-    return header_index + 1
+    text = ""
+    remaining = BATCH_LEAVES
+    while height <= certified_height and remaining > 0:
+        block = view.find_block(height)
+        assert block is not None, "a certified block is stored"
+        leaves = block.record_leaves[offset : offset + remaining]
+        for record in view.iter_records(leaves, kinds=[kind] if kind else []):
+            index = record.leaf_index - block.record_leaves.start
+            if len(text) >= BATCH_BYTES:
+                return EventBatch(text, Position(height, index))
+            event = render(record)
+            if event is not None:
+                data = json.dumps(event.model_dump(), ensure_ascii=False)
+                text += f"id: {height}/{index}\nevent: record\ndata: {data}\n\n"
+        offset += len(leaves)
+        remaining -= len(leaves) + 1  # the header is a leaf too
+        if offset >= block.header.record_count:
+            height, offset = height + 1, 0
+    return EventBatch(text, Position(height, offset))

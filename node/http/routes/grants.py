@@ -5,15 +5,15 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 
 from contracts import grants as contract
-from contracts.grants import has_ended, parse_grant
+from contracts.grants import has_ended
 from contracts.state import grant_events_list, receipts_list
-from ledger import store_keys
-from ledger.store_keys import find_record, hash_key, read_leaf
+from node.credentials.tokens import Token
 from node.handlers import grants
 from node.handlers.context import DepartmentContext
 from node.handlers.id_resolution import check_departments
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import paginate
+from node.handlers.record_descriptions import RecordDescriber
 from node.handlers.schemas.sharing import (
     Decision,
     DeferralBody,
@@ -27,7 +27,7 @@ from node.handlers.schemas.sharing import (
     WriteResult,
 )
 from node.handlers.scope import get_visible_grant, may_see_grant
-from node.handlers.serializers import grant_view, record_view
+from node.handlers.serializers import grant_view
 from node.handlers.submit import write
 from node.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
 from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
@@ -39,9 +39,6 @@ VersionQuery = Annotated[
     int,
     Query(ge=1, lt=2**63, description="the `pending.version` of the grant as you have read it"),
 ]
-
-
-_PREFIX = store_keys.STATE_VALUE + b"grant/"
 
 
 @router.post("", status_code=201)
@@ -88,8 +85,7 @@ def list_grants(
     with open_snapshot(department) as view:
         check_departments(view, consumer, provider, awaiting)
 
-        def parse(_: bytes, value: bytes) -> GrantView | None:
-            grant_state = parse_grant(value)
+        def convert(grant_state: contract.Grant) -> GrantView | None:
             matches = (
                 may_see_grant(token, department.name, grant_state)
                 and consumer in (None, grant_state.consumer)
@@ -107,7 +103,7 @@ def list_grants(
             item = grant_view(view, grant_state, time_ms=now_ms)
             return item if overdue in (None, item.overdue) else None
 
-        items, next_cursor = paginate(department, view, _PREFIX, cursor, limit, parse)
+        items, next_cursor = paginate(department, view.grants(), cursor, limit, convert)
     return GrantPage(items=items, next=next_cursor)
 
 
@@ -128,7 +124,7 @@ def list_receipts(
 ) -> RecordPage:
     """List the receipt records under a grant, in ledger order."""
     get_visible_grant(department, token, grant_id)
-    return _record_page(department, receipts_list(bytes.fromhex(grant_id)), cursor, limit)
+    return _record_page(department, token, receipts_list(bytes.fromhex(grant_id)), cursor, limit)
 
 
 @router.get("/{grant_id}/history", dependencies=[Consistent])
@@ -141,24 +137,19 @@ def list_grant_history(
 ) -> RecordPage:
     """List every action on a grant, and who took it, in ledger order."""
     get_visible_grant(department, token, grant_id)
-    return _record_page(department, grant_events_list(bytes.fromhex(grant_id)), cursor, limit)
+    return _record_page(
+        department, token, grant_events_list(bytes.fromhex(grant_id)), cursor, limit
+    )
 
 
 def _record_page(
-    department: DepartmentContext, list_key: bytes, cursor: str | None, limit: int
+    department: DepartmentContext, token: Token, list_key: bytes, cursor: str | None, limit: int
 ) -> RecordPage:
     """Return a page of records from one of the grant's lists."""
     with open_snapshot(department) as view:
-        reader = view.reader
-
-        def parse(_: bytes, item: bytes) -> object:
-            location = find_record(reader.get, item[:32])
-            assert location is not None, "a listed record is on the ledger"
-            leaf = read_leaf(reader.get, location.leaf_index)
-            return record_view(leaf, **location._asdict(), raw=None)
-
-        prefix = store_keys.LIST_ITEM + hash_key(list_key)
-        items, next_cursor = paginate(department, view, prefix, cursor, limit, parse)
+        convert = RecordDescriber(view, token, department.name).serialize
+        records = view.listed_records(list_key)
+        items, next_cursor = paginate(department, records, cursor, limit, convert)
     return RecordPage(items=items, next=next_cursor)
 
 

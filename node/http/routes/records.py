@@ -1,30 +1,30 @@
 """Ledger routes: records, blocks, and the raw bytes that auditors verify."""
 
+import base64
 from typing import Annotated
 
 from fastapi import APIRouter, Path, Query, Request, Response
 
-from ledger import store_keys
-from ledger.blocks import block_hash, parse_any_leaf, parse_block_header
 from ledger.codec import encode
-from ledger.records import RecordLeaf, parse_leaf
-from ledger.store_keys import find_header, find_record, read_leaf
-from ledger.types import Height, LeafIndex
-from node.handlers.id_resolution import check_departments
-from node.handlers.ledger_reads import check_leaf_backfilled, height_of_leaf, open_snapshot
-from node.handlers.pagination import paginate
-from node.handlers.problems import Problem
+from ledger.records import record_bytes
+from node.handlers import ledger_search
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.ledger_search import RecordQuery
 from node.handlers.proofs import require_certificate
+from node.handlers.record_descriptions import RecordDescriber
 from node.handlers.schemas.sharing import (
     BlockView,
     DryRunResult,
     Name,
     RecordPage,
     RecordView,
+    SearchResult,
     WriteResult,
 )
-from node.handlers.scope import check_record_visible, check_unscoped, may_see_record
-from node.handlers.serializers import record_view
+from node.handlers.scope import (
+    check_unscoped,
+    get_visible_record,
+)
 from node.handlers.submit import submit_signed
 from node.http.authorization import (
     Auditor,
@@ -44,10 +44,9 @@ from node.http.parameters import (
     WaitQuery,
 )
 from node.http.routing import StrictRoute
+from node.storage.raw_pages import read_certificates, read_leaves
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
-
-PAGE_BYTES_MAX = 8 * 1024 * 1024
 
 
 @router.post("/records", status_code=201, openapi_extra=consumes(BYTES_TYPE))
@@ -69,69 +68,58 @@ async def submit_record(
 @router.get("/records", dependencies=[Consistent])
 def list_records(
     own_department: DepartmentDep,
-    token: Auditor,
+    token: Reader,
     kind: KindQuery,
-    department: Annotated[Name | None, Query()] = None,
+    department: Annotated[Name | None, Query(description="the records' author")] = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
+    height: Annotated[int | None, Query(ge=1, lt=2**63, description="only this block")] = None,
+    newest_first: bool = False,
 ) -> RecordPage:
-    """List records in ledger order."""
+    """List records in ledger order, or in reverse. A page may be empty and still have a `next`."""
+    query = RecordQuery(
+        limit=min(limit, own_department.node.config.http.page_max),
+        kind=kind,
+        author=department,
+        height=height,
+        newest_first=newest_first,
+        cursor=cursor,
+    )
     with open_snapshot(own_department) as view:
-        check_departments(view, department)
-
-        def parse(key: bytes, leaf: bytes) -> RecordView | None:
-            if not isinstance(parse_any_leaf(leaf), RecordLeaf):
-                return None
-            header = parse_leaf(leaf).header
-            if kind not in (None, header.kind) or department not in (None, header.department):
-                return None
-            if not may_see_record(token, own_department.name, view, leaf):
-                return None
-            index = store_keys.read_number(key[1:])
-            height = height_of_leaf(view.reader, index)
-            return record_view(leaf, leaf_index=index, height=height, raw=None)
-
-        items, next_cursor = paginate(own_department, view, store_keys.LEAF, cursor, limit, parse)
-    return RecordPage(items=items, next=next_cursor)
+        records, next_cursor = ledger_search.list_records(own_department, view, token, query)
+        describer = RecordDescriber(view, token, own_department.name)
+        return RecordPage(items=list(map(describer.serialize, records)), next=next_cursor)
 
 
 @router.get("/records/{record_id}", dependencies=[Consistent])
 def get_record(department: DepartmentDep, token: ReaderOrApp, record_id: RecordPath) -> RecordView:
     """Get one record. `raw` contains its signed bytes."""
-    check_record_visible(department, token, record_id)
     with open_snapshot(department) as view:
-        store = view.reader
-        location = find_record(store.get, bytes.fromhex(record_id))
-        if location is None:
-            check_leaf_backfilled(department, view, 0)
-            raise Problem("not-found", f"there is no record {record_id}")
-        leaf = read_leaf(store.get, location.leaf_index)
-        attached = store.get(store_keys.attached_key(location.leaf_index))
-        return record_view(leaf, **location._asdict(), raw=encode((leaf, attached)))
+        record = get_visible_record(department, view, token, record_id)
+        result = RecordDescriber(view, token, department.name).serialize(record)
+        raw = record_bytes(record.signed.leaf_bytes, view.find_attachment(record))
+    result.raw = base64.b64encode(raw).decode("ascii")
+    return result
 
 
 @router.get("/blocks/{height}", dependencies=[Consistent])
 def get_block(
     department: DepartmentDep, _: Reader, height: Annotated[int, Path(ge=1, lt=2**63)]
 ) -> BlockView:
-    """Get the header of one block."""
-    store = department.node.store
-    index = find_header(store.get, height)
-    if index is None:
-        raise Problem("not-found", f"there is no block {height} yet")
-    leaf = read_leaf(store.get, index)
-    header = parse_block_header(leaf)
-    return BlockView(
-        height=header.height,
-        hash=block_hash(leaf).hex(),
-        previous_hash=header.previous_hash.hex(),
-        term=header.term,
-        time_ms=header.time_ms,
-        tree_size=header.tree_size,
-        tree_root=header.tree_root.hex(),
-        state_root=header.state_root.hex(),
-        record_count=header.record_count,
-    )
+    """Get the header of one block, and the departments that certified it."""
+    with open_snapshot(department) as view:
+        return ledger_search.describe_block(department, view, height)
+
+
+@router.get("/ledger/search", dependencies=[Consistent])
+def search_ledger(
+    department: DepartmentDep, token: Reader, q: Annotated[str, Query(max_length=100)]
+) -> SearchResult:
+    """Find a block by its height, or a record by its ID, a grant's ID or an exchange ID.
+
+    IDs may be abbreviated. Only the department's own exchanges are found.
+    """
+    return ledger_search.search_ledger(department, token, q)
 
 
 @router.get("/checkpoint", **produces("text/plain"))
@@ -160,30 +148,8 @@ def get_raw_entries(
     # A certificate may be reported before it is stored, but never before its blocks are.
     latest = department.node.certificate
     with open_snapshot(department) as view:
-        pairs: list[tuple[bytes, bytes]] = []
-        size = 0
-        index = start
-        stop = store_keys.leaf_key(LeafIndex(start + count))
-        for key, leaf in view.reader.scan(store_keys.leaf_key(LeafIndex(start)), stop):
-            pairs.append((key, leaf))
-            attached_key = store_keys.attached_key(LeafIndex(index))
-            attached = view.reader.get(attached_key)
-            if attached is not None:
-                pairs.append((attached_key, attached))
-                size += len(attached)
-            index += 1
-            size += len(leaf)
-            if size > PAGE_BYTES_MAX:
-                break
+        pairs, index = read_leaves(view.reader, start=start, count=count)
         if start == 0:
-            certificates = dict(
-                view.reader.scan(
-                    store_keys.CERTIFICATE, store_keys.prefix_end(store_keys.CERTIFICATE)
-                )
-            )
-            if latest is not None:
-                key = store_keys.certificate_key(Height(latest.height))
-                certificates.setdefault(key, latest.to_bytes())
-            pairs += sorted(certificates.items())
+            pairs += read_certificates(view.reader, latest)
     headers = {"Concordat-Next": str(index)}
     return Response(encode(pairs), media_type=BYTES_TYPE, headers=headers)

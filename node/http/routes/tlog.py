@@ -10,11 +10,8 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query, Response
 
-from audit.evidence.statements import encode_served_proposal
-from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import Malformed
-from ledger.store_keys import find_record, read_leaf
 from ledger.tree import (
     LEVELS_MAX,
     TILE_HEIGHT,
@@ -24,7 +21,7 @@ from ledger.tree import (
     inclusion_proof,
     parse_index_path,
 )
-from ledger.types import TreeSize
+from ledger.types import LeafIndex, TreeSize
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
 from node.handlers.problems import Problem
@@ -35,12 +32,10 @@ from node.http.authorization import Auditor, DepartmentDep, Reader, ReaderOrApp,
 from node.http.openapi_bodies import BYTES_TYPE, produces
 from node.http.routing import StrictRoute
 from node.storage.leveldb import tree_node_reader
+from node.storage.raw_pages import read_statements
 
 router = APIRouter(tags=["transparency"], route_class=StrictRoute)
 tlog_router = APIRouter(tags=["transparency"])
-
-PAGE_BYTES_MAX = 8 * 1024 * 1024
-"""Maximum bytes read from the store for one page of statements."""
 
 _IMMUTABLE = {"Cache-Control": "private, max-age=31536000, immutable"}
 
@@ -68,7 +63,7 @@ def get_entry_tile(department: DepartmentDep, token: Reader, index: IndexPath) -
     check_unscoped(token)
     first, width = _parse_tile_path(department, 0, index)
     with open_snapshot(department) as view:
-        leaves = [read_leaf(view.reader.get, position) for position in range(first, first + width)]
+        leaves = [view.read_leaf(position) for position in range(first, first + width)]
     return Response(encode_entries(leaves), media_type=BYTES_TYPE, headers=_IMMUTABLE)
 
 
@@ -145,28 +140,9 @@ def get_statements(
     empty on the last page.
     """
     check_unscoped(token)
-    pairs: list[tuple[bytes, bytes]] = []
-    size = 0
-    start = bytes.fromhex(after)
     with open_snapshot(department) as view:
-        for prefix in (store_keys.ENTRY, store_keys.OWN_SIGNATURE, store_keys.EVIDENCE):
-            first = max(prefix, start + b"\x00" if start else prefix)
-            previous = view.reader.get(start) if start[:1] == store_keys.ENTRY == prefix else None
-            for key, stored in view.reader.scan(first, store_keys.prefix_end(prefix)):
-                value: bytes | None = stored
-                if prefix == store_keys.ENTRY:
-                    value = encode_served_proposal(stored, previous, department.node.ledger_id)
-                    previous = stored
-                if value is not None:
-                    pairs.append((key, value))
-                size += len(stored)
-                if size > PAGE_BYTES_MAX:
-                    return _statements_response(pairs, key.hex())
-    return _statements_response(pairs, "")
-
-
-def _statements_response(pairs: list[tuple[bytes, bytes]], next_cursor: str) -> Response:
-    return Response(encode(pairs), media_type=BYTES_TYPE, headers={"Concordat-Next": next_cursor})
+        pairs, last = read_statements(view.reader, department.node.ledger_id, bytes.fromhex(after))
+    return Response(encode(pairs), media_type=BYTES_TYPE, headers={"Concordat-Next": last.hex()})
 
 
 @router.get("/records/{record_id}/inclusion")
@@ -177,12 +153,12 @@ def get_inclusion_proof(
     check_record_visible(department, token, record_id)
     certificate = require_certificate(department)
     with open_snapshot(department) as view:
-        location = find_record(view.reader.get, bytes.fromhex(record_id))
-        check_leaf_backfilled(department, view, 0 if location is None else location.leaf_index)
-        if location is None or location.leaf_index >= certificate.tree_size:
+        record = view.find_record(bytes.fromhex(record_id))
+        check_leaf_backfilled(department, view, 0 if record is None else record.leaf_index)
+        if record is None or record.leaf_index >= certificate.tree_size:
             raise Problem("not-found", f"there is no certified record {record_id}")
         size = TreeSize(certificate.tree_size)
         nodes = tree_node_reader(view.reader, size, department.node.tile_roots)
-        path = inclusion_proof(nodes, leaf_index=location.leaf_index, tree_size=size)
+        path = inclusion_proof(nodes, leaf_index=LeafIndex(record.leaf_index), tree_size=size)
     hashes = [base64.b64encode(digest).decode("ascii") for digest in path]
-    return InclusionView(leaf_index=location.leaf_index, tree_size=size, hashes=hashes)
+    return InclusionView(leaf_index=record.leaf_index, tree_size=size, hashes=hashes)

@@ -1,0 +1,234 @@
+"""Lists and searches the ledger's records, for the Ledger page and `concordat ledger`.
+
+The store has no index by kind, author or exchange ID. Each request therefore scans a bounded range
+of leaves, and a list continues from the position at which its previous page ended.
+"""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import islice
+
+from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
+from audit.ledger_reader import read_items_by_line
+from contracts.consortium import get_node
+from contracts.exchanges import EXCHANGE_ID
+from contracts.grants import get_grant
+from contracts.registry import CONTRACTS
+from node.credentials.tokens import Token
+from node.errors import LocalizedText
+from node.exchange.vault import ConsumerEntry, ProviderEntry
+from node.handlers.context import DepartmentContext
+from node.handlers.id_resolution import RESTRICTED_PREFIX_LENGTH_MIN, check_departments
+from node.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
+from node.handlers.pagination import PAGE_ROWS_MAX
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import BlockView, SearchResult
+from node.handlers.scope import may_see_record
+from node.handlers.serializers import to_jsonable
+from node.storage.ledger_view import LedgerView, StoredBlock, StoredRecord
+
+SCAN_LEAVES_MAX = 10_000
+"""Maximum leaves that one request scans. It parses at most `PAGE_ROWS_MAX` of them."""
+
+SCAN_BYTES_MAX = 16 * 1024 * 1024
+"""Maximum bytes of attachments that are searched for an exchange ID."""
+
+KIND_GROUPS = tuple(dict.fromkeys(kind.partition(".")[0] for kind in CONTRACTS))
+"""The first parts of the record kinds, such as "grant", each of which selects all its kinds."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordQuery:
+    """Selects a page of records.
+
+    Attributes:
+        kind: A record kind, or one of `KIND_GROUPS`.
+        author: A department's name.
+        height: Only the records of this block.
+        cursor: From the previous page. It is a leaf index in decimal.
+    """
+
+    limit: int
+    kind: str | None = None
+    author: str | None = None
+    height: int | None = None
+    newest_first: bool = False
+    cursor: str | None = None
+
+
+def check_kind(kind: str | None) -> None:
+    """Raise Problem unless `kind` is None, a record kind or a group of kinds."""
+    if kind not in (None, *CONTRACTS, *KIND_GROUPS):
+        expected = f"one of {', '.join(CONTRACTS)}, or the part before the dot"
+        raise Problem("invalid-request", f"{kind} is not a record kind; expected {expected}")
+
+
+def list_records(
+    department: DepartmentContext, view: LedgerView, token: Token, query: RecordQuery
+) -> tuple[list[StoredRecord], str | None]:
+    """Return a page of the records that a token may see, and the next page's cursor. Blocks.
+
+    The scan is bounded, so a page may be short or even empty and still have a cursor.
+
+    Raises:
+        Problem: The query is invalid, or the page starts in blocks that are not backfilled yet.
+    """
+    check_kind(query.kind)
+    check_departments(view, query.author)
+    remaining = _select_leaves(department, view, query)
+    if not remaining:
+        return [], None
+    if query.newest_first:
+        check_leaf_backfilled(department, view, remaining[-1])
+        start = max(remaining[-SCAN_LEAVES_MAX:].start, view.available_leaves().start)
+        leaves = range(start, remaining.stop)
+        following = leaves.start - 1
+    else:
+        check_leaf_backfilled(department, view, remaining[0])
+        leaves = remaining[:SCAN_LEAVES_MAX]
+        following = leaves.stop
+
+    records: list[StoredRecord] = []
+    kinds = [query.kind] if query.kind else []
+    candidates = view.iter_records(leaves, kinds=kinds, reverse=query.newest_first)
+    for parsed, record in enumerate(candidates):
+        if len(records) == query.limit or parsed == PAGE_ROWS_MAX:
+            return records, str(record.leaf_index)
+        is_selected = query.author in (None, record.header.department)
+        if is_selected and may_see_record(token, department.name, view, record):
+            records.append(record)
+    return records, str(following) if following in remaining else None
+
+
+def _select_leaves(department: DepartmentContext, view: LedgerView, query: RecordQuery) -> range:
+    """Return the leaves of this page and of all following ones."""
+    leaves = range(view.available_leaves().stop)
+    if query.height is not None:
+        leaves = get_block(department, view, query.height).record_leaves
+    if query.cursor is None:
+        return leaves
+    if not re.fullmatch("[0-9]{1,18}", query.cursor):
+        raise Problem("invalid-request", "the cursor is malformed")
+    if query.newest_first:
+        return range(leaves.start, min(leaves.stop, int(query.cursor) + 1))
+    return range(max(leaves.start, int(query.cursor)), leaves.stop)
+
+
+def get_block(department: DepartmentContext, view: LedgerView, height: int) -> StoredBlock:
+    """Return a block, 0 ≤ height < 2⁶³. Raises Problem if this node does not have it. Blocks."""
+    block = view.find_block(height)
+    if block is not None:
+        return block
+    latest = department.node.tip().height
+    if 0 < height <= latest:
+        check_leaf_backfilled(department, view, 0)
+    detail = LocalizedText("this node has the blocks 1 to %(latest)s", latest=latest)
+    raise Problem("not-found", detail)
+
+
+def describe_block(department: DepartmentContext, view: LedgerView, height: int) -> BlockView:
+    """Return a block's header and signers. Raises Problem like `get_block`. Blocks."""
+    header, block_hash = get_block(department, view, height)
+    # The latest certificate may not be stored yet.
+    certificate = view.find_certificate(height) or department.node.certificate
+    if certificate is not None and certificate.height < height:
+        certificate = None
+    nodes = [get_node(view, each.node_id) for each in certificate.signers] if certificate else []
+    return BlockView(
+        **to_jsonable(header),
+        hash=block_hash.hex(),
+        certified_height=None if certificate is None else certificate.height,
+        signers=sorted({node.department for node in nodes if node is not None}),
+    )
+
+
+def search_ledger(department: DepartmentContext, token: Token, text: str) -> SearchResult:
+    """Find a block by its height, or a record by an ID or its prefix. Blocks.
+
+    A grant's ID is that of the record that requested it. The ID of one of the department's own
+    exchanges finds the record with its receipt or denial.
+
+    Raises:
+        Problem: The text is malformed or ambiguous, or matches nothing that the token may see.
+    """
+    prefix = normalize_id(text)
+    length_min = RESTRICTED_PREFIX_LENGTH_MIN if token.is_restricted else PREFIX_LENGTH_MIN
+    is_id = re.fullmatch(f"[0-9a-f]{{{length_min},64}}", prefix) is not None
+    number = text.strip().removeprefix("#").replace(",", "")
+    with open_snapshot(department) as view:
+        # A long number is an ID without letters, unless there is such a block.
+        if re.fullmatch("[0-9]{1,15}", number) and (not is_id or view.find_block(int(number))):
+            return SearchResult(height=get_block(department, view, int(number)).header.height)
+        if not is_id:
+            detail = LocalizedText(
+                "enter a block number, or at least %(count)s characters of an ID", count=length_min
+            )
+            raise Problem("invalid-request", detail)
+        results = list(_search_records(department, view, token, prefix))
+        if not results:
+            results = list(islice(_search_exchanges(department, view, token, prefix), 1))
+        if len(results) > 1:
+            detail = LocalizedText("several IDs start like this; enter more characters")
+            raise Problem("invalid-request", detail)
+        if results:
+            return results[0]
+        check_leaf_backfilled(department, view, 0)
+    detail = LocalizedText(
+        "this node found no record, grant or exchange of your department with this ID; an older "
+        "exchange is found only if it has a receipt, at the node that handled it, and until its "
+        "retention ends"
+    )
+    raise Problem("not-found", detail)
+
+
+def _search_records(
+    department: DepartmentContext, view: LedgerView, token: Token, prefix: str
+) -> Iterator[SearchResult]:
+    for record_id in find_ids(view.reader, prefix, kind="record"):
+        record = view.find_record(bytes.fromhex(record_id))
+        if record is not None and may_see_record(token, department.name, view, record):
+            yield SearchResult(height=record.height, record_id=record_id)
+
+
+def _search_exchanges(
+    department: DepartmentContext, view: LedgerView, token: Token, prefix: str
+) -> Iterator[SearchResult]:
+    """Yield the receipts and denials with an exchange ID, under the department's own grants."""
+    whole_bytes = bytes.fromhex(prefix[: len(prefix) // 2 * 2])
+    size = 0
+    for record in islice(_iter_candidates(department, view, whole_bytes), PAGE_ROWS_MAX):
+        attachment = view.find_attachment(record) or b""
+        size += len(attachment)
+        if size > SCAN_BYTES_MAX:
+            return
+        if whole_bytes not in attachment:
+            continue
+        for line, items in read_items_by_line(view.reader, record.leaf_index, record.signed) or ():
+            grant = get_grant(view, line.grant_id)
+            # Any member can record a denial that names any grant and any exchange ID.
+            if grant is None or record.header.department != grant.request.provider:
+                continue
+            is_own = department.name in (grant.consumer, grant.request.provider)
+            if not is_own or not token.covers(grant.request.dataset_name):
+                continue
+            for exchange_id in (item[EXCHANGE_ID].hex() for item in items):
+                if len(exchange_id) == 64 and exchange_id.startswith(prefix):
+                    record_id = record.record_id.hex()
+                    yield SearchResult(
+                        height=record.height, record_id=record_id, exchange_id=exchange_id
+                    )
+
+
+def _iter_candidates(
+    department: DepartmentContext, view: LedgerView, prefix: bytes
+) -> Iterator[StoredRecord]:
+    """Yield the records in which the vault expects an exchange, or else the latest ones."""
+    kinds = ("exchange.receipts", "exchange.denials")
+    match department.vault.find_by_prefix(prefix):
+        case ConsumerEntry(receipt_record=bytes(record_id)):
+            return filter(None, [view.find_record(record_id)])
+        case ProviderEntry(prepared_height=height) if block := view.find_block(height):
+            start = block.record_leaves.stop
+            return view.iter_records(range(start, start + SCAN_LEAVES_MAX), kinds=kinds)
+    return view.iter_records(view.available_leaves()[-SCAN_LEAVES_MAX:], kinds=kinds, reverse=True)

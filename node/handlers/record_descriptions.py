@@ -1,0 +1,192 @@
+"""Describes records: as one plain sentence for people, and as JSON for the API.
+
+A sentence says what its author signed, and no more. A receipt, for example, does not show that data
+was released, and one approval need not put a grant into effect.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from common.i18n import N_, Language
+from contracts.catalogue import get_dataset
+from contracts.exchanges import DenialLine, ReceiptLine, SummaryLine
+from contracts.grants import Grant, get_grant
+from node.credentials.tokens import Token
+from node.handlers.grant_descriptions import get_department_title
+from node.handlers.schemas.sharing import RecordView
+from node.handlers.scope import list_datasets, may_see_grant
+from node.handlers.serializers import to_jsonable
+from node.storage.ledger_view import LedgerView, StoredRecord
+
+SENTENCES = {
+    "consortium.propose": N_("%(by)s made a proposal to the consortium."),
+    "consortium.ballot": N_("%(by)s voted for a proposal."),
+    "consortium.ballot/against": N_("%(by)s voted against a proposal."),
+    "consortium.withdraw": N_("%(by)s withdrew its proposal."),
+    "key.add": N_("%(by)s added a signing key."),
+    "key.recover": N_("%(by)s submitted a key recovery for %(other)s."),
+    "key.revoke": N_("%(by)s revoked a signing key."),
+    "node.supports": N_("%(by)s announced the rules version that its node supports."),
+    "node.move": N_("%(by)s changed the address of a node."),
+    "node.admin-event": N_("%(by)s logged an administrative event."),
+    "node.admin-event/signed-in": N_("A user of %(by)s signed in to the console."),
+    "node.admin-event/node-changed": N_("%(by)s logged a change at its node."),
+    "node.admin-event/exchanges-shown": N_("A user of %(by)s viewed details of exchanges."),
+    "node.admin-event/openings-shown": N_("A user of %(by)s opened receipts."),
+    "node.admin-event/queries-shown": N_("A user of %(by)s viewed whom receipts are about."),
+    "node.admin-event/subject-shown": N_("A user of %(by)s viewed one person’s access log."),
+    "document.publish": N_("%(by)s submitted a vocabulary for adoption."),
+    "document.publish/calendar": N_("%(by)s submitted a calendar for adoption."),
+    "dataset.publish": N_("%(by)s published the dataset %(what)s."),
+    "dataset.change": N_("%(by)s changed the dataset %(what)s."),
+    "dataset.withdraw": N_("%(by)s withdrew the dataset %(what)s."),
+    "grant.request": N_("%(by)s requested access to %(what)s."),
+    "grant.amend": N_("%(by)s requested an amendment of its grant for %(what)s."),
+    "grant.accept": N_("%(by)s started the review of the request by %(who)s for %(what)s."),
+    "grant.ask": N_("%(by)s asked a question about the request by %(who)s for %(what)s."),
+    "grant.answer": N_("%(by)s replied to a question about its request for %(what)s."),
+    "grant.approve": N_("%(by)s approved the request by %(who)s for %(what)s."),
+    "grant.approve/part": N_("%(by)s approved part of the request by %(who)s for %(what)s."),
+    "grant.refuse": N_("%(by)s refused the request by %(who)s for %(what)s."),
+    "grant.retract": N_("%(by)s withdrew its request for %(what)s."),
+    "grant.suspend": N_("%(by)s suspended the grant to %(who)s for %(what)s."),
+    "grant.resume": N_("%(by)s resumed the grant to %(who)s for %(what)s."),
+    "grant.revoke": N_("%(by)s revoked the grant to %(who)s for %(what)s."),
+    "grant.withdraw": N_("%(by)s withdrew from its grant for %(what)s."),
+    "grant.defer": N_(
+        "%(by)s changed the date of disclosure for the grant to %(who)s for %(what)s."
+    ),
+    "grant.permit": N_("%(by)s’s policy approved the request by %(who)s for %(what)s."),
+    "grant.forbid": N_("%(by)s’s policy refused the request by %(who)s for %(what)s."),
+    "consent.give": N_("%(by)s recorded a person’s consent to lookups by %(who)s in %(what)s."),
+    "consent.withdraw": N_("%(by)s recorded the withdrawal of a consent."),
+    "policy.publish": N_("%(by)s published an approval policy for %(what)s."),
+    "policy.withdraw": N_("%(by)s withdrew its approval policy for %(what)s."),
+    "emergency.start": N_("%(by)s declared an emergency and requested access to %(what)s."),
+    "emergency.confirm": N_("%(by)s confirmed the emergency access by %(who)s to %(what)s."),
+    "emergency.review": N_("%(by)s ruled the emergency access by %(who)s to %(what)s justified."),
+    "emergency.review/unjustified": N_(
+        "%(by)s ruled the emergency access by %(who)s to %(what)s unjustified."
+    ),
+    "subjects.key": N_(
+        "%(by)s registered a pseudonymization key for the grant to %(who)s for %(what)s."
+    ),
+    "subjects.index": N_("%(by)s published the index for residents’ access logs."),
+    "subjects.recount": N_("%(by)s recorded its recount of the access log index of %(other)s."),
+    "retention.expire": N_("%(by)s ended the retention of old receipts of %(who)s for %(what)s."),
+    "retention.hold": N_("%(by)s placed a legal hold on the receipts of %(who)s for %(what)s."),
+    "retention.release": N_(
+        "%(by)s released its legal hold on the receipts of %(who)s for %(what)s."
+    ),
+    "retention.destroyed": N_(
+        "%(by)s stated that a node has destroyed its expired details of exchanges."
+    ),
+    "exchange.receipts": N_("%(by)s issued receipts for %(requests)s %(grants)s."),
+    "exchange.acknowledgements": N_("%(by)s acknowledged %(requests)s %(grants)s."),
+    "exchange.denials": N_("%(by)s denied %(requests)s %(grants)s."),
+    "exchange.voids": N_("%(by)s reported a failed delivery for %(requests)s %(grants)s."),
+    "write.request": N_("%(by)s recorded a write request by %(who)s to %(what)s."),
+    "write.outcome": N_("%(by)s does not know the outcome of a write by %(who)s to %(what)s."),
+    "write.outcome/completed": N_("%(by)s recorded a write by %(who)s to %(what)s as completed."),
+    "write.outcome/rejected": N_("%(by)s recorded a write by %(who)s to %(what)s as rejected."),
+}
+"""The sentence for each record kind. A key "kind/variant" takes precedence (see `VARIANTS`).
+
+Placeholders: `by` is the author, `who` the grant's consumer, `what` the dataset, and `other` the
+department that the body names. A batch has its number of `requests`, and its `grants`.
+"""
+
+VARIANTS: dict[str, Callable[[Any], str]] = {
+    "consortium.ballot": lambda body: "" if body.approves else "against",
+    "node.admin-event": lambda body: body.act,
+    "document.publish": lambda body: body.kind,
+    "grant.approve": lambda body: "" if body.part is None else "part",
+    "emergency.review": lambda body: body.verdict,
+    "write.outcome": lambda body: body.outcome,
+}
+"""Selects a variant of the sentence, for the kinds whose meaning depends on their body."""
+
+
+class RecordDescriber:
+    """Describes the records that a token may see, without naming grants that it may not. Blocks."""
+
+    def __init__(
+        self, view: LedgerView, token: Token, department: str, language: Language | None = None
+    ) -> None:
+        """Describe records for a token of `department`, by default in English."""
+        self._view = view
+        self._token = token
+        self._department = department
+        self._language = language or Language("en")
+
+    def summarize(self, record: StoredRecord) -> str:
+        """Return a record's sentence, with the current titles of departments and datasets."""
+        kind, body = record.header.kind, record.body
+        values = {"by": self._title(record.header.department)}
+        if other := getattr(body, "department", None) or getattr(body, "provider", None):
+            values["other"] = self._title(other)
+        if hasattr(body, "lines"):
+            values |= self._describe_batch(record)
+        elif record.grant_ids:
+            grant = get_grant(self._view, record.grant_ids[0])
+            assert grant is not None, "only denials can name an unknown grant"
+            values |= self._describe_grant(grant)
+        elif datasets := list_datasets(self._view, record.header.department, body):
+            values["what"] = self._dataset_title(datasets[0])
+        variant = VARIANTS[kind](body) if kind in VARIANTS else ""
+        return self._language(SENTENCES.get(f"{kind}/{variant}", SENTENCES[kind]), **values)
+
+    def serialize(self, record: StoredRecord) -> RecordView:
+        """Convert a record to its response schema, without `raw`."""
+        header = record.header
+        return RecordView(
+            record_id=record.record_id.hex(),
+            leaf_index=record.leaf_index,
+            height=record.height,
+            kind=header.kind,
+            summary=self.summarize(record),
+            department=header.department,
+            actor=header.actor,
+            key=header.key.hex(),
+            signature=record.signed.signature.hex(),
+            created_ms=header.created_ms,
+            valid_until_ms=header.valid_until_ms,
+            body=to_jsonable(record.body),
+            attached=to_jsonable(header.attached),
+        )
+
+    def find_visible_grant(self, grant_id: bytes) -> Grant | None:
+        """Return a grant, or None if it does not exist or the token may not see it."""
+        grant = get_grant(self._view, grant_id)
+        return grant if grant and may_see_grant(self._token, self._department, grant) else None
+
+    def list_visible_lines(self, record: StoredRecord) -> list[ReceiptLine | SummaryLine]:
+        """Return the lines of a batch, such as `exchange.receipts`, that the token may see."""
+        if not self._token.is_restricted:
+            return list(record.body.lines)
+        return [line for line in record.body.lines if self.find_visible_grant(line.grant_id)]
+
+    def _describe_batch(self, record: StoredRecord) -> dict[str, str]:
+        _, ngettext = self._language, self._language.translations.ngettext
+        lines = self.list_visible_lines(record)
+        count = sum(line.requests if isinstance(line, DenialLine) else line.count for line in lines)
+        if len(lines) != 1:
+            grants = _("under %(count)s grants", count=len(lines))
+        elif grant := self.find_visible_grant(lines[0].grant_id):
+            grants = _("by %(who)s for %(what)s", **self._describe_grant(grant))
+        else:
+            grants = _("under an unknown grant")
+        requests = ngettext("%(count)s data request", "%(count)s data requests", count)
+        return {"requests": requests % {"count": f"{count:,}"}, "grants": grants}
+
+    def _describe_grant(self, grant: Grant) -> dict[str, str]:
+        what = self._dataset_title(grant.request.dataset_name)
+        return {"who": self._title(grant.consumer), "what": what}
+
+    def _title(self, department: str) -> str:
+        return get_department_title(self._view, department, self._language)
+
+    def _dataset_title(self, name: str) -> str:
+        dataset = get_dataset(self._view, *name.split("/"))
+        title = name if dataset is None else self._language.localize(dataset)
+        return self._language(N_("“%(text)s”"), text=title)
