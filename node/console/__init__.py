@@ -28,6 +28,7 @@ A form posts to its page's own URL and includes `{{ csrf_field }}`. The view the
 the inputs from `form`, so that no input is lost when the page is shown again.
 
 A data table is a `tables.Table`, which the macros in `table_macros.html` show and offer as CSV.
+Filters go inside `filter_panel` (`macros.html`), which moves them below the content on a phone.
 
 Templates can use `_("…")`, `{% trans %}`, `department(name)` and the filters that `app` registers,
 such as `date`, `datetime`, `ago` and `number`. An undefined name is an error. `{{ proof_seal(…) }}`

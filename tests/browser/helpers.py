@@ -81,6 +81,28 @@ def find_accessibility_violations(page: "Page") -> list[str]:
     return violations
 
 
+_FIND_PHONE_PROBLEMS_JS = """() => {
+    const ROW_PX = 54;
+    const found = [];
+    const main = document.querySelector("main");
+    const box = (element) => element.getBoundingClientRect();
+    if (box(main).top + scrollY > 2 * ROW_PX) found.push("the header has more than two rows");
+    const content = [...main.querySelectorAll("section, table, dl, figure")];
+    for (const filter of main.querySelectorAll(".filters, .periods, form:not([method]) select")) {
+        if (content.some((each) => each.checkVisibility() && box(each).top > box(filter).top)) {
+            found.push(`a filter precedes the content: ${filter.className || filter.name}`);
+        }
+    }
+    return found;
+}"""
+
+
+def find_phone_problems(page: "Page") -> list[str]:
+    """Return what displaces a page's content at 390 px: filters, or the header with its tabs."""
+    page.set_viewport_size({"width": 390, "height": 900})
+    return list(page.evaluate(_FIND_PHONE_PROBLEMS_JS))
+
+
 _FIND_ENGLISH_JS = """() => {
     const found = [];
     const walker = document.createTreeWalker(document.querySelector("body"), NodeFilter.SHOW_TEXT);

@@ -1,11 +1,17 @@
-"""Every page in every state is accessible, small and translated."""
+"""Every page in every state is accessible, small and translated, and fits a phone."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
 
-from browser.helpers import PAGE_BYTES_MAX, find_accessibility_violations, find_untranslated
+from browser.helpers import (
+    PAGE_BYTES_MAX,
+    expect,
+    find_accessibility_violations,
+    find_phone_problems,
+    find_untranslated,
+)
 from browser.page_states import (
     MAIN_PAGES,
     NO_QUORUM_PAGES,
@@ -52,6 +58,7 @@ def find_problems(city: RunningCity, place: PageState, language: str) -> list[st
         page.set_viewport_size({"width": width, "height": 900})
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         found += [f"{width} px, {scheme}: {each}" for each in find_accessibility_violations(page)]
+    found += find_phone_problems(page)
     page.context.close()
     print(f"{place.name}, {language}: {size / 1000:.0f} kB, {len(found)} findings")
     return found
@@ -68,6 +75,35 @@ def test_every_page_is_small_translated_and_accessible(
 ) -> None:
     findings[place.name, language] = find_problems(city, place, language)
     assert findings[place.name, language] == []
+
+
+_CROWD_HEADER_JS = """() => {
+    for (const selector of [".top nav li", ".top .me form", ".tabs li"]) {
+        const item = document.querySelector(selector);
+        item.after(...Array.from({ length: 4 }, () => item.cloneNode(true)));
+    }
+    document.querySelector(".mark span").append(" and its surrounding districts".repeat(3));
+}"""
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_phone_reaches_filters_and_any_number_of_sections_and_roles(
+    city: RunningCity, language: str
+) -> None:
+    state = PageState("grants", "/console/grants")
+    page = city.person(state)
+    city.open(page, state, language)
+    page.evaluate(_CROWD_HEADER_JS)
+    assert find_phone_problems(page) == []
+    page.locator("a[href='#filters']").click()
+    expect(page.locator("#status")).to_be_in_viewport()
+    page.locator("[popovertarget=menu]").click()
+    for control in page.locator("#menu :is(a, button)").all():
+        expect(control).to_be_visible()
+    assert find_accessibility_violations(page) == []
+    page.locator("#menu a[href$='/inbox']").click()
+    page.wait_for_url("**/inbox")
+    page.context.close()
 
 
 @pytest.mark.timeout(900)
