@@ -3,12 +3,10 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
-from functools import partial
 from pathlib import Path
 from typing import Literal
 
 import click
-import httpx2
 from rich.filesize import decimal
 from rich.progress import (
     BarColumn,
@@ -20,27 +18,20 @@ from rich.progress import (
 )
 
 from audit.id_prefix import normalize_id
-from cli.client import TIMEOUT_S, connect, node_options
+from cli.client import connect, node_options
 from cli.output import (
-    CommandError,
-    ExitCode,
     Output,
     collapse_whitespace,
     console,
     error_console,
     format_option,
 )
+from cli.python_client import connect_python_client
 from cli.terms import resolve_exchange_purpose
-from common.ca_bundle import load_ca_bundle
 from common.click_types import ExistingFile
 from common.client import concordat_client
-from common.proxy import select_proxy
-from common.tokens import read_token
 from contracts.catalogue import INTEGER
 from contracts.refusals import format_count
-
-RETRY_PERIOD_S = 10.0
-"""Shorter than the client's default, so that a mistyped URL is reported soon."""
 
 FORMATS = ("parquet", "csv")
 
@@ -111,7 +102,7 @@ def export(
         raise click.UsageError("GRANT_ID is empty: is a shell variable unset?")
     if purpose:
         purpose = resolve_exchange_purpose(connect(url, token), grant_id, purpose)
-    with _connect(url, token, genesis) as client, _progress_bar() as progress:
+    with connect_python_client(url, token, genesis) as client, _progress_bar() as progress:
         result = client.export(
             grant_id,
             path,
@@ -137,45 +128,6 @@ def _print_result(result: concordat_client.ExportResult) -> None:
         console.print("your node verified the receipt; pass --genesis to verify it here too")
     else:
         console.print("verified: the file matches its receipt on the certified ledger")
-
-
-@contextmanager
-def _connect(
-    url: str, token: str | None, genesis: Path | None
-) -> Iterator[concordat_client.Client]:
-    """Yield a Python client, and convert its errors to `CommandError`."""
-    try:
-        # Given as bytes, the genesis makes the client store no checkpoint file beside it.
-        trust = None if genesis is None else genesis.read_bytes()
-        http_factory = partial(
-            httpx2.Client,
-            timeout=TIMEOUT_S,
-            trust_env=False,
-            proxy=select_proxy(url),
-            verify=load_ca_bundle(url),
-        )
-        secret = read_token(token)
-        with concordat_client.Client(
-            url, secret, genesis=trust, http_factory=http_factory, retry_period_s=RETRY_PERIOD_S
-        ) as client:
-            yield client
-    except httpx2.InvalidURL as error:
-        raise CommandError(f"{url} is not a valid URL: {error}", "Use http://HOST:PORT.") from None
-    except concordat_client.ConcordatError as error:
-        findings = (
-            concordat_client.InvalidProof,
-            concordat_client.LedgerForked,
-            concordat_client.ResponseMismatch,
-        )
-        is_finding = isinstance(error, findings)
-        is_unconfirmed = isinstance(error, concordat_client.UnconfirmedProof)
-        exit_code = ExitCode.FINDING if is_finding else ExitCode.COULD_NOT_RUN
-        raise CommandError(
-            error.message,
-            error.remedy,
-            exit_code=ExitCode.UNCONFIRMED if is_unconfirmed else exit_code,
-            code=error.code,
-        ) from None
 
 
 @contextmanager

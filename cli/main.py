@@ -38,6 +38,7 @@ AUDIT_SUMMARIES = {
 @click.group(
     cls=ErrorHandlingGroup,
     sections={
+        "For all staff": ("ledger",),
         "For stewards": ("dataset", "grant", "policy", "emergency"),
         "For application developers": ("exchange", "write"),
         "For auditors": ("audit",),
@@ -52,6 +53,7 @@ AUDIT_SUMMARIES = {
             "emergency": "cli.grant:emergency",
             "exchange": "cli.exchange:exchange",
             "grant": "cli.grant:grant",
+            "ledger": "cli.ledger:ledger",
             "node": "cli.node:node",
             "policy": "cli.policy:policy",
             "write": "cli.write:write",

@@ -46,6 +46,7 @@ SECTIONS = (
             "/console/data-protection/retention": N_("Retention"),
         },
     ),
+    Section(N_("Ledger"), {"/console/ledger": N_("Ledger")}),
     Section(
         N_("Consortium"),
         {"/console/consortium": N_("Members and proposals"), "/console/node": N_("Node status")},

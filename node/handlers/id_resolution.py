@@ -16,7 +16,7 @@ RESTRICTED_PREFIX_LENGTH_MIN = 16
 def check_departments(view: View, *names: str | None) -> None:
     """Raise Problem if any of these names has never been a department on this node's ledger."""
     for name in names:
-        if name is not None and get_member(view, name) is None:
+        if name is not None and not (name.isascii() and get_member(view, name)):
             detail = f"{name} is not a department; GET /v1/consortium lists them"
             raise Problem("invalid-request", detail)
 

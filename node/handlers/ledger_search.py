@@ -13,7 +13,6 @@ from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from audit.ledger_reader import read_items_by_line
 from contracts.consortium import get_node
 from contracts.exchanges import EXCHANGE_ID
-from contracts.grants import get_grant
 from contracts.registry import CONTRACTS
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
@@ -23,6 +22,7 @@ from node.handlers.id_resolution import RESTRICTED_PREFIX_LENGTH_MIN, check_depa
 from node.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
 from node.handlers.pagination import PAGE_ROWS_MAX
 from node.handlers.problems import Problem
+from node.handlers.record_descriptions import RecordDescriber
 from node.handlers.schemas.sharing import BlockView, SearchResult
 from node.handlers.scope import may_see_record
 from node.handlers.serializers import to_jsonable
@@ -196,6 +196,7 @@ def _search_exchanges(
 ) -> Iterator[SearchResult]:
     """Yield the receipts and denials with an exchange ID, under the department's own grants."""
     whole_bytes = bytes.fromhex(prefix[: len(prefix) // 2 * 2])
+    describer = RecordDescriber(view, token, department.name)
     size = 0
     for record in islice(_iter_candidates(department, view, whole_bytes), PAGE_ROWS_MAX):
         attachment = view.find_attachment(record) or b""
@@ -205,12 +206,8 @@ def _search_exchanges(
         if whole_bytes not in attachment:
             continue
         for line, items in read_items_by_line(view.reader, record.leaf_index, record.signed) or ():
-            grant = get_grant(view, line.grant_id)
-            # Any member can record a denial that names any grant and any exchange ID.
-            if grant is None or record.header.department != grant.request.provider:
-                continue
-            is_own = department.name in (grant.consumer, grant.request.provider)
-            if not is_own or not token.covers(grant.request.dataset_name):
+            grant = describer.find_grant(record, line.grant_id)
+            if grant is None or department.name not in (grant.consumer, grant.request.provider):
                 continue
             for exchange_id in (item[EXCHANGE_ID].hex() for item in items):
                 if len(exchange_id) == 64 and exchange_id.startswith(prefix):

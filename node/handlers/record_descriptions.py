@@ -155,16 +155,23 @@ class RecordDescriber:
             attached=to_jsonable(header.attached),
         )
 
-    def find_visible_grant(self, grant_id: bytes) -> Grant | None:
-        """Return a grant, or None if it does not exist or the token may not see it."""
+    def find_grant(self, record: StoredRecord, grant_id: bytes) -> Grant | None:
+        """Return a grant that a record names, or None if it is unknown or hidden from the token.
+
+        Any member can record a denial under any grant ID. Like the contracts, this attributes only
+        the provider's denials to the grant.
+        """
         grant = get_grant(self._view, grant_id)
-        return grant if grant and may_see_grant(self._token, self._department, grant) else None
+        if grant is None or not may_see_grant(self._token, self._department, grant):
+            return None
+        is_by_provider = record.header.department == grant.request.provider
+        return grant if is_by_provider or record.header.kind != "exchange.denials" else None
 
     def list_visible_lines(self, record: StoredRecord) -> list[ReceiptLine | SummaryLine]:
         """Return the lines of a batch, such as `exchange.receipts`, that the token may see."""
         if not self._token.is_restricted:
             return list(record.body.lines)
-        return [line for line in record.body.lines if self.find_visible_grant(line.grant_id)]
+        return [line for line in record.body.lines if self.find_grant(record, line.grant_id)]
 
     def _describe_batch(self, record: StoredRecord) -> dict[str, str]:
         _, ngettext = self._language, self._language.translations.ngettext
@@ -172,8 +179,10 @@ class RecordDescriber:
         count = sum(line.requests if isinstance(line, DenialLine) else line.count for line in lines)
         if len(lines) != 1:
             grants = _("under %(count)s grants", count=len(lines))
-        elif grant := self.find_visible_grant(lines[0].grant_id):
-            grants = _("by %(who)s for %(what)s", **self._describe_grant(grant))
+        elif grant := self.find_grant(record, lines[0].grant_id):
+            is_own = grant.consumer == record.header.department
+            pattern = N_("for %(what)s") if is_own else N_("by %(who)s for %(what)s")
+            grants = _(pattern, **self._describe_grant(grant))
         else:
             grants = _("under an unknown grant")
         requests = ngettext("%(count)s data request", "%(count)s data requests", count)
@@ -189,4 +198,4 @@ class RecordDescriber:
     def _dataset_title(self, name: str) -> str:
         dataset = get_dataset(self._view, *name.split("/"))
         title = name if dataset is None else self._language.localize(dataset)
-        return self._language(N_("“%(text)s”"), text=title)
+        return self._language(N_("“%(said)s”"), said=title)

@@ -274,6 +274,20 @@ def _open_first_entry(page: "Page") -> None:
     page.locator("a[href*='/my-data/contacts/']").wait_for()
 
 
+def _open_block(page: "Page") -> None:
+    page.locator(".crumb a").last.click()
+    page.locator(".blocks").wait_for()
+
+
+def _open_record(page: "Page") -> None:
+    page.locator(".records a").first.click()
+    _wait_until_verified(page)
+
+
+def _wait_until_verified(page: "Page") -> None:
+    page.locator('[data-result="valid"]').wait_for()
+
+
 MAIN_PAGES = (
     PageState("my-data", "/my-data", "", then=_sign_in),
     PageState("consent", "/my-data/consents/new?grant={consent}", ""),
@@ -288,6 +302,9 @@ MAIN_PAGES = (
     PageState(
         "forms", "/console/form-check", then=fill_and_submit("fields", "name\naddress\nshoe size")
     ),
+    PageState("ledger", "/console/ledger"),
+    PageState("ledger-block", "/console/ledger/records/{active}", then=_open_block),
+    PageState("ledger-record", "/console/ledger/records/{active}", then=_wait_until_verified),
     PageState("consortium", "/console/consortium", "delegate"),
     PageState("alerts", "/console/alerts", "auditor"),
     PageState("grants", "/console/grants"),
@@ -298,6 +315,10 @@ MAIN_PAGES = (
 """Each page in its most common state. `docs/images` has screenshots of them."""
 
 OTHER_STATES = (
+    PageState("ledger without result", "/console/ledger?q=0123abcd&kind=key", "operator"),
+    PageState("ledger first block", "/console/ledger/blocks/1", "dpo"),
+    PageState("ledger receipts", "/console/ledger?kind=exchange.receipts", then=_open_record),
+    PageState("ledger proposal", "/console/ledger?kind=consortium.propose", then=_open_record),
     PageState("request in force", "/console/requests/{active}"),
     PageState("request answered", "/console/requests/{answered}"),
     PageState("request refused", "/console/requests/{refused}"),

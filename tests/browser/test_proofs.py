@@ -178,3 +178,16 @@ def test_page_confirms_old_proof_with_node_and_never_forged_one(
     expect(result).to_contain_text(f"block {attack.current.checkpoint.height}")
     drop(page, attack.files["forged proof"])
     expect(result).to_contain_text("This proof is unconfirmed")
+
+
+def test_record_page_is_verified_only_with_its_own_proof(
+    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
+) -> None:
+    page = open_signed_in(browser, node, "auditor")
+    other_proof = proofs["recorded this on the ledger"]
+    page.route("**/proof", lambda route: route.fulfill(body=other_proof), times=1)
+    page.goto(f"/console/ledger/records/{node.grant_id}")
+    result = page.locator("[data-result]:visible")
+    expect(result).to_contain_text("The proof does not match this page")
+    page.reload()
+    expect(result).to_contain_text("Verified")

@@ -66,9 +66,17 @@ const inView = new IntersectionObserver((entries) => {
   for (const { isIntersecting, target } of entries) {
     if (!isIntersecting) continue;
     inView.unobserve(target);
-    queue = queue.then(() => check(target)).then(() => openSeal === target && showPopover(target));
+    queue = queue.then(() => check(target)).then(() => showResult(target));
   }
 });
+
+/** Shows a seal's result in its open popover, and in the section around it, if that asks for it. */
+function showResult(seal) {
+  if (openSeal === seal) showPopover(seal);
+  for (const text of seal.closest("[data-verification]")?.querySelectorAll("[data-result]") ?? []) {
+    text.hidden = text.dataset.result !== seal.dataset.state;
+  }
+}
 
 /** Fills the popover with the verification result of a seal. */
 function showPopover(seal) {

@@ -16,10 +16,8 @@ from bench.ageing.meter import Cost, LookupClient, Meter, get_pid, time_ms
 from bench.report import Figures
 from bench.settings import AgeingSizes
 from contracts.calendars import DAY_MS
-from ledger.store_keys import leaf_key
 from node.exchange.batcher import ACKNOWLEDGEMENT_DELAY_S
 from node.exchange.vault import Scope
-from node.handlers.pagination import encode_cursor
 
 
 class Job(NamedTuple):
@@ -184,7 +182,7 @@ def _expect_record(aged: AgedConsortium, job: Job, client: LookupClient) -> Iter
     yield
     if job.record_kind is None:
         return
-    cursor = encode_cursor(leaf_key(tree_size - 1))
+    cursor = str(tree_size)
     while cursor:
         page = auditor.get("/v1/records", kind=job.record_kind, cursor=cursor)
         if page["items"]:

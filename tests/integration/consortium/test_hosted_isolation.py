@@ -50,6 +50,7 @@ INPUTS: dict[str, Any] = {
     "holidays": [],
     "name": "residents",
     "policy": "permit(principal, action, resource);",
+    "q": "1",
     "sharing": "open",
     "utc_offset": "+08:00",
     "verdict": "justified",

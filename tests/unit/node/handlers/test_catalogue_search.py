@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, Field
-from ledger.codec import encode
 from node.handlers import catalogue_search
 from node.handlers.catalogue_search import (
     Match,
@@ -58,8 +57,7 @@ def test_search_says_why_a_dataset_matches(
 ) -> None:
     member = SimpleNamespace(title="Bureau of Civil Affairs", translations=(("zh-Hans", "民政局"),))
     monkeypatch.setattr(catalogue_search, "get_member", lambda *_: member)
-    monkeypatch.setattr(catalogue_search, "read_document", lambda *_: encode(DESCRIPTION))
-    view: Any = SimpleNamespace(reader={})
+    view: Any = SimpleNamespace(read_description=lambda _: DESCRIPTION)
     assert match_dataset(view, build_dataset(), query) == expected
 
 

@@ -1,6 +1,7 @@
 """Paginated lists and event streams scan a bounded part of the ledger per page or batch."""
 
 import asyncio
+import struct
 from bisect import bisect_right
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,11 +21,10 @@ from node.credentials.tokens import Token, TokenStore
 from node.handlers import exchange_history
 from node.handlers.pagination import PAGE_ROWS_MAX, paginate
 from node.handlers.schemas.sharing import ExchangeSummary, RecordView
-from node.handlers.serializers import record_view
 from node.http.routes import events as streams
 from node.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
 from node.runtime.notifier import Notifier
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import KeyRange, LedgerView, StoredRecord
 
 SERVICE = MagicMock()
 SERVICE.node.config.http.page_max = 5
@@ -46,12 +46,14 @@ class CountingStore(dict[bytes, bytes]):
 
 def test_selective_filter_scans_bounded_rows_per_page() -> None:
     rows = 2 * PAGE_ROWS_MAX + 10
-    store = CountingStore({b"grant/%06d" % number: b"" for number in range(rows)})
+    store = CountingStore(
+        {b"grant/%06d" % number: b"grant/%06d" % number for number in range(rows)}
+    )
     cursor, pages = None, 0
     while pages == 0 or cursor is not None:
         before = store.rows_scanned
         items, cursor = paginate(
-            SERVICE, StateView(store), b"grant/", cursor, 5, lambda key, _: match_last_key(key)
+            SERVICE, KeyRange(store, b"grant/", bytes), cursor, 5, match_last_key
         )
         assert store.rows_scanned - before <= PAGE_ROWS_MAX + 1
         pages += 1
@@ -59,8 +61,8 @@ def test_selective_filter_scans_bounded_rows_per_page() -> None:
 
 
 def test_page_size_is_capped_by_config() -> None:
-    view = StateView(CountingStore({b"grant/%d" % number: b"" for number in range(9)}))
-    items, cursor = paginate(SERVICE, view, b"grant/", None, 10_000, lambda key, _: key)
+    store = CountingStore({b"grant/%d" % number: b"" for number in range(9)})
+    items, cursor = paginate(SERVICE, KeyRange(store, b"grant/", bytes), None, 10_000, bytes)
     assert len(items) == 5 and cursor is not None
 
 
@@ -69,8 +71,8 @@ def test_prefix_ending_in_ff_byte_is_paginated() -> None:
     place = store_keys.hash_key(receipts_list(bytes.fromhex(grant_id)))
     assert place[-1] == 255
     store = CountingStore({store_keys.list_item_key(place, number=0): b"a record"})
-    prefix = store_keys.LIST_ITEM + place
-    found = paginate(SERVICE, StateView(store), prefix, None, 5, lambda _, value: value)
+    items = LedgerView(store).list_items(receipts_list(bytes.fromhex(grant_id)))
+    found = paginate(SERVICE, items, None, 5, bytes)
     assert found == ([b"a record"], None)
 
 
@@ -120,6 +122,7 @@ def ledger() -> CountingStore:
             form = GrantApprove if kind == "grant.approve" else GrantAccept
             record = consortium.record("health", kind, form(bytes(32), 1), nonce=nonce)
             store[store_keys.leaf_key(LeafIndex(index))] = record.leaf_bytes
+            store[store_keys.record_key(record.record_id)] = struct.pack(">QQ", index, height)
             index += 1
         header = BlockHeader(
             version=1,
@@ -129,7 +132,7 @@ def ledger() -> CountingStore:
             term=1,
             entry_hash=bytes(32),
             time_ms=START_MS,
-            tree_size=0,
+            tree_size=index - (height - 1),
             tree_root=bytes(32),
             state_root=bytes(32),
             voters=VoterSets(consortium.node_ids[:1]),
@@ -141,8 +144,8 @@ def ledger() -> CountingStore:
     return store
 
 
-def render_record(leaf: bytes, index: int, height: int) -> RecordView:
-    return record_view(leaf, leaf_index=index, height=height, raw=None)
+def render_record(record: StoredRecord) -> RecordView:
+    return RecordView.model_construct(record_id=record.record_id.hex())
 
 
 def iter_batches(
@@ -151,7 +154,7 @@ def iter_batches(
     """Yield event batches up to block 39, the last certified block."""
     while position.height <= 39:
         before = store.rows_scanned
-        step = read_batch(store, position, 39, kind, render_record)
+        step = read_batch(LedgerView(store), position, 39, kind, render_record)
         assert store.rows_scanned - before <= BATCH_LEAVES + 1
         yield step
         position = step.next_position

@@ -1,0 +1,204 @@
+"""`concordat ledger`: list and show records and blocks, as a node reports them."""
+
+import json
+import shlex
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
+from typing import Any
+
+import click
+
+from cli.cells import flatten
+from cli.client import Client, connect, node_options
+from cli.output import (
+    Output,
+    collapse_whitespace,
+    console,
+    error_console,
+    output_options,
+    print_fields,
+    print_labelled,
+)
+from cli.python_client import connect_python_client
+from common.click_help import SectionedGroup
+from ledger.timestamps import format_time
+
+Record = dict[str, Any]
+
+PAGE_RECORDS_MAX = 500
+
+
+@click.group(cls=SectionedGroup)
+def ledger() -> None:
+    """Browse the ledger's records and blocks."""
+
+
+@ledger.command("log")
+@node_options
+@click.option(
+    "-n",
+    "--max-count",
+    type=click.IntRange(0, 100_000),
+    default=20,
+    show_default=True,
+    help="Number of records to list.",
+)
+@click.option("--department", help="Only records that this department signed.")
+@click.option("--kind", help="Only this kind, such as grant.approve, or a group, such as grant.")
+@click.option("--oneline", is_flag=True, help="Print each record on one line.")
+@click.option(
+    "-f",
+    "--follow",
+    is_flag=True,
+    help="List oldest first, then wait for new records. With --format json, print JSON Lines.",
+)
+@output_options
+def ledger_log(
+    url: str,
+    token: str | None,
+    max_count: int,
+    department: str | None,
+    kind: str | None,
+    oneline: bool,
+    follow: bool,
+    output: Output,
+) -> None:
+    """List the latest certified records, newest first.
+
+    This is the node's word. `concordat audit verify` verifies its ledger.
+
+    \b
+    concordat ledger log --kind grant --department housing
+    concordat ledger log --oneline --follow
+    """
+    if follow and (output.format == "csv" or click.get_current_context().params["result_path"]):
+        raise click.UsageError("--follow prints text or JSON to standard output; redirect it")
+    client = connect(url, token)
+    height = client.get("/v1/status")["certified_height"]
+    listed = client.pages(
+        "/v1/records",
+        kind=kind,
+        department=department,
+        newest_first=True,
+        limit=min(max_count + 1, PAGE_RECORDS_MAX),
+    )
+    # At least one is requested, so that the node validates the filters.
+    certified = (record for record in listed if record["height"] <= height)
+    records = list(islice(certified, max_count or 1))[:max_count]
+    if not follow:
+        output.result(records, lambda: _print_log(records, oneline=oneline))
+        if not records:
+            error_console.print("No record matches.")
+        _print_verification_hint(client)
+        return
+
+    def emit(record: Record) -> None:
+        if output.is_json:
+            click.echo(json.dumps(record))
+        else:
+            _print_log([record], oneline=oneline)
+
+    _print_verification_hint(client)
+    for record in reversed(records):
+        emit(record)
+    with suppress(KeyboardInterrupt), connect_python_client(client.url, token) as stream_client:
+        for event in stream_client.stream_events(height, kind):
+            if department in (None, event.record["department"]):
+                emit(event.record)
+
+
+@ledger.command("show")
+@node_options
+@click.argument("identifier", metavar="ID")
+@output_options
+def ledger_show(url: str, token: str | None, identifier: str, output: Output) -> None:
+    """Show a record or a block.
+
+    ID is a block's height, a record's or a grant's ID, or the ID of one of your department's
+    exchanges. An ID may be abbreviated.
+
+    This is the node's word. `concordat audit verify` verifies its ledger.
+    """
+    client = connect(url, token)
+    found = client.get("/v1/ledger/search", q=identifier)
+    block = client.get(f"/v1/blocks/{found['height']}")
+    if found["record_id"] is None:
+        block["records"] = list(client.pages("/v1/records", height=block["height"]))
+        output.result(block, lambda: _print_block(block))
+    else:
+        record = client.get(f"/v1/records/{found['record_id']}")
+        output.result(record, lambda: _print_record(record, block, found["exchange_id"]))
+    _print_verification_hint(client)
+
+
+def _print_verification_hint(client: Client) -> None:
+    error_console.print(
+        "This is the node's word, and nothing was verified. To verify it, run as an auditor or "
+        f"steward:\n  concordat audit verify {shlex.quote(client.url)} --genesis genesis.json"
+    )
+
+
+def _print_log(records: Iterable[Record], *, oneline: bool) -> None:
+    for record in records:
+        if oneline:
+            console.print(record["record_id"][:16], style="yellow", end=" ")
+            console.print(collapse_whitespace(record["summary"]))
+        else:
+            _print_entry(record, {})
+
+
+def _print_entry(record: Record, details: dict[str, str | None]) -> None:
+    headers = {
+        "Author": f"{record['department']} <{record['actor']}>",
+        "Date": format_time(record["created_ms"]),
+        "Block": str(record["height"]),
+    }
+    _print_headers(f"record {record['record_id']}", {"Kind": record["kind"], **headers, **details})
+    print_labelled("    ", collapse_whitespace(record["summary"]))
+    console.print()
+
+
+def _print_record(record: Record, block: dict[str, Any], exchange_id: str | None) -> None:
+    details = {
+        "Certified": _format_signers(block),
+        "Exchange": exchange_id,
+        "Key": record["key"],
+        "Signature": record["signature"],
+    }
+    _print_entry(record, details)
+    body = dict(record["body"])
+    if "lines" in body:
+        body["lines"] = dict(enumerate(body["lines"], 1))
+    print_fields("Fields", flatten(body))
+    if record["attached"] is not None:
+        print_fields("Attachment", record["attached"])
+    console.print()
+
+
+def _print_block(block: dict[str, Any]) -> None:
+    headers = {
+        "Hash": block["hash"],
+        "Previous": block["previous_hash"],
+        "Date": format_time(block["time_ms"]),
+        "Certified": _format_signers(block),
+        "Records": str(block["record_count"]),
+    }
+    _print_headers(f"block {block['height']}", headers)
+    _print_log(block["records"], oneline=False)
+
+
+def _format_signers(block: dict[str, Any]) -> str:
+    if block["certified_height"] is None:
+        return "not yet"
+    return f"by {', '.join(block['signers'])}, up to block {block['certified_height']}"
+
+
+def _print_headers(title: str, headers: dict[str, Any]) -> None:
+    """Print a title and labelled values. Lines are not wrapped, so that IDs can be copied."""
+    console.print(title, style="yellow")
+    width = max(map(len, headers)) + 1
+    for label, value in headers.items():
+        if value is not None:
+            console.print(f"{label + ':':{width}} {collapse_whitespace(value)}")
+    console.print()

@@ -1,0 +1,57 @@
+"""Connects the commands that stream or verify responses through the Python client."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+import httpx2
+
+from cli.client import TIMEOUT_S
+from cli.output import CommandError, ExitCode
+from common.ca_bundle import load_ca_bundle
+from common.client import concordat_client
+from common.proxy import select_proxy
+from common.tokens import read_token
+
+RETRY_PERIOD_S = 10.0
+"""Shorter than the client's default, so that a mistyped URL is reported soon."""
+
+
+@contextmanager
+def connect_python_client(
+    url: str, token: str | None, genesis: Path | None = None
+) -> Iterator[concordat_client.Client]:
+    """Yield a Python client, and convert its errors to `CommandError`."""
+    try:
+        # Given as bytes, the genesis makes the client store no checkpoint file beside it.
+        trust = None if genesis is None else genesis.read_bytes()
+        http_factory = partial(
+            httpx2.Client,
+            timeout=TIMEOUT_S,
+            trust_env=False,
+            proxy=select_proxy(url),
+            verify=load_ca_bundle(url),
+        )
+        secret = read_token(token)
+        with concordat_client.Client(
+            url, secret, genesis=trust, http_factory=http_factory, retry_period_s=RETRY_PERIOD_S
+        ) as client:
+            yield client
+    except httpx2.InvalidURL as error:
+        raise CommandError(f"{url} is not a valid URL: {error}", "Use http://HOST:PORT.") from None
+    except concordat_client.ConcordatError as error:
+        findings = (
+            concordat_client.InvalidProof,
+            concordat_client.LedgerForked,
+            concordat_client.ResponseMismatch,
+        )
+        is_finding = isinstance(error, findings)
+        is_unconfirmed = isinstance(error, concordat_client.UnconfirmedProof)
+        exit_code = ExitCode.FINDING if is_finding else ExitCode.COULD_NOT_RUN
+        raise CommandError(
+            error.message,
+            error.remedy,
+            exit_code=ExitCode.UNCONFIRMED if is_unconfirmed else exit_code,
+            code=error.code,
+        ) from None

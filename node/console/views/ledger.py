@@ -1,0 +1,165 @@
+"""The Ledger pages: the latest records, a block and a record. They show no openings."""
+
+import json
+import re
+from typing import Any, NamedTuple
+from urllib.parse import urlencode
+
+from audit.ledger_reader import ITEM_TYPES, read_item, read_items_by_line
+from common.i18n import N_
+from contracts.exchanges import Item
+from contracts.grants import Grant
+from contracts.state import grant_events_list
+from node.console.page_context import PageContext, PageResponse, WebPage
+from node.handlers.id_resolution import resolve_id
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.ledger_search import RecordQuery, describe_block, list_records, search_ledger
+from node.handlers.problems import Problem
+from node.handlers.record_descriptions import RecordDescriber
+from node.handlers.scope import get_visible_record
+from node.roles import READER_ROLES
+from node.storage.ledger_view import LedgerView, StoredRecord
+
+PATH = "/console/ledger"
+
+RECORDS_MAX = 25
+"""Maximum number of records in a list."""
+
+ITEMS_MAX = 25
+"""Maximum number of exchanges on a record's page."""
+
+KIND_LABELS = {
+    "grant": N_("Grants"),
+    "exchange": N_("Exchanges"),
+    "exchange.receipts": N_("Exchanges: receipts"),
+    "exchange.denials": N_("Exchanges: denials"),
+    "write": N_("Writes to services"),
+    "emergency": N_("Emergencies"),
+    "consent": N_("Consents"),
+    "dataset": N_("Datasets"),
+    "policy": N_("Approval policies"),
+    "subjects": N_("Residents’ access logs"),
+    "retention": N_("Retention"),
+    "consortium": N_("Proposals and votes"),
+    "document": N_("Calendars and vocabularies"),
+    "key": N_("Signing keys"),
+    "node": N_("Sign-ins and administration"),
+}
+"""The options of the filter by kind: every group of kinds, and the most sought kinds."""
+
+
+class ExchangeRow(NamedTuple):
+    """A receipt, acknowledgement, void or denial in a record, with its grant."""
+
+    item: Item
+    grant: Grant
+
+
+def _show_ledger(ctx: PageContext) -> PageResponse:
+    """List the latest records, or redirect to the result of a search."""
+    problem = None
+    if search := ctx.query.get("q", "").strip():
+        try:
+            return ctx.redirect(_search(ctx, search))
+        except Problem as error:
+            problem = error
+    with open_snapshot(ctx.department) as view:
+        return ctx.render(
+            "ledger.html",
+            status=200 if problem is None else problem.content()["status"],
+            problem=problem,
+            search=search,
+            members=list(view.read_members()),
+            kind_labels=KIND_LABELS,
+            **_list_page(ctx, view),
+        )
+
+
+def _search(ctx: PageContext, text: str) -> str:
+    """Return the URL of the block or record that a search finds. Raises Problem."""
+    result = search_ledger(ctx.department, ctx.token, text)
+    if result.record_id is None:
+        return f"{PATH}/blocks/{result.height}"
+    query = "" if result.exchange_id is None else f"?exchange={result.exchange_id}"
+    return f"{PATH}/records/{result.record_id}{query}"
+
+
+def _list_page(ctx: PageContext, view: LedgerView, height: int | None = None) -> dict[str, Any]:
+    """Return the template variables of a page of records, from the whole ledger or one block."""
+    filters = {name: ctx.query[name] for name in ("department", "kind") if ctx.query.get(name)}
+    query = RecordQuery(
+        limit=RECORDS_MAX,
+        kind=filters.get("kind"),
+        author=filters.get("department"),
+        height=height,
+        newest_first=True,
+        cursor=ctx.query.get("cursor"),
+    )
+    records, cursor = list_records(ctx.department, view, ctx.token, query)
+    describer = RecordDescriber(view, ctx.token, ctx.department.name, ctx.translator)
+    return {
+        "filters": filters,
+        "records": list(map(describer.serialize, records)),
+        "first_url": query.cursor and f"?{urlencode(filters)}",
+        "next_url": cursor and f"?{urlencode(filters | {'cursor': cursor})}",
+    }
+
+
+def _show_block(ctx: PageContext) -> PageResponse:
+    if not re.fullmatch("[0-9]{1,18}", ctx.path_params["height"]):
+        raise Problem("not-found", "")
+    height = int(ctx.path_params["height"])
+    with open_snapshot(ctx.department) as view:
+        return ctx.render(
+            "ledger_block.html",
+            block=describe_block(ctx.department, view, height),
+            next_block=view.find_block(height + 1),
+            **_list_page(ctx, view, height),
+        )
+
+
+def _show_record(ctx: PageContext) -> PageResponse:
+    department, token = ctx.department, ctx.token
+    record_id = resolve_id(department, ctx.path_params["record_id"], what="record", token=token)
+    sought = ctx.query.get("exchange", "")
+    with open_snapshot(department) as view:
+        record = get_visible_record(department, view, token, record_id)
+        describer = RecordDescriber(view, token, department.name, ctx.translator)
+        serialized = describer.serialize(record)
+        grants = {each: describer.find_grant(record, each) for each in record.grant_ids}
+        exchanges = _list_exchanges(view, record, grants)
+        exchanges.sort(key=lambda row: row.item.exchange_id.hex() != sought)
+        # The list is empty unless this record created a grant.
+        history = view.listed_records(grant_events_list(record.record_id)).latest(RECORDS_MAX)
+        return ctx.render(
+            "ledger_record.html",
+            record=serialized,
+            content=json.dumps(serialized.body, ensure_ascii=False, indent=2),
+            grants=list(filter(None, grants.values())),
+            exchanges=exchanges[:ITEMS_MAX],
+            hidden_count=len(exchanges[ITEMS_MAX:]),
+            sought=sought,
+            history=list(map(describer.serialize, history)),
+        )
+
+
+def _list_exchanges(
+    view: LedgerView, record: StoredRecord, grants: dict[bytes, Grant | None]
+) -> list[ExchangeRow]:
+    """Return the well-formed items of a batch under the visible `grants`."""
+    item_type = ITEM_TYPES.get(record.header.kind)
+    if item_type is None:
+        return []
+    rows = []
+    for line, items in read_items_by_line(view.reader, record.leaf_index, record.signed) or ():
+        if grant := grants[line.grant_id]:
+            parsed = map(read_item, items)
+            rows += [ExchangeRow(item, grant) for item in parsed if isinstance(item, item_type)]
+    return rows
+
+
+PAGES = (
+    WebPage(PATH, _show_ledger, roles=READER_ROLES),
+    WebPage(PATH + "/blocks/{height}", _show_block, roles=READER_ROLES),
+    WebPage(PATH + "/records/{record_id}", _show_record, roles=READER_ROLES),
+)

@@ -1,0 +1,186 @@
+"""The Ledger pages and their API, on real nodes."""
+
+import html
+import re
+from pathlib import Path
+from typing import Any
+
+import httpx2
+import pytest
+from support.api_caller import Caller
+from support.console_client import ConsoleClient, console_session
+from support.node_pair import Pair, catch_up, run
+
+from node.console.views import ledger
+from node.handlers import ledger_search
+from node.roles import READER_ROLES, ROLES
+from node.storage.ledger_view import LedgerView
+
+pytestmark = pytest.mark.slow
+
+ADA = {"id_number": "SYN-0001"}
+
+
+def list_ids(page: httpx2.Response) -> list[str]:
+    return re.findall('href="/console/ledger/records/([0-9a-f]{64})"', page.raise_for_status().text)
+
+
+async def list_all_ids(visit: ConsoleClient, query: str = "") -> list[str]:
+    """Follow "Older records" to the end."""
+    page = await visit(f"/console/ledger{query}")
+    older = re.search('rel="next" href="([^"]+)"', page.text)
+    return list_ids(page) + (await list_all_ids(visit, html.unescape(older[1])) if older else [])
+
+
+async def look_up(pair: Pair) -> tuple[str, str]:
+    """Return the IDs of a new exchange and of its receipt's record."""
+    response = await pair.exchange(ADA)
+    response.close()
+    await catch_up(pair)
+    return response.exchange_id.hex(), response.receipt_record.hex()
+
+
+@pytest.mark.parametrize("bound", ["SCAN_LEAVES_MAX", "PAGE_ROWS_MAX", "RECORDS_MAX"])
+def test_pages_list_each_record_once_whichever_bound_ends_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bound: str
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await look_up(pair)
+        api = Caller(pair.provider, "auditor")
+        async with console_session(pair.provider, "auditor") as visit:
+            records = (await api.get("/v1/records"))["items"]
+            monkeypatch.setattr(ledger if bound == "RECORDS_MAX" else ledger_search, bound, 2)
+            for kind, author in (("", ""), ("grant", ""), ("grant", "registry"), ("", "registry")):
+                expected = [
+                    each["record_id"]
+                    for each in reversed(records)
+                    if each["kind"].startswith(kind) and each["department"].startswith(author)
+                ]
+                query = f"?kind={kind}&department={author}&cursor={records[-1]['leaf_index']}"
+                assert expected and await list_all_ids(visit, query) == expected
+        forwards, cursor = [], "0"
+        while cursor:
+            page = await api.get(f"/v1/records?cursor={cursor}")
+            forwards += page["items"]
+            cursor = page["next"]
+        assert forwards[: len(records)] == records
+
+    run(tmp_path, scenario)
+
+
+def test_block_and_record_show_their_links_and_signatures_but_no_openings(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        exchange_id, record_id = await look_up(pair)
+        api = Caller(pair.consumer, "auditor")
+        record = await api.get(f"/v1/records/{record_id}")
+        block = await api.get(f"/v1/blocks/{record['height']}")
+        previous = await api.get(f"/v1/blocks/{record['height'] - 1}")
+        assert block["signers"] == ["registry", "service-desk"]
+        async with console_session(pair.consumer, "steward") as visit:
+            page = await visit(f"/console/ledger/blocks/{record['height']}")
+            assert record_id in list_ids(page)
+            assert block["hash"] in page.text and previous["hash"] in page.text
+            text = (await visit(f"/console/ledger/records/{record_id[:16]}")).text
+        for value in (record["summary"], record["signature"], record["key"], exchange_id):
+            assert value in text
+        assert "SYN-0001" not in text
+
+    run(tmp_path, scenario)
+
+
+def test_search_finds_heights_records_grants_and_own_exchanges(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        exchange_id, record_id = await look_up(pair)
+        third = Caller(pair.others[0], "auditor")
+        assert await third.status(f"/v1/ledger/search?consistent=true&q={record_id}") == 200
+        assert await third.status(f"/v1/ledger/search?q={exchange_id}") == 404
+        monkeypatch.setattr(ledger_search, "SCAN_LEAVES_MAX", 12)
+        for _ in range(7):  # the exchange is no longer among the latest records
+            await look_up(pair)
+        grant_id = pair.grant_id.hex()
+        expected = {
+            " 2 ": "blocks/2",
+            grant_id: f"records/{grant_id}",
+            f"{record_id[:16].upper()}…": f"records/{record_id}",
+            exchange_id: f"records/{record_id}?exchange={exchange_id}",
+            exchange_id[:9]: f"records/{record_id}?exchange={exchange_id}",
+        }
+        for department in (pair.provider, pair.consumer):
+            async with console_session(department, "steward") as visit:
+                for text, path in expected.items():
+                    page = (await visit(f"/console/ledger?q={text}")).raise_for_status()
+                    assert str(page.url).endswith(path)
+
+    run(tmp_path, scenario, others=("tax-office",))
+
+
+def test_invalid_input_is_explained(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        expected = {
+            "?q=999,999": "has the blocks 1 to",
+            "?q=0": "has the blocks 1 to",
+            "?q=张伟": "enter a block number",
+            "?q=" + "f" * 64: "found no record",
+            "?q=" + "9" * 30: "found no record",
+            "?kind=gr": "not a record kind",
+            "?department=住建": "not a department",
+            "?cursor=-1": "malformed",
+            "/blocks/" + "9" * 30: "",
+            "/records/xyz": "hexadecimal",
+        }
+        async with console_session(pair.provider, "steward") as visit:
+            for suffix, message in expected.items():
+                page = await visit(f"/console/ledger{suffix}")
+                assert page.is_client_error and message in page.text, suffix
+
+    run(tmp_path, scenario)
+
+
+def test_each_role_sees_the_pages_if_the_api_gives_it_the_records(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        assert {page.roles for page in ledger.PAGES} == {READER_ROLES}
+        role: Any
+        for role in ROLES:
+            status = await Caller(pair.provider, role).status("/v1/records")
+            assert status == (200 if role in READER_ROLES else 403)
+        for role in READER_ROLES:
+            async with console_session(pair.provider, role, name=role) as visit:
+                footer = (await visit("/console/ledger")).text.partition("<footer")[2]
+                [link] = re.findall('href="(/console/ledger/blocks/[0-9]+)"', footer)
+                assert (await visit(link)).status_code == 200
+
+    run(tmp_path, scenario)
+
+
+def test_scoped_token_sees_nothing_about_other_datasets(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        exchange_id, record_id = await look_up(pair)
+        record = await Caller(pair.provider, "auditor").get(f"/v1/records/{record_id}")
+        scoped = Caller(pair.provider, "auditor", datasets=("registry/other",))
+        for query in ("newest_first=true", f"height={record['height']}"):
+            listed = (await scoped.get(f"/v1/records?{query}"))["items"]
+            assert not any("Residents" in each["summary"] for each in listed)
+        for text in (record_id, exchange_id, pair.grant_id.hex()):
+            assert await scoped.status(f"/v1/ledger/search?q={text}") == 404
+        assert "Residents" in record["summary"]
+
+    run(tmp_path, scenario)
+
+
+def test_list_does_not_end_silently_at_blocks_that_are_not_backfilled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        start = pair.provider.node.view().available_leaves().stop
+        _, record_id = await look_up(pair)
+        available = LedgerView.available_leaves
+        monkeypatch.setattr(LedgerView, "available_leaves", lambda view: available(view)[start:])
+        api = Caller(pair.provider, "auditor")
+        page = await api.get("/v1/records?newest_first=true")
+        assert record_id in [each["record_id"] for each in page["items"]]
+        older = await api.send("GET", f"/v1/records?newest_first=true&cursor={page['next']}")
+        assert older.json()["type"].endswith("blocks-missing")
+
+    run(tmp_path, scenario)
