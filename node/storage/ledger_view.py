@@ -9,12 +9,15 @@ items until it has backfilled them. The `find_…` methods return None for those
 them.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from audit.ledger_reader import ITEM_TYPES, read_item
+from contracts import exchanges
 from contracts.catalogue import Dataset, Description, parse_dataset, parse_description
 from contracts.consortium import Member, parse_member
 from contracts.emergencies import EmergencyStart
@@ -24,8 +27,10 @@ from contracts.registry import decode_body, list_grant_ids
 from contracts.state import grant_key, proposal_key
 from contracts.state_machine import Tip, parse_tip
 from ledger import store_keys
+from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, block_hash, find_block_time, parse_block_header, reread_leaf
 from ledger.checkpoints import Certificate, parse_certificate
+from ledger.errors import Malformed
 from ledger.records import Record, RecordHeader, parse_leaf, record_of_leaf
 from ledger.types import Height, LeafIndex
 from node.replica.ports import StoreReader
@@ -171,6 +176,12 @@ class LedgerView:
 
         return KeyRange(self.reader, self.list_items(name).prefix, load)
 
+    def read_listed_record(self, name: bytes, number: int) -> StoredRecord:
+        """Return one of `listed_records`, counting from 0. The store must have it."""
+        item = self.reader.get(store_keys.list_item_key(store_keys.hash_key(name), number=number))
+        assert item is not None, "the store has the list item"
+        return self.listed_records(name).parse(item)
+
     # Records.
 
     def find_record(self, record_id: bytes) -> StoredRecord | None:
@@ -182,19 +193,25 @@ class LedgerView:
         return StoredRecord(signed, location.height, location.leaf_index)
 
     def iter_records(
-        self, leaves: range, *, kinds: Collection[str] = (), reverse: bool = False
+        self,
+        leaves: range,
+        *,
+        kinds: Collection[str] = (),
+        containing: bytes = b"",
+        reverse: bool = False,
     ) -> Iterator[StoredRecord]:
         """Yield the records in a range of leaf indexes, in ledger order or in reverse.
 
         Args:
             kinds: Only records whose kind starts with one of these, such as "grant.". Most other
                 leaves are skipped without parsing. Empty for all kinds.
+            containing: Only records whose leaf contains these bytes, such as a grant's ID.
         """
         prefixes = tuple(kinds) or ("",)
         encoded_prefixes = [prefix.encode() for prefix in prefixes]
         start, stop = (store_keys.leaf_key(LeafIndex(i)) for i in (leaves.start, leaves.stop))
         for _, data in self.reader.scan(start, stop, reverse=reverse):
-            if not any(prefix in data for prefix in encoded_prefixes):
+            if containing not in data or not any(prefix in data for prefix in encoded_prefixes):
                 continue
             leaf = reread_leaf(data)
             if isinstance(leaf, BlockHeader):
@@ -208,6 +225,18 @@ class LedgerView:
     def find_attachment(self, record: StoredRecord) -> bytes | None:
         """Return a record's attachment (`ledger.attachments`), or None if the store has none."""
         return self.reader.get(store_keys.attached_key(LeafIndex(record.leaf_index)))
+
+    def find_exchange_items(self, record: StoredRecord) -> list[exchanges.Item | None] | None:
+        """Return the items of an exchange record, or None if its attachment is missing or damaged.
+
+        The contracts do not validate items. One that is malformed or of another kind is None.
+        """
+        try:
+            encoded = parse_items(self.find_attachment(record) or b"")
+        except Malformed:
+            return None
+        expected = ITEM_TYPES[record.header.kind]
+        return [item if type(item) is expected else None for item in map(read_item, encoded)]
 
     def read_leaf(self, index: int) -> bytes:
         """Return the encoded record or block header at a leaf index that the store has."""
@@ -226,6 +255,29 @@ class LedgerView:
     def find_block_time(self, height: int) -> int | None:
         """Return a block's Unix time in milliseconds, or None."""
         return find_block_time(self.reader.get, height)
+
+    def read_block_header(self, height: int) -> BlockHeader:
+        """Return the header of a block that the store has."""
+        block = self.find_block(height)
+        assert block is not None, "the store has the block"
+        return block.header
+
+    def read_leaf_time(self, index: int) -> int:
+        """Return the Unix time of the block with a leaf that the store has."""
+        for record in self.iter_records(range(index, index + 1)):
+            return self.read_block_header(record.height).time_ms
+        return parse_block_header(self.read_leaf(index)).time_ms
+
+    def count_leaves_before(self, time_ms: int) -> int:
+        """Return the number of leaves in blocks before a Unix time. Requires all blocks."""
+        tip = self.find_tip()
+        if tip is None or tip.height == 0:
+            return 0
+        if time_ms > self.read_block_header(tip.height).time_ms:
+            return tip.tree_size
+        heights = range(1, tip.height + 1)
+        index = bisect_left(heights, time_ms, key=lambda each: self.read_block_header(each).time_ms)
+        return self.read_block_header(heights[index]).tree_size
 
     def find_certificate(self, height: int) -> Certificate | None:
         """Return the earliest stored certificate that covers the block at a height, or None.
