@@ -316,8 +316,7 @@ def _compare_items(exchange: Mapping[str, _StoredItem]) -> Iterator[tuple[str, s
     acknowledgement: Acknowledgement = exchange["Acknowledgement"].item
     if "Void" in exchange:
         void: Void = exchange["Void"].item
-        # A release can be stopped just after its last byte. Both parties then tell the truth.
-        if not 0 < receipt.size_bytes <= void.delivered_bytes:
+        if not was_sent_in_full(receipt, void):
             yield "voided-and-acknowledged", f"{void.delivered_bytes} bytes were sent"
     if acknowledgement.receipt_record != location.record_id:
         yield "receipt-mismatch", f"the receipt is in record {location.record_id.hex()}"
@@ -338,3 +337,8 @@ def _find_subject_discrepancy(receipt: Receipt, limits: Limits) -> str | None:
         return "too-many-subjects"
     is_limited = bool(limits.subjects_max)
     return "subjects-unreported" if is_limited and receipt.rows and not receipt.subjects else None
+
+
+def was_sent_in_full(receipt: Receipt, void: Void) -> bool:
+    """Return whether a release was stopped after its last byte, so that it can be acknowledged."""
+    return 0 < receipt.size_bytes <= void.delivered_bytes

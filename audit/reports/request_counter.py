@@ -15,7 +15,7 @@ write's outcome says otherwise, and that correction applies to the minute of the
 from collections import defaultdict
 from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from audit.reports.denial_codes import DENIED_CODES
 from audit.reports.metrics import Totals
@@ -51,6 +51,23 @@ UNKNOWN_APPLICATION = "*"
 """Stands for the application of a denial, which the ledger does not name."""
 
 _DECISION_KINDS = ("grant.approve", "grant.permit", "grant.refuse", "grant.forbid")
+
+
+Unserved = Literal["denied", "failed"]
+
+
+def classify_unserved(cause: Denial | Void | WriteOutcome) -> Unserved | None:
+    """Return how a request that was not served counts, or None if another record counts it."""
+    match cause:
+        case Denial():
+            is_denied = cause.code in DENIED_CODES
+        case Void() if cause.reason in INTERRUPTIONS or cause.delivered_bytes:
+            is_denied = cause.reason in DENIED_CODES
+        case WriteOutcome() if cause.response is not None:
+            is_denied = cause.outcome == "rejected"
+        case _:
+            return None
+    return "denied" if is_denied else "failed"
 
 
 class RequestKey(NamedTuple):
@@ -155,9 +172,7 @@ class RequestCounter:
             match kind, item:
                 case "exchange.denials", Denial() if record.header.department == names.provider:
                     key = RequestKey(time_ms // MINUTE_MS, line.grant_id, UNKNOWN_APPLICATION)
-                    self._count_unserved(
-                        key, item.code in DENIED_CODES, min(item.count, NUMBER_MAX)
-                    )
+                    self._count_unserved(key, item, min(item.count, NUMBER_MAX))
                     if item.code in PROVIDER_FAULTS:
                         self.counts.health.append(HealthEvent(names.dataset, time_ms, item.code))
                 case "exchange.voids", Void():
@@ -193,8 +208,7 @@ class RequestCounter:
         if isinstance(item, Void):
             self._uncount(request)
             self.counts.health.append(HealthEvent(dataset, request.receipt_ms, receipts=-1))
-            if item.reason in INTERRUPTIONS or item.delivered_bytes:
-                self._count_unserved(request.key, item.reason in DENIED_CODES, 1)
+            self._count_unserved(request.key, item, 1)
         else:
             event = HealthEvent(dataset, request.receipt_ms, receipts=1, is_acknowledged=True)
             if self.counts.health[-1:] != [event]:
@@ -213,17 +227,20 @@ class RequestCounter:
         request = self._requests.get((body.request.grant_id, body.request.exchange_id))
         if request is not None and body.outcome != "completed":
             self._uncount(request)
-            if body.response is not None:  # otherwise a denial or a void counts it
+            if classify_unserved(body) is not None:  # otherwise a denial or a void counts it
                 request.is_settled = True
-                self._count_unserved(request.key, body.outcome == "rejected", 1)
+                self._count_unserved(request.key, body, 1)
 
     def _uncount(self, request: _Request) -> None:
         if request.is_served:
             request.is_served = False
             self.counts.totals[request.key].served -= 1
 
-    def _count_unserved(self, key: RequestKey, is_denied: bool, number: int) -> None:
-        if is_denied:
-            self.counts.totals[key].denied += number
-        else:
-            self.counts.totals[key].failed += number
+    def _count_unserved(
+        self, key: RequestKey, cause: Denial | Void | WriteOutcome, number: int
+    ) -> None:
+        match classify_unserved(cause):
+            case "denied":
+                self.counts.totals[key].denied += number
+            case "failed":
+                self.counts.totals[key].failed += number
