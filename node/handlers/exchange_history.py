@@ -4,8 +4,6 @@ import json
 from functools import partial
 
 from contracts.grants import get_grant
-from ledger.records import parse_leaf
-from ledger.store_keys import find_record, read_leaf
 from ledger.timestamps import format_time
 from node.credentials.tokens import Token
 from node.exchange.vault import ConsumerEntry
@@ -17,7 +15,7 @@ from node.handlers.problems import Problem, explain_failure
 from node.handlers.schemas.sharing import ExchangePage, ExchangeSummary
 from node.handlers.scope import check_scope
 from node.runtime.department_rpc import list_siblings
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 from node.system.threads import REQUEST_POOL, in_thread
 
 
@@ -94,16 +92,15 @@ def _may_see(token: Token, entry: ConsumerEntry) -> bool:
     return token.application in (None, entry.application)
 
 
-def _summarize(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> ExchangeSummary:
+def _summarize(view: LedgerView, exchange_id: bytes, entry: ConsumerEntry) -> ExchangeSummary:
     receipt = entry.receipt_record
     failed = entry.failed
-    location = None if receipt is None else find_record(view.reader.get, receipt)
+    record = None if receipt is None else view.find_record(receipt)
     grant_state = get_grant(view, entry.grant_id)
     assert grant_state is not None, "every requested exchange has a grant"
     time_ms = 0
-    if location is not None:
-        leaf = read_leaf(view.reader.get, location.leaf_index)
-        time_ms = parse_leaf(leaf).header.created_ms
+    if record is not None:
+        time_ms = record.header.created_ms
     elif failed is not None:
         time_ms = failed.time_ms
     blindings = {
@@ -117,7 +114,7 @@ def _summarize(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> Exc
         grant_id=entry.grant_id.hex(),
         dataset=grant_state.request.dataset_name,
         receipt_record=None if receipt is None else receipt.hex(),
-        height=0 if location is None else location.height,
+        height=0 if record is None else record.height,
         time_ms=time_ms,
         case=entry.case,
         actor=entry.actor,

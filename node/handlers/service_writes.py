@@ -2,9 +2,6 @@
 
 from audit.proofs.format import BundleOpenings, OpenedText
 from contracts.writes import WriteState
-from ledger.records import parse_leaf
-from ledger.store_keys import attached_key, find_record, read_leaf
-from ledger.types import LeafIndex
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import derive_owner
 from node.exchange.errors import ExchangeRefused
@@ -61,14 +58,12 @@ async def find_filing(
 def _find_receipt_record(department: DepartmentContext, write: WriteState) -> bytes:
     """Return the id of the record with a write's receipt, which precedes its request. Blocks."""
     with open_snapshot(department) as view:
-        get = view.reader.get
-        location = find_record(get, write.request_record)
-        end = 0 if location is None else location.leaf_index
-        for index in map(LeafIndex, reversed(range(max(0, end - BUNDLE_LEAVES_MAX), end))):
-            if write.request.exchange_id in (get(attached_key(index)) or b""):
-                record = parse_leaf(read_leaf(get, index))
-                if record.header.kind == "exchange.receipts":
-                    return record.record_id
+        request = view.find_record(write.request_record)
+        end = 0 if request is None else request.leaf_index
+        leaves = range(max(0, end - BUNDLE_LEAVES_MAX), end)
+        for record in view.iter_records(leaves, kinds=["exchange.receipts"], reverse=True):
+            if write.request.exchange_id in (view.find_attachment(record) or b""):
+                return record.record_id
     raise Problem("not-found", "this node does not have the write's receipt; ask another node")
 
 

@@ -7,8 +7,6 @@ import pytest
 from starlette.requests import Request
 from support.grant_harness import Harness, run
 
-from contracts.exchanges import Acknowledgement
-from ledger.codec import encode
 from node.console.grant_cache import GrantCache
 from node.console.i18n import Translator
 from node.console.page_context import PageContext
@@ -17,6 +15,7 @@ from node.console.sessions import Sessions
 from node.console.views import exchange
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest
+from node.handlers import exchange_replies
 from node.handlers.exchange_history import search_exchanges
 from node.roles import Role
 
@@ -51,10 +50,9 @@ def test_search_for_exchange_outcome_is_bounded(
             await asyncio.sleep(0.05)
         assert found.receipt_ms and found.certified_ms
         assert found.certified_ms <= found.end_ms
-        for limit in ("SCAN_LEAVES_MAX", "SCAN_BYTES_MAX"):
+        for module, limit in ((exchange_replies, "REPLY_LEAVES_MAX"), (exchange, "COST_MAX")):
             with monkeypatch.context() as limited:
-                limited.setattr(exchange, limit, 0)
-                limited.setattr(exchange, "_find_outcome", lambda *_: None)
+                limited.setattr(module, limit, 0)
                 found = await course()
                 assert (found.end_ms, found.is_search_complete) == (None, False)
 
@@ -111,10 +109,3 @@ def test_colleagues_names_are_shown_only_to_deciding_and_auditing_roles(tmp_path
         assert [seen(role) for role in ("steward", "auditor", "app")] == ["Ann", "Ann", ann]
 
     run(tmp_path, scenario)
-
-
-def test_acknowledgement_among_the_voids_of_the_provider_is_ignored() -> None:
-    item = Acknowledgement(*4 * [bytes(32)])
-    attachment = encode((encode(item),))
-    assert exchange._find_outcome("exchange.acknowledgements", attachment, item.exchange_id) == item
-    assert exchange._find_outcome("exchange.voids", attachment, item.exchange_id) is None

@@ -1,0 +1,158 @@
+"""Finds the replies to receipts: acknowledgements, voids and the outcomes of writes.
+
+The ledger has no index of replies. They usually follow their receipt within seconds, so the leaves
+after it are scanned, up to a limit.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from contracts.exchanges import Acknowledgement, Item, Void
+from contracts.grants import get_grant
+from contracts.writes import WriteOutcome
+from node.handlers.proofs import BUNDLE_LEAVES_MAX
+from node.storage.ledger_view import LedgerView, StoredRecord
+
+COST_MAX = 100_000
+"""The work after which a search stops. Skipping a leaf costs 1, and so does parsing an item."""
+
+RECORD_COST = 20
+"""The cost of reading and decoding a record."""
+
+REPLY_LEAVES_MAX = BUNDLE_LEAVES_MAX
+"""How many leaves after a receipt are searched for its replies."""
+
+CHUNK_LEAVES = 64
+"""How many leaves are scanned at a time."""
+
+_REPLY_KINDS = ("exchange.acknowledgements", "exchange.voids", "write.outcome")
+
+_Item = TypeVar("_Item")
+
+
+@dataclass(slots=True)
+class ScanBudget:
+    """How much work a request may do and has done, in the units of `COST_MAX`."""
+
+    limit: int
+    spent: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Reply(Generic[_Item]):
+    """A reply, and the record that contains it."""
+
+    record: StoredRecord
+    item: _Item
+
+
+class Replies(NamedTuple):
+    """The first reply of each kind that was found for a receipt.
+
+    Attributes:
+        is_search_complete: Whether the ledger is known to have no others.
+    """
+
+    acknowledgement: Reply[Acknowledgement] | None = None
+    void: Reply[Void] | None = None
+    write: Reply[WriteOutcome] | None = None
+    is_search_complete: bool = True
+
+
+def iter_line_items(
+    view: LedgerView, record: StoredRecord, budget: ScanBudget
+) -> Iterator[tuple[Any, dict[int, Item | None]]]:
+    """Yield each line of an exchange record with its items, by their index in the attachment.
+
+    An item that cannot be read is None.
+    """
+    items, start = view.find_exchange_items(record) or [], 0
+    for line in record.body.lines:
+        budget.spent += RECORD_COST + line.count
+        indexes = range(start, start + line.count)
+        yield line, {index: items[index] if index < len(items) else None for index in indexes}
+        start += line.count
+
+
+class ReplyFinder:
+    """Finds the replies under one grant in the first `tree_size` leaves, scanning each once."""
+
+    def __init__(
+        self, view: LedgerView, grant_id: bytes, tree_size: int, budget: ScanBudget
+    ) -> None:
+        grant = get_grant(view, grant_id)
+        assert grant is not None, "every receipt has a grant"
+        self._view = view
+        self._grant = grant
+        self._tree_size = tree_size
+        self._budget = budget
+        self._scanned_chunks: set[int] = set()
+        self._replies: defaultdict[bytes, list[Reply[Any]]] = defaultdict(list)
+        self._last_unreadable_leaf = -1
+
+    def find(self, receipts: StoredRecord, exchange_ids: Collection[bytes]) -> dict[bytes, Replies]:
+        """Return the replies to receipts of one record. Each call may spend the budget's limit."""
+        has_writes = any(line.mode == "write" for line in receipts.body.lines)
+        if not (self._grant.acknowledged or self._grant.voided or has_writes):
+            return dict.fromkeys(exchange_ids, Replies())
+        start = position = receipts.leaf_index + 1
+        stop = min(self._tree_size, start + REPLY_LEAVES_MAX)
+        spent_max = self._budget.spent + self._budget.limit
+        unsettled = list(exchange_ids)
+        while position < stop and self._scan_chunk(position // CHUNK_LEAVES, spent_max):
+            position += CHUNK_LEAVES - position % CHUNK_LEAVES
+            if not unsettled:
+                break  # one chunk late, to notice a void and an acknowledgement that have crossed
+            while unsettled and self._select(unsettled[-1], start).keys() & {Acknowledgement, Void}:
+                unsettled.pop()
+        is_complete = position >= self._tree_size and self._last_unreadable_leaf < start
+        found = {}
+        for exchange_id in exchange_ids:
+            first = self._select(exchange_id, start)
+            found[exchange_id] = Replies(
+                first.get(Acknowledgement), first.get(Void), first.get(WriteOutcome), is_complete
+            )
+        return found
+
+    def _select(self, exchange_id: bytes, start: int) -> dict[type, Reply[Any]]:
+        """Return an exchange's first known reply of each type from the leaf `start` on."""
+        first: dict[type, Reply[Any]] = {}
+        replies = self._replies.get(exchange_id, [])
+        self._budget.spent += len(replies)
+        for reply in sorted(replies, key=lambda each: each.record.leaf_index):
+            if reply.record.leaf_index >= start:
+                first.setdefault(type(reply.item), reply)
+        return first
+
+    def _scan_chunk(self, number: int, spent_max: int) -> bool:
+        """Collect the replies in a chunk. Return False if the budget did not suffice."""
+        if self._budget.spent >= spent_max:
+            return False
+        if number in self._scanned_chunks:
+            return True
+        leaves = range(number * CHUNK_LEAVES, min(self._tree_size, (number + 1) * CHUNK_LEAVES))
+        self._budget.spent += len(leaves)
+        grant_id = self._grant.grant_id
+        for record in self._view.iter_records(leaves, kinds=_REPLY_KINDS, containing=grant_id):
+            if self._budget.spent >= spent_max:
+                return False
+            self._collect(record)
+        self._scanned_chunks.add(number)
+        return True
+
+    def _collect(self, record: StoredRecord) -> None:
+        if isinstance(record.body, WriteOutcome):
+            self._budget.spent += RECORD_COST
+            if record.body.request.grant_id == self._grant.grant_id:
+                self._replies[record.body.request.exchange_id].append(Reply(record, record.body))
+            return
+        for line, items in iter_line_items(self._view, record, self._budget):
+            if line.grant_id != self._grant.grant_id:
+                continue
+            for item in items.values():
+                if item is None:
+                    self._last_unreadable_leaf = max(self._last_unreadable_leaf, record.leaf_index)
+                else:
+                    self._replies[item.exchange_id].append(Reply(record, item))
