@@ -34,6 +34,7 @@ from audit.reports.usage_stats import (
 )
 from contracts.calendars import DAY_MS
 from node.errors import StatsNotReady
+from node.statistics.activity import ActivityQuery, query_last_activity
 from node.statistics.alert_candidates import query_alert_candidates
 from node.statistics.buckets import BucketCalendar, Buckets
 from node.statistics.database import (
@@ -360,6 +361,25 @@ class UsageStatsReader:
                     return None
                 first_ms = bucket_calendar.to_start_ms(span, at)
         return first_ms
+
+    def round_period(self, since_ms: int, until_ms: int) -> tuple[int, int]:
+        """Return the start and the end of the time that `totals` covers for a period."""
+        with self._read_transaction() as db:
+            bucket_calendar = _query_bucket_calendar(db)
+        buckets = bucket_calendar.round_down(since_ms, until_ms, span_ms_max=DAY_MS)
+        return (
+            bucket_calendar.to_start_ms(buckets.span, buckets.first),
+            bucket_calendar.to_start_ms(buckets.span, buckets.stop),
+        )
+
+    def find_last_activity(self, query: ActivityQuery, times_ms: range, *, now_ms: int) -> range:
+        """Return the last part of a period that may have some activity, or an empty range.
+
+        That is the time which is not counted yet, or else a minute, an hour or a day, whichever is
+        still retained at `now_ms`, the time of the latest block.
+        """
+        with self._read_transaction() as db:
+            return query_last_activity(db, _query_bucket_calendar(db), query, times_ms, now_ms)
 
     def failing(
         self,
