@@ -1,15 +1,19 @@
 """Table cells that name departments, datasets, fields and purposes in the reader's language."""
 
 from collections.abc import Collection, Set
+from dataclasses import asdict
 from functools import cache, partial
+from urllib.parse import urlencode
 
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_member
 from contracts.grants import Grant
 from contracts.vocabularies import get_current_terms
+from node.console.dashboard import Period
 from node.console.field_labels import load_description
 from node.console.page_context import PageContext
 from node.console.tables import Cell
+from node.statistics.reader import Selection
 from node.storage.leveldb import StateView
 
 FIELDS_SHOWN_MAX = 12
@@ -19,6 +23,28 @@ FIELDS_SHOWN_MAX = 12
 def grant_url(ctx: PageContext, grant_id: str) -> str:
     """Return the URL of a grant's page, or "" if the user's role may not open it."""
     return f"/console/requests/{grant_id}" if ctx.token.role == "steward" else ""
+
+
+def exchanges_url(
+    period: Period | None = None, selection: Selection | None = None, **filters: object
+) -> str:
+    """Return the URL of a list of exchanges. `views.exchange_list` describes the filters."""
+    values = asdict(selection or Selection()) | filters
+    query = urlencode({name: value for name, value in values.items() if value is not None})
+    parts = [query, "" if period is None else period.query]
+    return "/console/exchanges?" + "&".join(filter(None, parts))
+
+
+def total_cell(
+    total: float | None,
+    outcome: str,
+    period: Period | None = None,
+    selection: Selection | None = None,
+    **filters: object,
+) -> Cell:
+    """Return a number of requests, with a link to them unless there are none."""
+    url = exchanges_url(period, selection, **filters, outcome=outcome) if total else ""
+    return Cell(total, url=url)
 
 
 class CellBuilder:

@@ -53,6 +53,11 @@ class Period:
         """The period of the same length that ends where this one starts."""
         return Period(2 * self.since_ms - self.until_ms, self.since_ms)
 
+    @property
+    def query(self) -> str:
+        """The query string that selects this period in the list of exchanges."""
+        return f"between={self.since_ms}-{self.until_ms}"
+
 
 @dataclass(frozen=True, slots=True)
 class UnreachableNode:
@@ -176,6 +181,11 @@ def find_sharing_start(ctx: PageContext, since_ms: int) -> int | None:
 def _has_previous(ctx: PageContext, period: Period) -> bool:
     since_ms = period.previous.since_ms
     return find_sharing_start(ctx, since_ms) == since_ms
+
+
+def round_period(ctx: PageContext, period: Period) -> Period:
+    """Return the whole minutes, hours or days that a period's totals cover."""
+    return Period(*get_usage_stats(ctx).round_period(period.since_ms, period.until_ms))
 
 
 def get_figures(ctx: PageContext, selection: Selection, period: Period) -> dict[str, Figure]:

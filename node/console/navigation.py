@@ -35,6 +35,7 @@ SECTIONS = (
         {
             "/console/alerts": N_("Alerts"),
             "/console/access-log": N_("Access log"),
+            "/console/exchanges": N_("Exchange log"),
             "/console/exchange": N_("Find an exchange"),
         },
     ),

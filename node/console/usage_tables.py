@@ -1,11 +1,18 @@
 """Tables of who used which data and who depends on it, for the drill-down pages and access log."""
 
 from collections.abc import Sequence
+from functools import partial
 
 from audit.reports.usage_stats import Purpose
 from contracts.grants import Grant, get_grant
-from node.console.cells import CellBuilder
-from node.console.dashboard import BreakdownRow, Period, get_breakdown, get_usage_stats
+from node.console.cells import CellBuilder, total_cell
+from node.console.dashboard import (
+    BreakdownRow,
+    Period,
+    get_breakdown,
+    get_usage_stats,
+    round_period,
+)
 from node.console.page_context import PageContext
 from node.console.periods import PeriodChoice
 from node.console.tables import Cell, Table, Value
@@ -38,12 +45,14 @@ def build_usage_table(
         (_("Reported failures"), True),
     ]
     rows = []
+    previous = round_period(ctx, choice.previous)
     with open_snapshot(ctx.department) as view:
         cells = CellBuilder(ctx, view, choice.query)
         for group in groups:
             grant = get_grant(view, bytes.fromhex(group.key[0]))
             if grant is not None and group.totals.requests:
                 row = _build_usage_row(cells, grant, group, versions.get(group.key[0], ()))
+                row += _build_totals(group, choice, previous)
                 rows.append([cell for cell, column in zip(row, columns, strict=True) if column[1]])
     headings = [heading for heading, is_shown in columns if is_shown]
     return Table(name, caption, headings, rows, is_incomplete=len(groups) >= ROWS_MAX)
@@ -61,10 +70,17 @@ def _build_usage_row(
         cells.fields(request.dataset_name, sorted(fields or request.fields)),
         cells.purpose(grant, {each.version for each in versions}),
         cells.application(group.key[1]),
-        group.totals.served,
-        group.figures["served"].previous,
-        group.totals.denied,
-        group.totals.failed,
+    ]
+
+
+def _build_totals(group: BreakdownRow, period: Period, previous: Period) -> list[Cell]:
+    grant_id, application_id = group.key
+    link = partial(total_cell, grant=grant_id, application=application_id.partition("/")[2])
+    return [
+        link(group.totals.served, "served", period),
+        link(group.figures["served"].previous, "served", previous),
+        link(group.totals.denied, "denied", period),
+        link(group.totals.failed, "failed", period),
     ]
 
 
@@ -105,7 +121,12 @@ def build_dependents_table(
                 cells.purpose(grant),
                 cells.dataset(grant.request.dataset_name),
                 cells.department(grant.request.provider),
-                served.get(grant.grant_id, unlisted),
+                total_cell(
+                    served.get(grant.grant_id, unlisted),
+                    "served",
+                    choice,
+                    grant=grant.grant_id.hex(),
+                ),
             )
             for grant in sorted(grants, key=lambda grant: -served.get(grant.grant_id, 0))
         ]

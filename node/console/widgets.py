@@ -7,14 +7,17 @@ from babel.numbers import format_compact_decimal
 from markupsafe import Markup
 
 from audit.reports.anomalies import HOUR_MS
-from audit.reports.metrics import METRICS, Figure, Unit
+from audit.reports.metrics import METRICS, Figure, Metric, Unit
 from common.charts import render_sparkline, render_time_series
 from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS
-from node.console.dashboard import Series
+from node.console.cells import total_cell
+from node.console.dashboard import Period, Series, round_period
 from node.console.i18n import Translator
 from node.console.page_context import PageContext
 from node.console.tables import Cell, Table, time_cell
+from node.handlers.exchange_list import OUTCOMES
+from node.statistics.reader import Selection
 
 STEP_LABELS = {
     MINUTE_MS: N_("per minute"),
@@ -59,18 +62,24 @@ class Widgets:
             return self.translator(STEP_LABELS[series.step_ms])
         return self.translator(N_("per %(count)s days"), count=series.step_ms // DAY_MS)
 
-    def build_cell(self, value: float | None, unit: Unit) -> Cell:
-        """Return a table cell with a metric's value."""
-        return Cell(value, self.format_value(value, unit))
+    def build_cell(
+        self, metric: Metric, value: float | None, period: Period, selection: Selection
+    ) -> Cell:
+        """Return a table cell with a metric's value. A number of requests links to them."""
+        if value and metric.name in OUTCOMES:
+            return total_cell(value, metric.name, period, selection)
+        return Cell(value, self.format_value(value, metric.unit))
 
-    def tabulate_figures(self, figures: Mapping[str, Figure]) -> Table:
+    def tabulate_figures(
+        self, ctx: PageContext, figures: Mapping[str, Figure], period: Period, selection: Selection
+    ) -> Table:
         """Return the key figures with their definitions."""
-        _ = self.translator
+        _, previous = self.translator, round_period(ctx, period.previous)
         rows = [
             (
                 _(metric.title),
-                self.build_cell(figure.value, metric.unit),
-                self.build_cell(figure.previous, metric.unit),
+                self.build_cell(metric, figure.value, period, selection),
+                self.build_cell(metric, figure.previous, previous, selection),
                 " ".join(_(text) for text in (metric.definition, metric.caveat) if text),
             )
             for figure in figures.values()
@@ -80,18 +89,19 @@ class Widgets:
         table = Table("figures", _("What the figures mean"), columns, rows)
         return table.without_empty_column(_("Previous period"))
 
-    def tabulate_series(self, ctx: PageContext, series: Series) -> Table:
+    def tabulate_series(
+        self, ctx: PageContext, series: Series, period: Period, selection: Selection
+    ) -> Table:
         """Return the data of the charts, newest first."""
-        _ = self.translator
-        rows = [
-            (
-                time_cell(ctx, point.start_ms),
-                point.totals.served,
-                point.totals.denied,
-                point.totals.failed,
-            )
-            for point in series.points
-        ]
+        _, rows = self.translator, []
+        end_ms = round_period(ctx, period).until_ms
+        for point in series.points:
+            interval = Period(point.start_ms, min(point.start_ms + series.step_ms, end_ms))
+            totals = [
+                total_cell(getattr(point.totals, outcome), outcome, interval, selection)
+                for outcome in OUTCOMES
+            ]
+            rows.append([time_cell(ctx, point.start_ms), *totals])
         columns = _("From"), _("Requests served"), _("Denied"), _("Reported failures")
         return Table("over-time", _("Requests over time"), columns, rows[::-1])
 
@@ -104,8 +114,7 @@ class Widgets:
     def draw_requests(self, series: Series) -> Markup:
         """Draw the served, denied and failed requests as stacked bars."""
         stacks: list[list[float | None]] = [
-            [getattr(point.totals, outcome) for point in series.points]
-            for outcome in ("served", "denied", "failed")
+            [getattr(point.totals, outcome) for point in series.points] for outcome in OUTCOMES
         ]
         return self._draw(series, stacks, METRICS["served"].title)
 

@@ -64,10 +64,29 @@ def test_anomalous_exchange_triggers_alert(
         page.goto("/console/alerts")
         assert find_accessibility_violations(page) == []
     alert.get_by_role("link", name="View exchanges").click()
-    auditor.wait_for_url("**/console/overview/departments/service-desk")
+    expect(auditor.locator(".exchanges tbody tr")).to_have_count(BASELINE_EXCHANGES_MIN + 1)
     (same,) = call_api(registry, "alerts").json()
     assert same["fields"] == ["name"]
     assert (same["responsible"], same["topic"]) == ("service-desk", "new-field")
+
+
+def test_browser_verifies_the_seals_of_receipts_and_denials(
+    browser: "Browser", desk: DevConsortium
+) -> None:
+    headers = {"Authorization": f"Bearer {desk.token}"}
+    with httpx2.Client(base_url=desk.url, headers=headers, trust_env=False, timeout=60) as client:
+        for field in ("name", "born"):
+            body = {"grant_id": desk.grant_id, "case": "C-2", "query": ADA, "fields": [field]}
+            client.post("/v1/exchanges", json=body)
+    page = open_signed_in(browser, desk, "auditor")
+    url = f"/console/exchanges?grant={desk.grant_id}"
+    rows = page.locator(".exchanges tbody tr")
+    wait_for(lambda: page.goto(url) and rows.filter(has_text="Denial").count(), "the denial")
+    for kind in ("Denial", "Receipt"):
+        seal = rows.filter(has_text=kind).first.locator(".seal")
+        seal.scroll_into_view_if_needed()
+        expect(seal).to_have_attribute("data-state", "valid")
+    assert find_accessibility_violations(page) == []
 
 
 def test_operator_is_told_which_roles_have_access(browser: "Browser", desk: DevConsortium) -> None:

@@ -1,7 +1,6 @@
 """The emergencies and the exports of personal data that the alerts page lists."""
 
 from contextlib import suppress
-from itertools import islice
 from typing import NamedTuple
 
 from contracts.catalogue import get_dataset
@@ -9,20 +8,17 @@ from contracts.consortium import get_active_departments
 from contracts.emergencies import get_unreviewed
 from contracts.grants import Grant, get_grant
 from contracts.state import emergencies_list
-from ledger import store_keys
-from node.console.cells import CellBuilder, grant_url
+from node.console.cells import CellBuilder, grant_url, total_cell
 from node.console.dashboard import get_usage_stats
 from node.console.page_context import PageContext
 from node.console.periods import PeriodChoice
 from node.console.tables import Cell, Table, Value, time_cell
 from node.console.views.grants import STATUSES, VERDICTS, get_grant_status, purpose_cell
 from node.errors import StatsNotReady
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 READ_MAX = 1_000
 """Maximum number of emergencies, and of grants with exports, that are loaded for one page."""
-
-_EMERGENCIES = store_keys.LIST_ITEM + store_keys.hash_key(emergencies_list())
 
 
 class AlertFilter(NamedTuple):
@@ -60,11 +56,10 @@ class EmergencyRow(NamedTuple):
 
 
 def list_emergencies(
-    ctx: PageContext, view: StateView, selected: AlertFilter, now_ms: int
+    ctx: PageContext, view: LedgerView, selected: AlertFilter, now_ms: int
 ) -> tuple[list[EmergencyRow], Table]:
     """Return the selected emergencies, also as a table: in force, unjustified, then by date."""
-    listed = view.reader.scan(_EMERGENCIES, store_keys.prefix_end(_EMERGENCIES), reverse=True)
-    grant_ids = {grant_id for _, grant_id in islice(listed, READ_MAX)}
+    grant_ids = set(view.list_items(emergencies_list()).latest(READ_MAX))
     is_incomplete = len(grant_ids) == READ_MAX
     for name in get_active_departments(view):  # a flood of declarations must not hide these
         grant_ids.update(get_unreviewed(view, name).grants)
@@ -119,7 +114,7 @@ def _build_emergency_cells(
     ]
 
 
-def list_exports(ctx: PageContext, view: StateView, selected: AlertFilter) -> Table:
+def list_exports(ctx: PageContext, view: LedgerView, selected: AlertFilter) -> Table:
     """Return the selected exports of personal data per grant. Raises StatsNotReady."""
     period = selected.period
     exports = get_usage_stats(ctx).exports(period.since_ms, period.until_ms, limit=READ_MAX)
@@ -142,7 +137,7 @@ def list_exports(ctx: PageContext, view: StateView, selected: AlertFilter) -> Ta
                     cells.department(request.provider),
                     purpose_cell(ctx, grant, grant.lifetime_terms.description),
                     time_cell(ctx, export.last_ms),
-                    export.exports,
+                    total_cell(export.exports, "exports", period, grant=export.grant_id),
                     export.rows,
                 ]
             )

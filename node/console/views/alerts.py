@@ -5,16 +5,18 @@ from typing import Any, NamedTuple
 
 from audit.reports.anomalies import (
     HOUR_MS,
+    OFFICE_END,
+    OFFICE_START,
     RULES,
     Alert,
     AlertGroup,
     group_alerts,
 )
 from common.i18n import N_
-from contracts.calendars import get_working_days
+from contracts.calendars import DAY_MS, MINUTE_MS, WorkingDays, get_working_days
 from contracts.consortium import get_active_departments, get_member
 from ledger.quotas import select_fairly
-from node.console.cells import grant_url
+from node.console.cells import exchanges_url
 from node.console.page_context import (
     PageContext,
     PageResponse,
@@ -22,6 +24,7 @@ from node.console.page_context import (
 )
 from node.console.periods import get_period_choice
 from node.console.views.alert_lists import AlertFilter, list_emergencies, list_exports
+from node.console.views.exchange_list import NO_GRANT
 from node.console.views.grant_history import dataset_title
 from node.console.views.grants import STATUSES, VERDICTS, is_lagging
 from node.errors import LocalizedText, StatsNotReady
@@ -141,9 +144,38 @@ def _build_group_row(ctx: PageContext, view: StateView, group: AlertGroup) -> Al
 
 def _build_alert_row(ctx: PageContext, view: StateView, alert: Alert) -> AlertRow:
     grant = alert.grant
-    url = grant.grant_id and grant_url(ctx, grant.grant_id)
     title = dataset_title(view, grant.dataset, ctx.translator) if grant.dataset else ""
-    return AlertRow(alert, title, url or f"/console/overview/departments/{alert.responsible}")
+    return AlertRow(alert, title, build_alert_url(alert, get_working_days(view)))
+
+
+def build_alert_url(alert: Alert, days: WorkingDays) -> str:
+    """Return the URL of the exchanges that an alert has counted."""
+    day = days.day_of(alert.since_ms)
+    start_ms = day * DAY_MS - days.offset_ms
+    end_ms = start_ms + DAY_MS
+    periods = [(start_ms, end_ms)]
+    outcome: str | None = "receipts"
+    match alert.topic:
+        case "rate" | "people":
+            periods = [(alert.since_ms, alert.since_ms + HOUR_MS)]
+        case "office-hours" if days.is_working(day):
+            periods = [
+                (start_ms, start_ms + OFFICE_START * HOUR_MS),
+                (start_ms + OFFICE_END * HOUR_MS, end_ms),
+            ]
+        case "new-field":  # the ledger does not name fields, so the list ends just after their use
+            periods = [(start_ms, alert.since_ms + MINUTE_MS)]
+        case "denials":  # the alert compares the denials with all requests
+            outcome = None
+        case "unconfirmed":
+            outcome = "unconfirmed"
+    return exchanges_url(
+        grant=alert.grant.grant_id or NO_GRANT,
+        provider=None if alert.grant.grant_id else alert.grant.provider,
+        between=",".join(f"{since_ms}-{until_ms}" for since_ms, until_ms in periods),
+        outcome=outcome,
+        people=alert.number if alert.topic == "people" else None,
+    )
 
 
 PAGES = (WebPage("/console/alerts", _render_alerts, roles=READER_ROLES),)

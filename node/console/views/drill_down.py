@@ -172,9 +172,14 @@ def _get_dashboard(
     """Return the variables of `dashboard.html`, given the page's own tables."""
     widgets = Widgets(ctx.translator)
     figures, series = get_figures(ctx, selection, choice), get_series(ctx, selection, choice)
-    tables = [*tables, widgets.tabulate_series(ctx, series), widgets.tabulate_figures(figures)]
+    tables = [
+        *tables,
+        widgets.tabulate_series(ctx, series, choice, selection),
+        widgets.tabulate_figures(ctx, figures, choice, selection),
+    ]
     return {
         "choice": choice,
+        "selection": selection,
         "current": get_status(ctx, selection),
         "figures": figures,
         "series": series,

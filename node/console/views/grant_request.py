@@ -46,6 +46,7 @@ from node.console.page_context import (
     invalid_form,
     parse_end_date,
 )
+from node.console.views.exchange_list import list_latest_exchanges
 from node.console.views.grant_history import build_history_table, grant_title, recent_history
 from node.console.views.grants import STATUSES, VERDICTS, get_grant_status
 from node.console.views.partial_approval import (
@@ -268,8 +269,7 @@ def _build_record(
 
 def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) -> PageResponse:
     """Render the grant's current state. `problem` is why a submitted decision failed."""
-    department = ctx.department
-    own_department = department.name
+    department, own_department = ctx.department, ctx.department.name
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
         grant = get_grant(view, grant_id)
@@ -327,6 +327,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "other_grants": [other for other in active_grants if other.grant_id != grant.grant_id],
             "prior_usage": _prior_usage(department, view, grant) if is_provider else None,
             "history": recent_history(view, grant, HISTORY_MAX),
+            "exchanges": list_latest_exchanges(ctx, view, grant),
             "history_table": build_history_table(ctx, view, grant),
             "display_name": ctx.display_name,
             "system_actors": SYSTEM_ACTORS,

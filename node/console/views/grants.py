@@ -16,7 +16,7 @@ from contracts.grants import (
 from contracts.issuers import get_portal
 from contracts.vocabularies import get_current_terms
 from node.console import dashboard
-from node.console.cells import CellBuilder, grant_url
+from node.console.cells import CellBuilder, grant_url, total_cell
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table, is_download, time_cell
 from node.errors import LocalizedText
@@ -191,7 +191,7 @@ def _build_row(
         cells.fields(request.dataset_name, request.fields),
         Cell(label, is_warning=is_warning),
         time_cell(ctx, grant.requested.time_ms),
-        Cell(grant.exchanges),
+        total_cell(grant.exchanges, "receipts", grant=grant.grant_id.hex()),
     ]
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from node.console import dashboard
-from node.console.cells import CellBuilder
+from node.console.cells import CellBuilder, total_cell
 from node.console.dashboard import BreakdownRow, Period, Status
 from node.console.flow_diagram import Flow, lay_out
 from node.console.page_context import PageContext, PageResponse, WebPage
@@ -31,16 +31,20 @@ def _show_overview(ctx: PageContext) -> PageResponse:
     with open_snapshot(ctx.department) as view:
         cells = CellBuilder(ctx, view, period.query)
         tables = [
-            _rank_datasets(ctx, cells, datasets, pairs),
-            _rank_consumers(ctx, cells, consumers, pairs),
-            _tabulate_flows(ctx, cells, pairs),
+            _rank_datasets(ctx, cells, period, datasets, pairs),
+            _rank_consumers(ctx, cells, period, consumers, pairs),
+            _tabulate_flows(ctx, cells, period, pairs),
         ]
     widgets = Widgets(ctx.translator)
-    tables += [widgets.tabulate_series(ctx, series), widgets.tabulate_figures(figures)]
+    tables += [
+        widgets.tabulate_series(ctx, series, period, everything),
+        widgets.tabulate_figures(ctx, figures, period, everything),
+    ]
     is_reloading = ctx.query.get("reload") == "on"
     page = ctx.render(
         "overview.html",
         choice=period,
+        selection=everything,
         current=status,
         is_reloading=is_reloading,
         figures=figures,
@@ -72,6 +76,7 @@ def _list_flows(pairs: Sequence[BreakdownRow], status: Status, period: Period) -
 def _rank_datasets(
     ctx: PageContext,
     cells: CellBuilder,
+    period: Period,
     rows: Sequence[BreakdownRow],
     pairs: Sequence[BreakdownRow],
 ) -> Table:
@@ -83,12 +88,15 @@ def _rank_datasets(
         return [cells.dataset(dataset), provider, Cell(consumer_counts[dataset])]
 
     headings = [_("Dataset"), _("Provider"), _("Consumers")]
-    return _tabulate(ctx, "datasets", _("Most used datasets"), headings, rows, describe)
+    return _tabulate(
+        ctx, "datasets", _("Most used datasets"), headings, rows, describe, period, by=["dataset"]
+    )
 
 
 def _rank_consumers(
     ctx: PageContext,
     cells: CellBuilder,
+    period: Period,
     rows: Sequence[BreakdownRow],
     pairs: Sequence[BreakdownRow],
 ) -> Table:
@@ -99,10 +107,14 @@ def _rank_consumers(
         return [cells.department(consumer), Cell(dataset_counts[consumer])]
 
     headings = [_("Consumer"), _("Datasets")]
-    return _tabulate(ctx, "consumers", _("Top consumers"), headings, rows, describe)
+    return _tabulate(
+        ctx, "consumers", _("Top consumers"), headings, rows, describe, period, by=["consumer"]
+    )
 
 
-def _tabulate_flows(ctx: PageContext, cells: CellBuilder, pairs: Sequence[BreakdownRow]) -> Table:
+def _tabulate_flows(
+    ctx: PageContext, cells: CellBuilder, period: Period, pairs: Sequence[BreakdownRow]
+) -> Table:
     _ = ctx.translator
 
     def describe(dataset: str, consumer: str) -> list[Cell]:
@@ -110,7 +122,16 @@ def _tabulate_flows(ctx: PageContext, cells: CellBuilder, pairs: Sequence[Breakd
         return [cells.dataset(dataset), provider, cells.department(consumer)]
 
     headings = [_("Dataset"), _("Provider"), _("Consumer")]
-    return _tabulate(ctx, "data-flows", _("Data flows"), headings, pairs, describe)
+    return _tabulate(
+        ctx,
+        "data-flows",
+        _("Data flows"),
+        headings,
+        pairs,
+        describe,
+        period,
+        by=["dataset", "consumer"],
+    )
 
 
 def _tabulate(
@@ -120,17 +141,21 @@ def _tabulate(
     headings: Sequence[str],
     groups: Sequence[BreakdownRow],
     describe: Callable[..., list[Cell]],
+    period: Period,
+    *,
+    by: Sequence[str],
 ) -> Table:
     """Return a row per group with requests: the cells that `describe` its key, then its figures."""
-    _, widgets = ctx.translator, Widgets(ctx.translator)
+    _, previous = ctx.translator, dashboard.round_period(ctx, period.previous)
     rows = []
     for group in groups:
         served = group.figures["served"]
         if group.totals.requests or served.previous:
+            selection = Selection(**dict(zip(by, group.key, strict=True)))
             figures = [
-                widgets.build_cell(served.value, "count"),
-                widgets.build_cell(served.previous, "count"),
-                widgets.build_cell(group.totals.failed, "count"),
+                total_cell(served.value, "served", period, selection),
+                total_cell(served.previous, "served", previous, selection),
+                total_cell(group.totals.failed, "failed", period, selection),
             ]
             rows.append(describe(*group.key) + figures)
     columns = [*headings, _("Requests served"), _("Previous period"), _("Reported failures")]

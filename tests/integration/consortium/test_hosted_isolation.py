@@ -236,6 +236,7 @@ def test_no_page_uses_the_context_of_the_host(tmp_path: Path) -> None:
                 assert signed_in.status_code == 303
                 home = await client.get("/console/consortium")
                 form = {"csrf_token": re.findall('name="csrf_token" value="(.+?)"', home.text)[0]}
+                await send_watched(client, "GET", f"/console/exchanges?grant={pair.grant_id.hex()}")
                 for page in sorted(PAGES, key=lambda each: each.path.endswith("/sign-out")):
                     if page.path not in served and (page.roles == PUBLIC or role in page.roles):
                         await send_watched(client, "GET", fill_path(page.path, pair))

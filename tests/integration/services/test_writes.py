@@ -6,6 +6,7 @@ write stays suspended at the current step. `tests/faults/test_writes.py` uses a 
 
 import asyncio
 import json
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -14,6 +15,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from support import event_loop, services, write_cluster
+from support.console_client import console_session
 from support.forensics import list_exchanges
 from support.services import Received, Reply
 from support.write_cluster import CONSUMERS, NOTICES, PROVIDERS, VOTER
@@ -437,3 +439,17 @@ def test_node_that_is_not_ready_leaves_writes_to_its_sibling(tmp_path: Path) -> 
         _write_moves_if_its_node_is_cut_off_before_the_receipt,
         _draining_node_serves_only_if_alone,
     )
+
+
+def test_console_lists_each_write_with_its_outcome(tmp_path: Path) -> None:
+    async def scenario(harness: CrashableCluster) -> None:
+        for status in (201, 409, 500):
+            harness.reply = Reply({"id": "SYN-0007"}, status)
+            await harness.send(f"key {status}")
+        url = f"/console/exchanges?grant={harness.grant_id.hex()}&outcome=receipts"
+        async with console_session(harness.nodes["registry"], "auditor") as visit:
+            await harness.catch_up()
+            tags = re.findall('<span class="tag[^>]*>([^<]*)', (await visit(url)).text)
+        assert tags == ["Effect of the write unknown", "Write rejected", "Write completed"]
+
+    run_scenarios(tmp_path, scenario)
