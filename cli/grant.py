@@ -1,6 +1,7 @@
 """`concordat grant` and `concordat emergency`: request, decide and review grants."""
 
 import sys
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -12,6 +13,7 @@ from click.core import ParameterSource
 from audit.id_prefix import normalize_id
 from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.file_options import add_options
+from cli.grant_amendment import amendment_options, build_amendment
 from cli.grant_text import (
     HOUR_MS,
     describe_scope,
@@ -59,10 +61,12 @@ def _parse_where(
         raise click.BadParameter(str(error)) from None
 
 
-def _where_option(summary: str) -> Callable[..., Any]:
+def _where_option(
+    summary: str, flag: str = "--where", name: str = "row_filter"
+) -> Callable[..., Any]:
     return click.option(
-        "--where",
-        "row_filter",
+        flag,
+        name,
         multiple=True,
         metavar="CONDITION",
         callback=_parse_where,
@@ -81,19 +85,15 @@ def request_options(
     *,
     days: int = 365,
     unlimited: str = "0 for no limit",
-    is_amendment: bool = False,
 ) -> Callable[..., None]:
     """Add the options of a grant request to a command.
 
     Args:
         days: Default validity period.
         unlimited: Help text that explains an exchange limit of 0.
-        is_amendment: Whether the purpose and the legal basis default to those of a grant.
     """
 
     def term(name: str, noun: str, example: str) -> Callable[..., Any]:
-        if is_amendment:
-            return click.option(name, help=f"The grant's {noun}, which cannot change.")
         help_text = f'A {noun} from the vocabulary, such as "{example}".'
         return click.option(name, required=True, help=help_text)
 
@@ -123,7 +123,7 @@ def request_options(
             "applications",
             multiple=True,
             help="An application that may use the grant; repeatable. Default: none, so that only "
-            "stewards can, or unchanged in an amendment.",
+            "stewards can.",
         ),
         click.option("--no-applications", is_flag=True, help="Let only stewards use the grant."),
         click.option("--legal-reference", help="The law and its section."),
@@ -163,11 +163,19 @@ NEXT_ACTION_COMMANDS = {
 """The command that performs each possible next action on a grant."""
 
 
-def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -> None:
+def _submit(
+    writer: Writer,
+    path: str,
+    body: Any,
+    grant_id: str | None = None,
+    *,
+    amended: dict[str, Any] | None = None,
+) -> None:
     """Submit a grant record, then print the grant's status and the next step.
 
     Args:
         grant_id: None if this record creates the grant.
+        amended: The grant before this record, if that is an amendment.
     """
     result = writer.post(path, body)
     if result is None:
@@ -182,8 +190,12 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
     pending, version = details["pending"], details["version"]
     is_amending = pending is not None and pending["version"] != version
     if is_amending:
-        changes = "; ".join(list_term_changes(details, pending["request"]))
-        console.print(f"version {pending['version']} is not approved yet: {changes}", markup=False)
+        heading = f"version {pending['version']} is not approved yet"
+        _print_changes(heading, details, pending["request"])
+    elif amended is not None and version > amended["version"]:  # a policy has already decided
+        _print_changes(f"version {version} is approved", amended, details)
+    elif amended is not None:
+        console.print(f"version {version} still applies; see: concordat grant history {short_id}")
     elif details["original_request"] is not None:
         console.print(f"less than requested: {', '.join(list_restrictions(details))}", markup=False)
     is_broad = {"search", "export", "call"} & set(details["modes"])
@@ -228,7 +240,7 @@ def _has_policy(client: Client, details: dict[str, Any]) -> bool:
     cls=SectionedGroup,
     sections={
         "For every steward": ("list", "show", "history"),
-        "For consumers": ("request", "answer", "retract", "amend", "widen", "withdraw"),
+        "For consumers": ("request", "answer", "retract", "amend", "withdraw"),
         "For providers and co-approvers": (
             "accept",
             "ask",
@@ -332,63 +344,46 @@ def grant_request(
         error_console.print(
             "warning: the request names no application, so only stewards can use the grant. "
             "To name one, retract it and request again with --application NAME, or use "
-            "`concordat grant amend` once it is approved."
+            "`concordat grant amend --add-application` once it is approved."
         )
 
 
 @grant.command("amend")
 @click.argument("grant_id", type=normalize_id)
-@click.argument("dataset_name", metavar="PUBLISHER/DATASET")
-@partial(request_options, is_amendment=True)
-@click.option("--all-rows", is_flag=True, help="Remove the grant's row filter.")
+@_where_option("Replace the whole row filter with a condition")
+@_where_option("Add a condition to the row filter", "--add-where", "add_where")
+@amendment_options
 @write_command
-def grant_amend(
-    writer: Writer,
-    grant_id: str,
-    dataset_name: str,
-    all_rows: bool,
-    **options: Any,
-) -> None:
-    """Request an amendment or a renewal, as the consumer.
+def grant_amend(writer: Writer, grant_id: str, **options: Any) -> None:
+    """Change or renew a grant, as the consumer.
 
-    The access modes, the row filter and the free texts stay as they are unless you give new ones.
-    Limits are not kept: repeat those that the new version should have. The purpose and the legal
-    basis cannot change: for others, use `concordat grant request`.
+    Terms that no option names stay as they are, except that a renewal starts now. The command
+    prints what changes; use --dry-run to see that first. For another dataset, purpose, legal basis
+    or disclosure, use `concordat grant request`.
 
     \b
-    concordat grant amend $GRANT civil-affairs/residents --field name --days 730
+    concordat grant amend $GRANT --add-field born --days 730
     """
-    if omitted := [name for name in ("purpose", "legal_basis") if options[name] is None]:
-        current = writer.client.get(f"/v1/grants/{grant_id}")
-        options |= {name: current[name] for name in omitted}
-    body = _build_request_body(writer.client, dataset_name, options)
-    if all_rows:
-        if options["row_filter"]:
-            raise click.UsageError("--all-rows and --where are mutually exclusive")
-        body["row_filter"] = []
-    _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id)
+    get_source = click.get_current_context().get_parameter_source
+    if all(get_source(name) is ParameterSource.DEFAULT for name in options):
+        raise click.UsageError("say what to change, such as --add-field NAME or --days 365")
+    current = writer.client.get(f"/v1/grants/{grant_id}", consistent=True)
+    body = build_amendment(current, options)
+    if writer.dry_run and writer.output.is_table:
+        preview = current | body
+        now_ms = time.time_ns() // 1_000_000  # the node's clock decides when it is submitted
+        if "valid_for_ms" in body:
+            preview["valid_until_ms"] = now_ms + body["valid_for_ms"]
+        is_renewal = "valid_for_ms" in body or body["valid_until_ms"] > current["valid_until_ms"]
+        preview["valid_from_ms"] = now_ms if is_renewal else min(now_ms, current["valid_from_ms"])
+        _print_changes("the amendment would change", current, preview)
+    _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id, amended=current)
 
 
-@grant.command("widen")
-@click.argument("grant_id", type=normalize_id)
-@click.option("--field", "names", multiple=True, help="Add this field or operation; repeatable.")
-@_mode_option("Add this access mode; repeatable.")
-@write_command
-def grant_widen(
-    writer: Writer, grant_id: str, names: tuple[str, ...], modes: tuple[str, ...]
-) -> None:
-    """Request more fields or modes, as the consumer.
-
-    All other terms of the grant stay as they are.
-    """
-    if not (names or modes):
-        raise click.UsageError("give at least one --field or --mode")
-    current = writer.client.get(f"/v1/grants/{grant_id}")
-    kept = ["provider", "dataset", "purpose", "description", "legal_basis", "legal_reference"]
-    body = {key: current[key] for key in (*kept, "valid_until_ms", "limits", "onward")}
-    body["fields"] = sorted({*current["fields"], *names})
-    body["modes"] = sorted({*current["modes"], *modes})
-    _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id)
+def _print_changes(heading: str, old: dict[str, Any], new: dict[str, Any]) -> None:
+    console.print(f"{heading}:")
+    for change in list_term_changes(old, new) or ["no term changes"]:
+        console.print(f"  {change}", markup=False)
 
 
 @grant.command("history")

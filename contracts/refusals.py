@@ -405,7 +405,8 @@ REFUSALS: dict[str, Explanation] = {
         "The grant's validity period has not started.", "Try again once it has started."
     ),
     "grant-expired": Explanation(
-        "The grant has expired.", "Ask for a renewal of the grant: `concordat grant amend`."
+        "The grant has expired.",
+        "Ask for a renewal of the grant: `concordat grant amend --days 365`.",
     ),
     "outside-hours": Explanation(
         "The grant does not allow exchanges at this time of day.",
@@ -425,7 +426,7 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "exchanges-exhausted": Explanation(
         "The grant's quota of exchanges is used up.",
-        "Ask for a renewal of the grant: `concordat grant amend`.",
+        "Ask for a renewal of the grant: `concordat grant amend --days 365`.",
     ),
     "rows-exhausted": Explanation(
         "The grant's row quota would be exceeded.",
@@ -503,7 +504,8 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "application-not-granted": Explanation(
         "The grant does not name the application that requested the exchange.",
-        "Use a grant that names it, or have a steward add it: concordat grant amend --application.",
+        "Use a grant that names it, or have a steward add it: "
+        "concordat grant amend --add-application NAME.",
     ),
     "field-not-granted": Explanation(
         "The exchange requests a field that the grant does not include.",

@@ -13,6 +13,7 @@ import msgspec
 from contracts import grants as contract
 from contracts.access_modes import default_modes
 from contracts.catalogue import FIELDS_MAX, Dataset, get_dataset
+from contracts.consortium import get_setting
 from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import InvalidRowFilter, RowCondition, RowFilter, normalize_row_filter
 from contracts.vocabularies import get_current_terms
@@ -118,6 +119,21 @@ def get_requested_terms(grant: contract.Grant) -> contract.GrantRequest:
     return grant.original_request or grant.request
 
 
+def get_amendment_start_ms(
+    department: DepartmentContext, grant: contract.Grant, until_ms: int
+) -> int:
+    """Return the start of an amendment that ends at `until_ms`: the grant's, unless it renews it.
+
+    A renewal starts now, because the longest validity, the longest deferral and a policy's `days`
+    count from the start. The contracts let no amendment start in the future.
+    """
+    now_ms = department.node.ledger_clock.now_ms()
+    from_ms = grant.request.valid_from_ms
+    latest_ms = from_ms + get_setting(department.node.view(), "grant-validity-max-ms")
+    is_renewal = until_ms > min(grant.request.valid_until_ms, latest_ms)
+    return now_ms if is_renewal else min(from_ms, now_ms)
+
+
 def _keep_omitted_terms(
     request: contract.GrantRequest, payload: GrantRequestBody, grant: contract.Grant
 ) -> contract.GrantRequest:
@@ -126,7 +142,9 @@ def _keep_omitted_terms(
     omitted = [
         name for name in ("modes", "row_filter", "applications") if getattr(payload, name) is None
     ]
-    omitted.extend({"description", "legal_reference"} - payload.model_fields_set)
+    omitted.extend(
+        {"description", "legal_reference", "limits", "onward"} - payload.model_fields_set
+    )
     disclosure = (payload.disclosure, payload.deferred_until_ms)
     current_disclosure = (current.disclosure, grant.deferred_until_ms)  # as `GET` returns it
     if disclosure in ((None, 0), current_disclosure):
@@ -162,6 +180,8 @@ def build_grant_request(
         from_ms = department.node.ledger_clock.now_ms()
         if first_attempt is not None and first_attempt.valid_from_ms < from_ms + CLOCK_SKEW_MS:
             from_ms = first_attempt.valid_from_ms
+        elif amended is not None and payload.valid_until_ms is not None:
+            from_ms = get_amendment_start_ms(department, amended, payload.valid_until_ms)
     until_ms = payload.valid_until_ms
     if until_ms is None:
         until_ms = min(from_ms + (payload.valid_for_ms or YEAR_MS), 2**63 - 1)

@@ -86,12 +86,12 @@ def select_grant(node: Node, grants: list[Grant], service: str, operation: str) 
     covering = [grant for grant in grants if operation in grant.request.fields]
     if not covering:
         detail = f"no grant for this token covers the operation {operation}"
-        command = f"request {service} --application NAME --purpose TERM --legal-basis TERM"
+        command = f"request {service} --application NAME --purpose TERM --legal-basis TERM --field"
         if approved := [grant for grant in grants if grant.status == "approved"]:
-            command = f"widen {approved[0].grant_id.hex()[:16]}"
+            command = f"amend {approved[0].grant_id.hex()[:16]} --add-field"
         detail += (
             ". Your steward can ask the provider for it with: "
-            f"concordat grant {command} --field {operation}"
+            f"concordat grant {command} {operation}"
         )
         raise Problem("denied", detail, code="field-not-granted")
     view = node.executed_view()

@@ -135,8 +135,8 @@ def test_grant_show_makes_no_promise_once_a_row_limit_is_in_use(node: DevConsort
     shown = run_cli(node, "grant", "show", grant_id).output
     assert "allowed unless the limit on rows has been reached" in shown
     assert "Only the exact amounts count against the limits." in shown
-    done = run_cli(node, "grant", "amend", grant_id, "registry/residents", "--field", "name")
-    assert re.search(r"version 2 is not approved yet: .*limits: none", done.output)
+    done = run_cli(node, "grant", "amend", grant_id, "--rows-max", "0")
+    assert re.search(r"version 2 is not approved yet:\s+limits: none", done.output)
 
 
 def test_incompatible_source_is_reported_before_publishing(

@@ -38,7 +38,7 @@ def test_retried_command_returns_original_record(node: DevConsortium) -> None:
     office = repeating_runner(f"http://127.0.0.1:{port + 5}", "tax-office")
     grant_id = desk("grant", "request", *COMPANIES)
     office("grant", "approve", "--version=1", grant_id)
-    desk("grant", "amend", grant_id, *COMPANIES, "--days", "9")
+    desk("grant", "amend", grant_id, "--days", "9")
     with pytest.raises(DemoFailed, match="was used for another request"):
         office("grant", "approve", "--version=2", grant_id)  # this key approved version 1
     office("grant", "approve", "--version=2", grant_id[:16])
@@ -118,7 +118,7 @@ def test_row_filter_and_modes_are_requested_tightened_and_kept(node: DevConsorti
     assert "no export, only rows where born >= 1950-01-01 and registered = null" in approved
     shown = json.loads(grant("service-desk", "show", grant_id, "--format=json"))
     for version, options, row_filter in ((2, (), shown["row_filter"]), (3, ("--all-rows",), [])):
-        grant("service-desk", "amend", grant_id, *terms, *options)
+        grant("service-desk", "amend", grant_id, "--days=9", *options)
         pending = json.loads(grant("service-desk", "show", grant_id, "--format=json"))["pending"]
         assert pending["request"]["row_filter"] == row_filter
         assert pending["request"]["modes"] == ["search"]

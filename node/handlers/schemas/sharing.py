@@ -354,7 +354,9 @@ class GrantRequestBody(RequestModel):
         description, legal_reference: Free text. An amendment that omits them keeps the grant's.
         applications: The department's applications that may use the grant. Without any, only its
             stewards can. Null means none, or unchanged in an amendment.
-        valid_from_ms: Null means now.
+        limits, onward: An amendment that omits them keeps the grant's.
+        valid_from_ms: Null means now, or unchanged in an amendment whose `valid_until_ms` is no
+            later than the grant's.
         valid_for_ms: An alternative to `valid_until_ms`. The default is 365 days.
         disclosure: What data subjects see: each exchange (`open`), one entry per day (`folded`), or
             nothing before `deferred_until_ms` (`deferred`). Null means `open`, or unchanged in an
