@@ -327,7 +327,10 @@ class BlockExecution:
         contract = get_contract(header.kind, rules=self.rules)
         if contract is None:
             return Refusal("unknown-kind", header.kind)
-        if inactive is not None and not contract.while_suspended:
+        if (
+            inactive is not None
+            and self.find_author_refusal(header.kind, header.department) is not None
+        ):
             return inactive
         assert author is not None, "its key is active"
         if author.host is not None and author.host.key == header.key:
@@ -375,6 +378,14 @@ class BlockExecution:
                 self._accepted_counts.get(header.department, 0) + 1
             )
         return refusal
+
+    def find_author_refusal(self, kind: str, department: str) -> Refusal | None:
+        """Return a refusal if a department's status bars it from writing records of this kind."""
+        contract = get_contract(kind, rules=self.rules)
+        assert contract is not None, "callers pass only registered kinds"
+        inactive = check_department_active(self._state, department)
+        is_suspended = inactive is not None and inactive.code == "department-suspended"
+        return None if is_suspended and contract.while_suspended else inactive
 
     def dry_run(
         self, kind: str, body: Any, *, department: str, actor: str, items: int

@@ -102,6 +102,18 @@ class TokenStore:
 
         If the file is unreadable, this logs the error once and uses the tokens last loaded.
         """
+        self._try_refresh()
+        token = self._tokens.get(digest)
+        if token is not None and hmac.compare_digest(token.sha256, digest):
+            return token
+        return None
+
+    def list_applications(self) -> set[str]:
+        """Return the applications that have a token, even one that has expired."""
+        self._try_refresh()
+        return {token.application for token in self._tokens.values() if token.application}
+
+    def _try_refresh(self) -> None:
         try:
             self._refresh()
             self._last_error = ""
@@ -113,10 +125,6 @@ class TokenStore:
                     error=self._last_error,
                     remedy=error.remedy,
                 )
-        token = self._tokens.get(digest)
-        if token is not None and hmac.compare_digest(token.sha256, digest):
-            return token
-        return None
 
     def is_still_valid(self, token: Token, now_ms: int) -> bool:
         """Return True if a previously loaded token is unchanged and has not expired."""

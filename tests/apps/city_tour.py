@@ -110,6 +110,8 @@ def tour_consoles(town: Town, crawler: Crawler) -> None:
         "identifiers": VISITOR,
         "reference": "Registration Act §17",
         "until": str((datetime.now(UTC) + timedelta(days=500)).date()),
+        "deferred_until": str((datetime.now(UTC) + timedelta(days=10)).date()),
+        "exchanges_max": "10",
         "name": SERVICE,
         "upload": json.dumps(hotel.app.openapi()).encode(),
     }
@@ -138,8 +140,9 @@ def _create_requests(town: Town) -> None:
             consumer.declare_emergency(
                 {**request, "valid_for_ms": 600_000, "limits": {"exchanges_max": 10}}, TEXT
             )
-        first, *_ = (consumer.request_grant(request).record_id for _ in range(5))
-        provider.decide(first, "ask", TEXT, version=1)
+        grant_ids = [consumer.request_grant(request).record_id for _ in range(10)]
+        for grant_id in grant_ids[:4]:
+            provider.decide(grant_id, "ask", TEXT, version=1)
 
 
 def _create_other_work(town: Town) -> None:

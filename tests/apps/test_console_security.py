@@ -73,8 +73,10 @@ def test_malformed_form_is_rejected(node: DevConsortium, media_type: str, body: 
         ("/console/requests/{grant}", {"decision": "approve", "version": "²"}),
         ("/console/requests/" + "z" * 64, {}),
         ("/console/requests/zz", {}),
+        ("/console/requests/{grant}", {"decision": "defer", "deferred_until": "0001-01-01"}),
+        ("/console/requests/{grant}/amend", {"version": "1", "rate": "9" * 5_000}),
         ("/console/catalogue/registry/residents", {"until": "9999-12-31"}),
-        ("/console/catalogue/registry/residents", {"until": "2027-01-31", "rows": "9" * 5_000}),
+        ("/console/catalogue/registry/residents", {"until": "2027-01-31", "rows_max": "9" * 5_000}),
     ],
 )
 def test_absurd_form_values_are_rejected(
@@ -85,7 +87,7 @@ def test_absurd_form_values_are_rejected(
             'name="csrf_token" value="([^"]+)"', client.get("/console/form-check").text
         )
         assert found
-        form = {"csrf_token": found[1], "seen": "1", **typed}
+        form = {"csrf_token": found[1], **typed}
         answer = client.post(path.format(grant=node.grant_id), data=form, follow_redirects=True)
         assert answer.status_code in (409, 422), answer.text
 

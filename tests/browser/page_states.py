@@ -190,6 +190,7 @@ def _create_requests(cluster: Cluster, grants: dict[str, str]) -> dict[str, str]
         "answered": answered,
         "refused": refused,
         "ours": ours,
+        "held": grants["civil-affairs"],
         "consent": consent,
     }
 
@@ -323,6 +324,8 @@ OTHER_STATES = (
     PageState("request answered", "/console/requests/{answered}"),
     PageState("request refused", "/console/requests/{refused}"),
     PageState("own request", "/console/requests/{ours}"),
+    PageState("own grant", "/console/requests/{held}"),
+    PageState("amendment", "/console/requests/{held}/amend"),
     PageState("own dataset", "/console/catalogue/civil-affairs/residents"),
     PageState("dataset, auditor", "/console/catalogue/civil-affairs/residents", "auditor"),
     PageState(

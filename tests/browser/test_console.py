@@ -128,7 +128,10 @@ def test_verdict_on_an_emergency_is_shown_with_the_grant(
     decide(office, "Confirm the emergency")
     expect(office.get_by_label("Justified", exact=True)).to_have_count(0)
     if decision == "Justified":
-        decide(office, "Revoke the grant", "It is over.")
+        office.locator("summary", has_text="Revoke the grant").click()
+        office.get_by_role("textbox", name="Reason").fill("It is over.")
+        office.get_by_role("button", name="Revoke the grant").click()
+        confirm(office)
     decide(office, decision, "The river was measured.")
     desk.goto(f"/console/requests/{grant_id}")
     for page in (office, desk):
@@ -260,6 +263,7 @@ def test_grant_can_be_ended_from_stale_page(consoles: Consoles) -> None:
     page = consoles.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
     decide(page, "Approve")
+    page.locator("summary", has_text="Revoke the grant").click()
     page.get_by_role("textbox", name="Reason").fill("It is misused.")
     wanted = {"provider": "tax-office", "dataset": "companies", "fields": ["district", "name"]}
     consoles.ask("service-desk", f"grants/{grant_id}/amend", **wanted, **ASKED)
@@ -323,11 +327,13 @@ def test_consumer_requests_extension_without_other_changes(consoles: Consoles) -
     decide(provider, "Approve")
     reader.goto(f"/console/requests/{grant_id}")
     today = datetime.now(UTC)
-    for days, answer in ((9, "already valid until"), (4000, "latest possible end date"), (90, "")):
-        reader.get_by_label("New end date").fill(f"{today + timedelta(days=days):%Y-%m-%d}")
+    reader.get_by_role("link", name="Amend or renew").click()
+    for days, answer in ((-9, "in the past"), (4000, "latest possible end date"), (90, "")):
+        reader.get_by_label("Valid until").fill(f"{today + timedelta(days=days):%Y-%m-%d}")
         reader.get_by_role("button", name="Submit request").click()
         if answer:
             assert answer in reader.locator("#until-error").inner_text()
+    confirm(reader)
     assert "Awaiting action by Tax Office." in reader.locator("main").inner_text()
     provider.goto(f"/console/requests/{grant_id}")
     assert "This request amends a grant." in provider.locator("main").inner_text()
@@ -415,7 +421,7 @@ def test_invalid_partial_approval_keeps_page_accessible(consoles: Consoles) -> N
         page.set_viewport_size({"width": 390, "height": 900})
         page.goto(f"/console/requests/{grant_id}?lang={language}")
         page.locator("input[value=approve]").check()
-        page.locator("summary").click()
+        page.locator(".less summary").click()
         page.locator("#rate").fill("0")
         page.locator("button.first").click()
         page.locator("#rate-error").wait_for()
@@ -427,9 +433,9 @@ def test_forms_show_errors_next_to_fields(consoles: Consoles) -> None:
     desk.set_viewport_size({"width": 390, "height": 900})
     desk.goto("/console/catalogue/tax-office/companies")
     desk.locator("form").evaluate_all("forms => forms.forEach(form => form.noValidate = true)")
+    desk.get_by_text("Amounts, hours and onward sharing").click()
     desk.get_by_label("Total rows").fill("many")
     desk.get_by_label("Law and section").fill("x" * 301)
-    desk.get_by_label("Applications").fill("Bus passes")
     desk.get_by_label("Valid until").fill("2020-01-31")
     desk.get_by_role("button", name="Submit request").click()
     for name, word in {
@@ -437,9 +443,8 @@ def test_forms_show_errors_next_to_fields(consoles: Consoles) -> None:
         "description": "This field is required",
         "purpose": "This field is required",
         "reference": "You entered 301",
-        "applications": "lower-case letters",
         "until": "This date is in the past",
-        "rows": "1 or more",
+        "rows_max": "1 or more",
     }.items():
         assert word in desk.locator(f"#{name}-error").inner_text()
         assert word in desk.locator(f"[role=alert] a[href='#{name}']").inner_text()
@@ -526,7 +531,7 @@ def test_wrong_token_ended_session_and_cross_site_request_are_rejected(consoles:
     cookies = {
         each["name"]: each["value"] for each in consoles.person("tax-office").context.cookies()
     }
-    form = {"decision": "approve", "seen": "1", "version": "1"}
+    form = {"decision": "approve", "version": "1"}
     grant_id = consoles.request()
     for headers in ({"Origin": "https://elsewhere.example"}, {"Sec-Fetch-Site": "cross-site"}, {}):
         answer = httpx2.post(

@@ -1,17 +1,16 @@
 """The catalogue pages: dataset search, dataset details, and the grant request form."""
 
-import re
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import msgspec
 from anyio.to_thread import run_sync
-from pydantic import ValidationError
+from msgspec.structs import replace
 
 from common.i18n import N_
-from contracts.access_modes import TABLE_MODES, default_modes
+from contracts.access_modes import default_modes
+from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset, Description, get_dataset
-from contracts.grants import APPLICATIONS_MAX, Applications, Grant, find_grant_usability_refusal
+from contracts.grants import Grant, GrantRequest, find_grant_usability_refusal
+from contracts.limits import Limits
 from contracts.state import View
 from contracts.vocabularies import get_current_terms
 from node.console.cells import CellBuilder
@@ -21,24 +20,18 @@ from node.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
-    invalid_form,
-    parse_end_date,
-    validate_characters,
-    validation_problem,
 )
 from node.console.tables import Table, is_download, last_day_cell
-from node.console.views.row_filter_field import parse_row_filter_field
+from node.console.views.grant_actions import get_write_options
+from node.console.views.terms_form import TermsForm
 from node.errors import LocalizedText
 from node.handlers.catalogue_search import QUERY_LENGTH_MAX, Match, is_internal, match_dataset
-from node.handlers.grants import request_grant
+from node.handlers.grants import YEAR_MS
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import GrantRequestBody, WriteResult
-from node.handlers.submit import WriteOptions
+from node.handlers.schemas.sharing import WriteResult
+from node.handlers.submit import write
 from node.roles import READER_ROLES
-
-TEXT_MAX = 300
-"""Maximum length of the purpose description and the legal reference, in characters."""
 
 PAGE_SIZE = 50
 """Datasets per page."""
@@ -136,63 +129,36 @@ async def _submit_request(ctx: PageContext) -> str:
     """Validate the form, request the grant and return its id. Raises Problem."""
     if ctx.token.role != "steward":
         raise Problem("wrong-role", "", roles=("steward",))
-    form = ctx.form
-    field_errors = ctx.text_errors(
-        "description", "purpose", "basis", description=TEXT_MAX, reference=TEXT_MAX
-    )
-    if "field" not in form:
-        field_errors["field"] = ctx._(N_("Select at least one field."))
-    rows_max = str(form.get("rows", "")).strip() or "0"
-    if not re.fullmatch("[0-9]{1,15}", rows_max):
-        field_errors["rows"] = ctx._(N_("Enter a whole number, %(least)s or more."), least=1)
-    until_ms = parse_end_date(ctx, field_errors)
-    modes = [mode for mode in TABLE_MODES if mode in form.getlist("mode")]
-    dataset = _get_dataset(ctx, ctx.department.node.view())
-    if not modes and dataset.service is None:
-        field_errors["mode"] = ctx._(N_("Select at least one kind of access."))
-    row_filter = parse_row_filter_field(form, dataset, ctx.translator, field_errors)
-    applications = _parse_applications(ctx, field_errors)
-    if field_errors:
-        raise invalid_form(field_errors)
-    validate_characters(form.values())
-    try:
-        body = GrantRequestBody.model_validate(
-            {
-                "provider": ctx.path_name("publisher"),
-                "dataset": ctx.path_name("name"),
-                "fields": [str(field) for field in form.getlist("field")],
-                "purpose": str(form.get("purpose", "")),
-                "description": str(form.get("description", "")).strip(),
-                "legal_basis": str(form.get("basis", "")),
-                "legal_reference": str(form.get("reference", "")).strip(),
-                "applications": applications,
-                "valid_until_ms": until_ms,
-                "limits": {"rows_max": int(rows_max)},
-                "modes": modes or None,
-                "row_filter": row_filter,
-            }
-        )
-    except ValidationError as error:
-        raise validation_problem(error) from None
-    options = WriteOptions(
-        wait="certified", dry_run=False, key=str(form.get("idempotency_key", "")) or None
-    )
-    result = await request_grant(ctx.department, ctx.token, body, options)
+    form = _build_form(ctx, _get_dataset(ctx, ctx.department.node.view()))
+    terms = form.parse("description", "purpose", "basis", "until")
+    terms = replace(terms, purpose=ctx.form["purpose"], legal_basis=ctx.form["basis"])
+
+    def build_body(first_attempt: GrantRequest | None) -> GrantRequest:
+        return replace(terms, valid_from_ms=(first_attempt or terms).valid_from_ms)
+
+    options = get_write_options(ctx)
+    result = await write(ctx.department, ctx.token, options, kind="grant.request", body=build_body)
     assert isinstance(result, WriteResult), "this is not a dry run"
     return result.record_id
 
 
-def _parse_applications(ctx: PageContext, field_errors: dict[str, str]) -> list[str]:
-    """Return the form's application names. If they are invalid, add an error to `field_errors`."""
-    names = [name.strip() for name in re.split("[,，、]", str(ctx.form.get("applications", "")))]
-    try:
-        return list(msgspec.convert([name for name in names if name], Applications))
-    except msgspec.ValidationError:
-        field_errors["applications"] = ctx._(
-            N_("Enter up to %(most)s names of lower-case letters, digits and hyphens."),
-            most=APPLICATIONS_MAX,
-        )
-        return []
+def _build_form(ctx: PageContext, dataset: Dataset) -> TermsForm:
+    now_ms = ctx.department.node.ledger_clock.now_ms()
+    blank = GrantRequest(
+        provider=dataset.publisher,
+        dataset=dataset.offer.name,
+        fields=(),
+        purpose="",
+        description="",
+        legal_basis="",
+        legal_reference="",
+        valid_from_ms=now_ms,
+        valid_until_ms=now_ms + YEAR_MS - DAY_MS,  # the form rounds it up to the end of the day
+        limits=Limits(),
+        onward=False,
+        modes=default_modes(dataset, limits_subjects=False),
+    )
+    return TermsForm(ctx, dataset, blank)
 
 
 def _get_dataset(ctx: PageContext, view: View) -> Dataset:
@@ -225,6 +191,7 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         )
         terms = get_current_terms(view)
     own_department = ctx.department.name
+    terms_form = _build_form(ctx, dataset)
     context: dict[str, Any] = {
         "dataset": dataset,
         "description": description,
@@ -232,17 +199,14 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         "consumers": consumers,
         "fields_table": _build_fields_table(ctx, description),
         "terms": terms,
-        "selected_modes": ctx.form.getlist("mode")
-        if ctx.submitted
-        else default_modes(dataset, limits_subjects=False),
+        "terms_form": terms_form,
+        "form": ctx.form or terms_form.initial,
         "may_request": ctx.token.role == "steward"
         and own_department != publisher
         and dataset.status != "withdrawn"
         and dataset.offer.sharing != "closed",
         "problem": problem,
         "idempotency_key": ctx.idempotency_key(problem),
-        "next_year": (datetime.now(UTC) + timedelta(days=364)).date().isoformat(),
-        "tomorrow": (datetime.now(UTC) + timedelta(days=1)).date().isoformat(),
     }
     status = 200 if problem is None else 422
     return ctx.render("dataset.html", status=status, sharing_labels=SHARING_LABELS, **context)

@@ -1,31 +1,21 @@
 """The grant request page: what is requested, the effect of approving it, and the decision form."""
 
-import re
 from collections.abc import Sequence
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from anyio.to_thread import run_sync
-from msgspec.structs import replace
 
-from common.i18n import N_
 from contracts.catalogue import Field, get_dataset
-from contracts.consortium import have_common_signer
-from contracts.emergencies import EmergencyConfirm, EmergencyReview
 from contracts.exchanges import parse_item
 from contracts.grants import (
     Grant,
-    GrantAccept,
-    GrantAmend,
-    GrantDecision,
-    GrantReply,
     GrantRequest,
     find_grant_status_refusal,
     find_grant_usability_refusal,
-    get_approvers,
     get_grant,
     get_next_action,
-    intersect_approval,
+    has_ended,
     needs_consent,
 )
 from contracts.policies import get_policy
@@ -34,42 +24,33 @@ from contracts.services import Operation
 from contracts.state import consumer_grants_list, receipts_list
 from ledger import store_keys
 from ledger.attachments import parse_items
-from ledger.codec import Format
 from ledger.store_keys import find_record, hash_key
-from node.console.confirmation import require_confirmation
-from node.console.field_labels import list_meanings, load_description
-from node.console.i18n import Translator
+from node.console.example_requests import build_example_requests
+from node.console.field_labels import load_description
 from node.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
-    invalid_form,
-    parse_end_date,
 )
 from node.console.views.exchange_list import list_latest_exchanges
-from node.console.views.grant_history import build_history_table, grant_title, recent_history
+from node.console.views.grant_actions import get_allowed_terms, list_actions, submit_action
+from node.console.views.grant_history import build_history_table, recent_history
 from node.console.views.grants import STATUSES, VERDICTS, get_grant_status
 from node.console.views.partial_approval import (
     NARROWING_FIELDS,
     limit_fields,
-    parse_partial_approval,
 )
 from node.exchange.batcher import ACTOR as GATEWAY
 from node.handlers.catch_up import resolve_grant_id
 from node.handlers.context import DepartmentContext
-from node.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.serializers import retention_view
-from node.handlers.submit import WriteOptions, write
 from node.policies.auto_approval import ACTOR as POLICY_ENGINE
 from node.storage.leveldb import StateView
 
 SYSTEM_ACTORS = (POLICY_ENGINE, GATEWAY)
 """Actor names that denote a node's automated components instead of users."""
-
-COMMENT_MAX = 500
-"""Maximum length of a reason, question or answer, in characters."""
 
 HISTORY_MAX = 20
 """Maximum number of history entries shown."""
@@ -132,139 +113,12 @@ async def _handle_request(ctx: PageContext) -> PageResponse:
     problem = None
     if ctx.submitted:
         try:
-            await _submit_decision(ctx, grant_id)
+            await submit_action(ctx, grant_id)
         except Problem as error:
             problem = error
-            if error.code and _has_changed(ctx, grant_id):
-                problem = Problem("edit-conflict", "")
         else:
             return ctx.redirect(f"/console/requests/{grant_id.hex()}")
     return await run_sync(_render_request, ctx, grant_id, problem)
-
-
-def _has_changed(ctx: PageContext, grant_id: bytes) -> bool:
-    """Return whether someone else has acted on the grant since the form was rendered."""
-    grant = get_grant(ctx.department.node.view(), grant_id)
-    return grant is not None and ctx.form.get("seen") != str(grant.events.count)
-
-
-async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
-    """Write a decision to the ledger, with optimistic concurrency control.
-
-    The form contains the version and the number of actions that the user saw. If the grant has had
-    further actions since, nothing is written and the page shows what changed. A revocation or
-    a legal hold is written regardless.
-
-    Raises:
-        Problem: The form is invalid or outdated, or the write failed.
-    """
-    form = {name: str(value).strip() for name, value in ctx.form.items()}
-    grant = get_grant(ctx.department.node.view(), grant_id)
-    if grant is None:
-        raise Problem("not-found", f"there is no grant {grant_id.hex()}")
-    options = WriteOptions(wait="certified", dry_run=False, key=form.get("idempotency_key") or None)
-    is_retry = options.key and ctx.department.signer.find_first_attempt(ctx.token.name, options.key)
-    decision = form.get("decision", "")
-    is_urgent = decision in ("revoke", "hold")
-    if not is_retry and not is_urgent and form.get("seen") != str(grant.events.count):
-        raise Problem("edit-conflict", "")
-    version_match = re.fullmatch("[0-9]{1,9}", form.get("version", ""))
-    version = int(version_match[0]) if version_match else 0  # no grant has a version 0
-    if decision == "approve":
-        request = get_requested_terms(grant)
-        now_ms = ctx.department.node.ledger_clock.now_ms()
-        dataset = get_dataset(ctx.department.node.view(), request.provider, request.dataset)
-        assert dataset is not None, "datasets are never deleted"
-        partial = parse_partial_approval(
-            ctx.form, request, _allowed_terms(grant), ctx.translator, dataset=dataset, now_ms=now_ms
-        )
-        terms = _allowed_terms(grant)
-        if partial is not None:
-            part = build_partial_approval(ctx.department, request, partial)
-            narrowed = intersect_approval(terms, part)
-            if isinstance(narrowed, str):
-                raise Problem("invalid-request", narrowed)
-            terms = narrowed
-        await run_sync(_confirm_decision, ctx, grant, decision, terms)
-        await approve_grant(ctx.department, ctx.token, grant_id.hex(), options, version, partial)
-        return
-    if decision == "renew":
-        amendment = _build_renewal(ctx, grant)
-
-        def build_body(previous: GrantAmend | None) -> GrantAmend:
-            """Reuse the first attempt's start time, so that a retry builds the same record."""
-            if previous is None:
-                return amendment
-            from_ms = previous.request.valid_from_ms
-            return replace(amendment, request=replace(amendment.request, valid_from_ms=from_ms))
-
-        await write(ctx.department, ctx.token, options, kind="grant.amend", body=build_body)
-        return
-    if errors := ctx.text_errors(**{decision: COMMENT_MAX}):
-        raise invalid_form(errors)
-    kind, body = _build_record(decision, grant_id, version, form.get(decision, ""), ctx.translator)
-    if decision not in ("accept", "ask", "answer"):  # these leave the request open
-        terms = _allowed_terms(grant) if decision in ("refuse", "retract") else grant.request
-        await run_sync(_confirm_decision, ctx, grant, decision, terms)
-    await write(ctx.department, ctx.token, options, kind=kind, body=body)
-
-
-def _confirm_decision(ctx: PageContext, grant: Grant, decision: str, terms: GrantRequest) -> None:
-    """Require confirmation of a decision about `terms`. Blocks."""
-    with open_snapshot(ctx.department) as view:
-        description = load_description(view, terms.provider, terms.dataset, ctx.translator)
-        awaited = get_next_action(view, grant, time_ms=ctx.department.node.ledger_clock.now_ms())
-        deciders = () if awaited is None else awaited.departments
-        require_confirmation(
-            ctx,
-            "confirm_grant.html",
-            grant=grant,
-            decision=decision,
-            terms=terms,
-            what=grant_title(view, grant, ctx.translator),
-            fields=list_meanings(description, terms.fields, ctx.translator),
-            has_subjects=description.subject_field is not None,
-            others=[name for name in deciders if name != ctx.department.name],
-        )
-
-
-def _build_renewal(ctx: PageContext, grant: Grant) -> GrantAmend:
-    """Build an amendment that extends a grant to the submitted date. Raises Problem."""
-    field_errors: dict[str, str] = {}
-    until_ms = parse_end_date(ctx, field_errors)
-    if not field_errors and until_ms <= grant.request.valid_until_ms:
-        day = ctx.translator.format_last_day(grant.request.valid_until_ms)
-        field_errors["until"] = ctx._(N_("The grant is already valid until %(day)s."), day=day)
-    if field_errors:
-        raise invalid_form(field_errors)
-    now_ms = ctx.department.node.ledger_clock.now_ms()
-    request = replace(grant.request, valid_from_ms=now_ms, valid_until_ms=until_ms)
-    return GrantAmend(grant.grant_id, request)
-
-
-def _build_record(
-    decision: str, grant_id: bytes, version: int, comment: str, translator: Translator
-) -> tuple[str, Format]:
-    """Return the kind and body of the record for a decision. Raises Problem."""
-    match decision:
-        case "accept":
-            return "grant.accept", GrantAccept(grant_id, version)
-        case "confirm":
-            return "emergency.confirm", EmergencyConfirm(grant_id)
-        case ("ask" | "answer" | "refuse" | "retract" | "justified" | "unjustified" | "revoke") | (
-            "hold" | "release"
-        ):
-            if not comment:
-                raise invalid_form({decision: translator(N_("This field is required."))})
-    if decision in ("ask", "answer", "refuse", "retract"):
-        return f"grant.{decision}", GrantReply(grant_id, comment, version)
-    if decision in ("justified", "unjustified"):
-        return "emergency.review", EmergencyReview(grant_id, decision, comment)  # type: ignore[arg-type]
-    if decision == "revoke":
-        return "grant.revoke", GrantDecision(grant_id, comment)
-    if decision in ("hold", "release"):
-        return f"retention.{decision}", GrantDecision(grant_id, comment)
-    raise invalid_form({"decision": translator(N_("Select an option."))})
 
 
 def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) -> PageResponse:
@@ -276,24 +130,17 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         if grant is None:
             raise Problem("not-found", f"there is no grant {grant_id.hex()}")
         awaited = get_next_action(view, grant, time_ms=now_ms)
-        is_review_overdue = (
-            awaited is not None and awaited.action == "review" and now_ms >= (awaited.due_ms or 0)
-        )
-        must_act = awaited is not None and own_department in awaited.departments
-        must_act = must_act or (
-            is_review_overdue and not have_common_signer(view, own_department, grant.consumer)
-        )
+        actions = list_actions(ctx, view, grant, now_ms)
         active_grants = _list_active_grants(ctx, view, grant, now_ms)
         is_provider = grant.request.provider == own_department
         published = get_dataset(view, grant.latest_request.provider, grant.latest_request.dataset)
         service = None if published is None else published.service
         has_subjects = published is not None and published.subject_field is not None
         is_valid = find_grant_status_refusal(grant, time_ms=now_ms) is None
-        can_revoke = is_valid and own_department in get_approvers(view, grant)
         policy = get_policy(view, grant.request.provider, grant.request.dataset)
         rows = _field_rows(ctx, view, grant, active_grants)
         row_count = _count_shown_rows(rows)
-        allowed_terms = _allowed_terms(grant)
+        allowed_terms = get_allowed_terms(grant)
         context: dict[str, Any] = {
             "grant": grant,
             "request": grant.latest_request,
@@ -316,8 +163,9 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "retention": retention_view(view, grant),
             "disclosed_from_ms": grant.disclosed_from_ms,
             "has_narrowing_input": any(ctx.form.get(name) for name in NARROWING_FIELDS),
-            "unsent": "" if must_act else _unsent_comment(ctx, can_revoke=can_revoke),
-            "must_act": must_act,
+            "actions": actions,
+            "must_act": bool(actions.decisions),
+            "examples": _build_examples(ctx, view, grant, now_ms),
             "follows_pause": grant.pending is not None and needs_steward(view, grant),
             "has_policy": policy is not None and policy.document is not None,
             "is_provider": is_provider,
@@ -334,7 +182,6 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "problem": problem,
             "idempotency_key": ctx.idempotency_key(problem),
             "is_valid": is_valid,
-            "can_revoke": can_revoke,
             "is_readable": find_grant_usability_refusal(view, grant, time_ms=now_ms) is None,
         }
     return ctx.render("grant_request.html", status=200 if problem is None else 409, **context)
@@ -351,24 +198,22 @@ def _list_active_grants(
 def _narrowed_terms(grant: Grant) -> tuple[GrantRequest, GrantRequest] | None:
     """Return the requested and the approved terms, or None if no approval has narrowed them."""
     allowed, requested = (
-        _allowed_terms(grant),
+        get_allowed_terms(grant),
         grant.original_request if grant.pending is None else grant.latest_request,
     )
     return None if requested in (None, allowed) else (requested, allowed)
 
 
-def _allowed_terms(grant: Grant) -> GrantRequest:
-    """Return the terms that all approvals so far allow, whether or not a decision is pending."""
-    if grant.pending is None:
-        return grant.request
-    return grant.pending.allowed or grant.latest_request
-
-
-def _unsent_comment(ctx: PageContext, *, can_revoke: bool) -> str:
-    """Return the comment submitted with a decision that the page no longer offers."""
-    decision = str(ctx.form.get("decision", ""))
-    is_offered = decision in ("hold", "release") or (can_revoke and decision == "revoke")
-    return "" if is_offered else str(ctx.form.get(decision, "")).strip()
+def _build_examples(ctx: PageContext, view: StateView, grant: Grant, now_ms: int) -> dict[str, str]:
+    """Return example requests by access mode, if the user's department holds the grant."""
+    is_held = grant.consumer == ctx.department.name and grant.status != "requested"
+    if not is_held or has_ended(view, grant, time_ms=now_ms):
+        return {}
+    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+    assert dataset is not None, "datasets are never deleted"
+    url = ctx.request.url
+    public_url = ctx.department.node.config.console.public_url.rstrip("/")
+    return build_example_requests(grant, dataset, public_url or f"{url.scheme}://{url.netloc}")
 
 
 def _field_rows(

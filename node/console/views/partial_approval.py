@@ -117,8 +117,14 @@ def parse_partial_approval(
     field_errors: dict[str, str] = {}
     fields = _parse_fields(form, requested, translator, field_errors)
     limits = dict(_parse_limits(form, requested, allowed, translator, field_errors))
-    hours = _parse_hours(form, requested, allowed, translator, field_errors)
+    hours = parse_hours(form, allowed, translator, field_errors)
     if hours is not None:
+        requested_hours = requested.limits.hours
+        if requested_hours is not None and requested_hours.intersect(hours) != hours:
+            field_errors["hours"] = translator(
+                N_("Enter hours within those requested: %(most)s."),
+                most=translator.format_hours(requested_hours),
+            )
         limits["hours"] = {name: getattr(hours, name) for name in hours.__struct_fields__}
     until_ms = _parse_end(form, requested, translator, field_errors, now_ms=now_ms)
     modes = [mode for mode in requested.modes if mode not in form.getlist("withheld_mode")]
@@ -135,7 +141,10 @@ def parse_partial_approval(
     if len(modes) < len(requested.modes):
         partial["modes"] = modes
     if row_filter:
-        partial["row_filter"] = row_filter
+        partial["row_filter"] = [
+            {"field": each.field, "operator": each.operator, "values": list(each.values)}
+            for each in row_filter
+        ]
     if len(fields) < len(requested.fields):
         partial["fields"] = fields
     if until_ms is not None:
@@ -228,14 +237,13 @@ def _parse_end(
     return min(until_ms, requested.valid_until_ms)
 
 
-def _parse_hours(
+def parse_hours(
     form: FormData,
-    requested: GrantRequest,
     allowed: GrantRequest,
     translator: Translator,
     field_errors: dict[str, str],
 ) -> Hours | None:
-    """Parse the permitted hours of the day."""
+    """Parse the permitted hours of the day, at the UTC offset of those in `allowed`."""
     texts = _get_field(form, "from_time"), _get_field(form, "until_time")
     if not any(texts):
         return None
@@ -248,12 +256,6 @@ def _parse_hours(
             N_("Enter two different times, such as 08:00 and 17:30.")
         )
         return None
-    requested_hours, allowed_hours = requested.limits.hours, allowed.limits.hours
+    allowed_hours = allowed.limits.hours
     offset = translator.utc_offset() if allowed_hours is None else allowed_hours.utc_offset
-    hours = Hours(from_minute, until_minute or MINUTES_PER_DAY, offset)
-    if requested_hours is not None and requested_hours.intersect(hours) != hours:
-        field_errors["hours"] = translator(
-            N_("Enter hours within those requested: %(most)s."),
-            most=translator.format_hours(requested_hours),
-        )
-    return hours
+    return Hours(from_minute, until_minute or MINUTES_PER_DAY, offset)

@@ -1,7 +1,5 @@
 """The form field in which a steward enters a row filter, one condition per line."""
 
-from typing import Any
-
 from starlette.datastructures import FormData
 
 from common.i18n import N_
@@ -23,8 +21,8 @@ def parse_row_filter_field(
     field_errors: dict[str, str],
     *,
     existing: RowFilter = (),
-) -> list[dict[str, Any]]:
-    """Return the entered conditions as the API takes them, or add a message to `field_errors`.
+) -> RowFilter:
+    """Return the entered conditions in canonical form, or add a message to `field_errors`.
 
     Args:
         existing: The conditions to which the entered ones will be added.
@@ -42,8 +40,5 @@ def parse_row_filter_field(
             N_("These conditions cannot be used: %(reason)s."),
             reason=translator(error.pattern, **error.values),
         )
-        return []
-    return [
-        {"field": each.field, "operator": each.operator, "values": list(each.values)}
-        for each in row_filter
-    ]
+        return ()
+    return row_filter

@@ -27,7 +27,7 @@ def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> Non
             page = (await visit(f"/console/requests/{grant_id.hex()}")).text
             assert ">Awaiting a decision</span>" in page and "<dt>Fields</dt><dd>born</dd>" in page
             assert "“a flood”" in page
-            path, form = f"/console/requests/{grant_id.hex()}", {"decision": "confirm", "seen": "1"}
+            path, form = f"/console/requests/{grant_id.hex()}", {"decision": "confirm"}
             asked = (await visit(path, stop_at_confirmation=True, **form)).text
             assert "Give <b>Service Desk</b> emergency access to <b>Residents</b>?" in asked
             assert "If approved" in page
@@ -68,9 +68,10 @@ def test_request_page_lists_required_approvers(tmp_path: Path) -> None:
                 assert "Requires approval by Registry." in (await visit(f"/console/{path}")).text
             await harness.publish(shared, "dataset.change")
             await harness.consumer.node.read_barrier(timeout_s=5.0)
-            for path in paths:
-                page = (await visit(f"/console/{path}")).text
-                assert "Requires approval by all of: Registry, Service Desk." in page
+            page = (await visit(f"/console/{paths[0]}")).text
+            assert "Requires approval by all of: Registry, Service Desk." in page
+            # A consumer that has become a co-approver would approve its own amendment.
+            assert "Amend or renew" not in (await visit(f"/console/{paths[1]}")).text
 
     run(tmp_path, scenario)
 
@@ -116,7 +117,7 @@ def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> N
         path, grant_id = page.url.path, bytes.fromhex(page.url.path.rpartition("/")[2])
         await harness.provider.node.read_barrier(timeout_s=5.0)
         async with console_session(harness.provider, "steward") as visit:
-            form = {"decision": "approve", "seen": "1", "version": "1", "field": "name"}
+            form = {"decision": "approve", "version": "1", "field": "name"}
             page = await visit(path, **form, where="registered = perhaps")
             assert "registered needs a valid value" in page.text
             for where, words in (

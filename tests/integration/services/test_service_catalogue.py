@@ -60,8 +60,7 @@ async def request_and_approve_in_console(harness: Harness) -> str:
         assert 'name="where"' not in page and 'name="subjects_max"' not in page
         assert "receives whatever these operations return" in page
         assert "1 other operation is withheld." in page
-        seen = page.partition('name="seen" value="')[2].partition('"')[0]
-        decision = {"decision": "approve", "version": "1", "seen": seen}
+        decision = {"decision": "approve", "version": "1"}
         await visit(path, field=["find"], **decision)
         assert (await visit("/console/publish/persons")).status_code < 500
     return path.rpartition("/")[2]

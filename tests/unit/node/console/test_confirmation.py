@@ -16,6 +16,7 @@ CONFIRMED = {
     "/console/publish-service",
     "/console/publish/{name}",
     "/console/requests/{grant_id}",
+    "/console/requests/{grant_id}/amend",
     "/my-data/consents/{consent}/withdraw",
 }
 """Routes with a decisive or destructive action."""

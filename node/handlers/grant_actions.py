@@ -1,0 +1,96 @@
+"""Finds what a department can do with a grant, by dry-running a record for each action."""
+
+from msgspec.structs import replace
+
+from contracts.catalogue import get_dataset
+from contracts.consortium import check_department_active
+from contracts.emergencies import EmergencyConfirm, EmergencyReview
+from contracts.grants import (
+    Grant,
+    GrantAccept,
+    GrantAmend,
+    GrantApprove,
+    GrantDecision,
+    GrantDefer,
+    GrantReply,
+    needs_consent,
+)
+from contracts.refusals import Refusal
+from contracts.state import View
+from contracts.state_machine import BlockExecution
+from ledger.codec import Format
+from ledger.types import Height
+from node.handlers.context import DepartmentContext
+
+
+def build_action_records(
+    grant_id: bytes, *, version: int, comment: str, deferred_until_ms: int
+) -> dict[str, tuple[str, Format]]:
+    """Return the record kind and body of each action that needs no terms, by the action's name."""
+    reply = GrantReply(grant_id, comment, version)
+    decision = GrantDecision(grant_id, comment)
+    return {
+        "approve": ("grant.approve", GrantApprove(grant_id, version)),
+        "ask": ("grant.ask", reply),
+        "refuse": ("grant.refuse", reply),
+        "accept": ("grant.accept", GrantAccept(grant_id, version)),
+        "answer": ("grant.answer", reply),
+        "retract": ("grant.retract", reply),
+        "confirm": ("emergency.confirm", EmergencyConfirm(grant_id)),
+        "justified": ("emergency.review", EmergencyReview(grant_id, "justified", comment)),
+        "unjustified": ("emergency.review", EmergencyReview(grant_id, "unjustified", comment)),
+        "suspend": ("grant.suspend", decision),
+        "resume": ("grant.resume", decision),
+        "revoke": ("grant.revoke", decision),
+        "withdraw": ("grant.withdraw", decision),
+        "defer": ("grant.defer", GrantDefer(grant_id, deferred_until_ms, comment)),
+        "hold": ("retention.hold", decision),
+        "release": ("retention.release", decision),
+    }
+
+
+def find_action_refusals(
+    department: DepartmentContext, view: View, grant: Grant, *, now_ms: int
+) -> dict[str, Refusal | None]:
+    """Return, for each action, why the contracts refuse it, or None if they allow it.
+
+    An action that takes a date or terms is tried with those that ask for the least.
+    """
+    soon_ms = now_ms + 1
+    version = grant.version if grant.pending is None else grant.pending.version
+    records = build_action_records(
+        grant.grant_id, version=version, comment="dry run", deferred_until_ms=soon_ms
+    )
+    terms = replace(grant.request, valid_from_ms=now_ms, valid_until_ms=soon_ms)
+    dataset = get_dataset(view, terms.provider, terms.dataset)
+    if dataset is not None and needs_consent(view, terms, dataset):
+        # The grant may predate the need for consent, which an amendment can then meet.
+        fields = tuple(name for name in terms.fields if name not in dict(dataset.about))
+        terms = replace(terms, fields=fields, modes=("lookup",), onward=False)
+    records["amend"] = ("grant.amend", GrantAmend(grant.grant_id, terms))
+    return {
+        action: find_record_refusal(department, view, kind, body, now_ms=now_ms)
+        for action, (kind, body) in records.items()
+    }
+
+
+def find_record_refusal(
+    department: DepartmentContext, view: View, kind: str, body: Format, *, now_ms: int
+) -> Refusal | None:
+    """Return why a block after `view` would refuse the department's record. Signs nothing."""
+    node = department.node
+    is_hosted = department.name != node.department
+    if is_hosted and (refusal := check_department_active(view, node.department)) is not None:
+        return refusal
+    tip = node.tip()
+    execution = BlockExecution(
+        ledger_id=node.genesis.ledger_id,
+        height=Height(tip.height + 1),
+        time_ms=now_ms,
+        view=view,
+        voters=tip.voters,
+        nonce_used=lambda _key, _nonce: False,
+    )
+    return execution.find_author_refusal(kind, department.name) or execution.dry_run(
+        kind, body, department=department.name, actor="", items=0
+    )
