@@ -277,6 +277,8 @@ def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> Non
     exchange = page_section("Try the grant", guide="sharing-data.md")
     rows = terminal.run(exchange)
     assert "lime" in rows and "oak" in rows and "number" not in rows
+    amended = terminal.run(page_section("Amend or renew a grant", guide="sharing-data.md"))
+    assert "version 2 is not approved yet" in amended and "number" in amended
 
     history = terminal.run(page_section("Suspend or revoke a grant", guide="sharing-data.md"))
     assert "the project has ended" in history
