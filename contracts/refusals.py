@@ -406,7 +406,7 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "grant-expired": Explanation(
         "The grant has expired.",
-        "Ask for a renewal of the grant: `concordat grant amend --days 365`.",
+        "Ask for a renewal of the grant: `concordat grant amend`.",
     ),
     "outside-hours": Explanation(
         "The grant does not allow exchanges at this time of day.",
@@ -426,7 +426,7 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "exchanges-exhausted": Explanation(
         "The grant's quota of exchanges is used up.",
-        "Ask for a renewal of the grant: `concordat grant amend --days 365`.",
+        "Ask for a renewal of the grant: `concordat grant amend`.",
     ),
     "rows-exhausted": Explanation(
         "The grant's row quota would be exceeded.",
@@ -505,7 +505,7 @@ REFUSALS: dict[str, Explanation] = {
     "application-not-granted": Explanation(
         "The grant does not name the application that requested the exchange.",
         "Use a grant that names it, or have a steward add it: "
-        "concordat grant amend --add-application NAME.",
+        "concordat grant amend ID --add-application NAME.",
     ),
     "field-not-granted": Explanation(
         "The exchange requests a field that the grant does not include.",
