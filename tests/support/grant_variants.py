@@ -121,7 +121,7 @@ def build_variants(request: GrantRequest) -> dict[str, GrantRequest]:
         "onward": False,
         "disclosure": "folded",
         "deferred_until_ms": request.deferred_until_ms + 1,
-        "modes": ("export", "lookup", "search"),
+        "modes": ("lookup",),
         "row_filter.field": "children",
         "row_filter.operator": ">",
         "row_filter.values": ("19",),
