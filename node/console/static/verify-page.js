@@ -33,6 +33,8 @@ function localize({ title, translations }) {
 }
 /** Returns the label of a record kind, purpose or legal basis. */
 const label = (name) => messages.querySelector(`[data-label="${name}"]`)?.textContent ?? name;
+/** Names a purpose or a legal basis. A department's own words never replace the term. */
+const explained = (term, text) => (text ? `${label(term)} (${text})` : label(term));
 const list = (parts) => new Intl.ListFormat(language).format(parts);
 const formatDateTime = (time) =>
   new Intl.DateTimeFormat(language, { dateStyle: "long", timeStyle: "short" }).format(time);
@@ -82,10 +84,9 @@ function summarizeBundle(facts) {
 /** Returns the rows of the details table that only an evidence bundle has. */
 function listBundleDetails(facts) {
   const opened = (value) => [value === null ? element("i", message("undisclosed")) : element("code", value)];
-  const explained = (term, text) => [text ? `${text} (${label(term)})` : label(term)];
   return [
-    ["why", explained(facts.purpose, facts.description)],
-    ["law", explained(facts.legal_basis, facts.legal_reference)],
+    ["why", [explained(facts.purpose, facts.description)]],
+    ["law", [explained(facts.legal_basis, facts.legal_reference)]],
     ["case", opened(facts.case)],
     ["official", opened(facts.official)],
     ["fields", opened(facts.fields && facts.fields.join(", "))],
@@ -138,7 +139,7 @@ function listAccessLog({ accesses, notices }) {
   const item = (entry, applies, values) => {
     const text = Object.keys(applies).filter((name) => applies[name]).map(message).join(" ");
     const parties = { consumer: title(entry.consumer), provider: title(entry.provider), dataset: entry.dataset };
-    const terms = { purpose: entry.description || label(entry.purpose), fields: list(entry.fields) };
+    const terms = { purpose: explained(entry.purpose, entry.description), fields: list(entry.fields) };
     return element("li", ...interpolate(text, { ...parties, ...terms, ...values }));
   };
   const created = element("ul");
@@ -161,7 +162,7 @@ function listAccessLog({ accesses, notices }) {
 /** Like `summarize`, for a consent. */
 function summarizeConsent(facts) {
   const parties = { consumer: title(facts.consumer), provider: title(facts.provider), portal: title(facts.portal) };
-  const terms = { dataset: facts.dataset, fields: list(facts.fields), purpose: facts.description || label(facts.purpose) };
+  const terms = { dataset: facts.dataset, fields: list(facts.fields), purpose: explained(facts.purpose, facts.description) };
   const [given, withdrawn, deregistered] = [facts.given_ms, facts.withdrawn_ms, facts.deregistered_ms].map(formatDateTime);
   let status = "consent-standing";
   if (facts.withdrawn_ms !== null) status = "consent-withdrawn";
@@ -214,7 +215,7 @@ function details({ kind, facts, voters, height, time_ms: time, fingerprint, anch
   ];
   if (kind === "grant") {
     const { description, legal_reference: law, purpose, legal_basis: basis } = facts.request;
-    rows.push(["why", [description || label(purpose)]], ["law", [law || label(basis)]]);
+    rows.push(["why", [explained(purpose, description)]], ["law", [explained(basis, law)]]);
     const { modes, row_filter: conditions, applications } = facts.request;
     rows.push(
       ["modes", [list(modes.map(label))]],

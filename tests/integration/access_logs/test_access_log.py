@@ -462,7 +462,7 @@ def test_data_tracker_api_returns_same_entries_and_logs_no_identifiers(
             [usage] = answer.json()["usages"]
             assert answer.json()["missing"] == []
             assert (usage["action"], usage["receiverName"]) == (
-                "trying out Concordat",
+                "Research and development (trying out Concordat)",
                 "Service Desk",
             )
             looks = pair.consumer.access_logs.service.portal_rate_limiter

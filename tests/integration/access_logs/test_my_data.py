@@ -179,7 +179,8 @@ def test_pages_list_every_field_and_report_searches_and_exports(
             connected, pair.consumer, TOKEN, id_tokens.token(CLEO), CLEO, ""
         )
         assert [each.action for each in tracked.usages] == [
-            "Copied Residents (rows where born >= 1900-01-01): another task"
+            "Copied Residents (rows where born >= 1900-01-01): "
+            "Research and development (another task)"
         ]
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
