@@ -10,7 +10,7 @@ Start at `main`, which maps each command to its module. The shared modules are:
     prompts         interactive prompts, which options can replace
     proof_files     options and file handling of commands for proofs
     grant_text      grants and their terms as text
-    terms           purposes and legal bases that are typed in words
+    terms           typed purposes and legal bases, and rows of terms
     output          --format and --output, tables, `CommandError` and `ExitCode`
     cells           values in JSON and CSV
     files           atomic replacement of output files

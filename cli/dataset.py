@@ -9,7 +9,7 @@ from urllib.parse import quote
 import click
 
 from cli.client import Client, connect, node_options, parse_dataset_name
-from cli.dataset_add import OFFER_TERMS, dataset_add
+from cli.dataset_add import OFFER_TERMS, dataset_add, print_offer
 from cli.dataset_add_service import dataset_add_service
 from cli.dataset_declare import dataset_declare
 from cli.file_options import file_options
@@ -362,7 +362,8 @@ def dataset_change(writer: Writer, offer: Any, skip_source_check: bool) -> None:
 
     OFFER is a JSON file with the new description. Edit the file that `dataset show --save-offer`
     writes. Fields can be added and their types corrected, but none can be removed. Existing grants
-    remain valid: a consumer that needs a new field must amend its grant.
+    remain valid: a consumer that needs a new field must amend its grant. The command prints every
+    change; use --dry-run to read them first.
 
     \b
     concordat dataset show registry/residents --save-offer residents.json
@@ -392,9 +393,13 @@ def _write_offer(
     Returns:
         The same as `Writer.post`.
     """
-    if not skip_source_check and not (writer.dry_run and not writer.output.is_table):
+    checks_source = not skip_source_check and (writer.output.is_table or not writer.dry_run)
+    shows_changes = change and writer.output.is_table
+    if checks_source or shows_changes:
         dry_run = writer.client.write("PUT" if change else "POST", path, body, dry_run=True)
-        if dry_run["warnings"]:
+        if shows_changes and dry_run["allowed"]:
+            print_offer(writer.client, body, is_change=True)
+        if checks_source and dry_run["warnings"]:
             reasons = "".join(f"\n  {warning}" for warning in dry_run["warnings"])
             raise CommandError(
                 f"nothing was written: the check of the source failed:{reasons}",

@@ -12,7 +12,10 @@ from cli.client import Client, connect, node_options
 from cli.file_options import add_options, file_options
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
+from cli.terms import summarize_rows
 from common.click_types import ExistingFile, translation_option
+from common.i18n import Language
+from common.terms.datasets import list_dataset_rows
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     PERSONAL_CLASSIFICATIONS,
@@ -132,15 +135,13 @@ def dataset_add(
     with output.previewing():
         plan = plan_source(file, config, settings | {"dataset": name}, prompter)
         offer = _complete_offer(plan, terms, prompter)
-    fields = [f"{field['name']} ({field['type']})" for field in offer["fields"]]
-    publish_offer(client, plan, offer, {"Fields": fields}, prompter, output)
+    publish_offer(client, plan, offer, prompter, output)
 
 
 def publish_offer(
     client: Client,
     plan: "SourcePlan",
     offer: dict[str, Any],
-    contents: dict[str, list[str]],
     prompter: Prompter,
     output: Output,
     *,
@@ -149,7 +150,6 @@ def publish_offer(
     """Check and summarize a dataset, and publish it once the user confirms.
 
     Args:
-        contents: The first entries of the summary.
         is_change: Whether the dataset is already published.
     """
     config = plan.config
@@ -157,15 +157,8 @@ def publish_offer(
     write = partial(client.write, method, path, offer)
     _check_offer(write)
     full_name = f"{config.node.department}/{plan.name}"
-    summary = {
-        "Subject field": offer["subject_field"],
-        "Normalization": ", ".join(offer["normalization"]),
-        "Classification": offer["classification"],
-        "Sharing": offer["sharing"],
-        "Retention": f"{offer.get('retention_ms', RETENTION_DEFAULT_MS) / DAY_MS:g} days",
-    }
     with output.previewing():
-        print_summary(f"dataset {full_name}", contents | summary)
+        print_offer(client, offer, is_change=is_change)
     if not prompter.confirm("Publish this description on the ledger?", default=False):
         raise click.Abort
     _publish(client, plan, write, prompter if is_change else None)
@@ -174,6 +167,20 @@ def publish_offer(
         lambda: console.print(f"{full_name} is published, and its source is in {config.file}"),
     )
     output.note(f"next: consumers request access; see `concordat grant request {full_name} --help`")
+
+
+def print_offer(client: Client, offer: dict[str, Any], *, is_change: bool) -> None:
+    """Print the terms of this department's new dataset, or what a valid offer changes."""
+    name = f"{client.get('/v1/status')['department']}/{offer['name']}"
+    published = None
+    if is_change:
+        entry = client.get(f"{_PATH}/{name}")
+        description = client.get(f"{_PATH}/{name}/description")
+        published = {key: entry[key] for key in OFFER_TERMS} | description
+    rows = list_dataset_rows(Language("en"), offer, published)
+    print_summary(
+        f"dataset {name}" if rows else f"dataset {name}: no changes", summarize_rows(rows)
+    )
 
 
 def fill_common_terms(offer: dict[str, Any], terms: dict[str, Any], prompter: Prompter) -> None:

@@ -31,7 +31,7 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
     multiple=True,
     metavar="NAME",
     help="The whole name of a parameter, member or element that holds a person's id, or "
-    "PARENT.NAME; repeatable. Without it, residents see only counts of the calls.",
+    "PARENT.NAME; repeatable. Without it, only counts of the calls are recorded.",
 )
 @click.option(
     "--normalize",
@@ -121,8 +121,6 @@ def dataset_add_service(
     )
     service_source.complete_offer(offer, published, options, prompter)
     offer["name"] = name
-    operations = len(offer["service"]["operations"])
-    contents = {"Operations": [str(operations)], "Delivery": [offer["delivery"]]}
-    publish_offer(client, plan, offer, contents, prompter, output, is_change=bool(published))
+    publish_offer(client, plan, offer, prompter, output, is_change=bool(published))
     if plan.configured is None and offer["delivery"] == "nodes":
         output.note("if the service needs credentials, add them to its source and reload the node")

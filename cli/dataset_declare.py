@@ -5,7 +5,7 @@ from typing import Any
 import click
 
 from cli.client import parse_dataset_name
-from cli.dataset_add import OFFER_TERMS
+from cli.dataset_add import OFFER_TERMS, print_offer
 from cli.output import CommandError
 from cli.write_options import Writer, write_command
 
@@ -64,4 +64,6 @@ def dataset_declare(writer: Writer, service: str, patterns: tuple[str, ...], **n
     with writer.output.previewing():
         description = service_source.add_declaration(published, patterns, names)
     offer = {key: current[key] for key in OFFER_TERMS} | description
+    if writer.output.is_table:
+        print_offer(writer.client, offer, is_change=True)
     writer.post(f"/v1/datasets/{name}", offer, change=True)

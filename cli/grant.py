@@ -20,8 +20,8 @@ from cli.grant_text import (
     extract_comment,
     format_next_action,
     format_status,
-    list_restrictions,
     list_term_changes,
+    print_changes,
     print_grant,
     summarize_version,
 )
@@ -189,15 +189,12 @@ def _submit(
         return
     pending, version = details["pending"], details["version"]
     is_amending = pending is not None and pending["version"] != version
-    if is_amending:
-        heading = f"version {pending['version']} is not approved yet"
-        _print_changes(heading, details, pending["request"])
-    elif amended is not None and version > amended["version"]:  # a policy has already decided
+    if amended is None or is_amending:
+        print_changes(details)
+    elif version > amended["version"]:  # a policy has already decided
         _print_changes(f"version {version} is approved", amended, details)
-    elif amended is not None:
+    else:
         console.print(f"version {version} still applies; see: concordat grant history {short_id}")
-    elif details["original_request"] is not None:
-        console.print(f"less than requested: {', '.join(list_restrictions(details))}", markup=False)
     is_broad = {"search", "export", "call"} & set(details["modes"])
     if is_broad and details["allows_exchange"] and not is_amending:
         console.print(f"{details['consumer']} {describe_scope(details)}", markup=False)
@@ -476,7 +473,7 @@ def grant_approve(
         tighter_limits["rate"] = {"exchanges": per_day, "window_ms": DAY_MS}
     if tighter_limits:
         restrictions["limits"] = tighter_limits
-    path = _confirm_version(writer, grant_id, "approve", version)
+    path = _confirm_version(writer, grant_id, "approve", version, restrictions)
     _submit(writer, path, restrictions or None, grant_id)
 
 
@@ -514,7 +511,13 @@ def _build_reply_command(name: str, help_text: str) -> click.Command:
     return reply
 
 
-def _confirm_version(writer: Writer, grant_id: str, action: str, version: int | None) -> str:
+def _confirm_version(
+    writer: Writer,
+    grant_id: str,
+    action: str,
+    version: int | None,
+    restrictions: dict[str, Any] | None = None,
+) -> str:
     """Return the path of a decision on `version`, or on the one that the user reads and confirms.
 
     Raises:
@@ -534,7 +537,8 @@ def _confirm_version(writer: Writer, grant_id: str, action: str, version: int | 
             )
         version = details["pending"]["version"]
         print_summary(
-            f"version {version} of grant {details['grant_id']}", summarize_version(details)
+            f"version {version} of grant {details['grant_id']}",
+            summarize_version(details, restrictions),
         )
         click.confirm(f"{action.capitalize()} version {version}?", abort=True)
     return f"/v1/grants/{grant_id}/{action}?version={version}"
@@ -635,7 +639,13 @@ def emergency_declare(
 @click.argument("grant_id", type=normalize_id)
 @write_command
 def emergency_confirm(writer: Writer, grant_id: str) -> None:
-    """Confirm an emergency, as the provider."""
+    """Confirm an emergency, as the provider.
+
+    The command prints the terms. Use --dry-run to read them first.
+    """
+    if writer.output.is_table:
+        details = writer.client.get(f"/v1/grants/{grant_id}", consistent=True)
+        print_summary(f"emergency {details['grant_id']}", summarize_version(details))
     _submit(writer, f"/v1/emergencies/{grant_id}/confirm", None, grant_id)
 
 

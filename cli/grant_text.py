@@ -1,45 +1,108 @@
 """Formats the API's grants as text for `concordat grant` and `concordat emergency`."""
 
+import json
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 
-from audit.proofs.certified_view import format_term
-from cli.output import ROUNDING_NOTE, format_value, print_summary, print_wrapped
+from cli.output import (
+    ROUNDING_NOTE,
+    CommandError,
+    collapse_whitespace,
+    print_summary,
+    print_wrapped,
+)
+from cli.terms import summarize_rows
+from common.i18n import Language
+from common.terms.grants import GrantDescriber
+from common.terms.rows import Row
 from contracts.calendars import DAY_MS
+from contracts.grants import GrantRequest, PartialApproval, intersect_approval
 from contracts.refusals import format_count
-from contracts.row_filters import RowFilter, format_row_filter
 from ledger.timestamps import format_time
 
 HOUR_MS = 3_600_000
 
 
-def list_restrictions(details: dict[str, Any]) -> list[str]:
-    """List the ways in which the approved grant is narrower than the request."""
-    requested = details["original_request"]
-    omitted = [f"no {name}" for name in requested["fields"] if name not in details["fields"]]
-    omitted += [f"no {mode}" for mode in requested["modes"] if mode not in details["modes"]]
-    if details["row_filter"] != requested["row_filter"]:
-        omitted.append(f"only rows where {_format_row_filter(details)}")
-    limits = [
-        f"{name} {limit}"
-        for name, limit in details["limits"].items()
-        if limit != requested["limits"][name]
-    ]
-    expiry = []
-    if details["valid_until_ms"] != requested["valid_until_ms"]:
-        expiry.append(f"until {format_time(details['valid_until_ms'])}")
-    return [
-        *omitted,
-        *limits,
-        *expiry,
-        *(["no onward sharing"] if requested["onward"] > details["onward"] else []),
-    ]
+def _parse_terms(details: dict[str, Any], version: dict[str, Any]) -> GrantRequest:
+    """Parse a version of a grant, with the end of its deferral as last decided."""
+    text = json.dumps(version | {"deferred_until_ms": details["deferred_until_ms"]})
+    # Formats are encoded as arrays, so msgspec finds named fields only as attributes.
+    named = json.loads(text, object_hook=lambda members: SimpleNamespace(**members))
+    try:
+        return msgspec.convert(named, GrantRequest, from_attributes=True)
+    except msgspec.ValidationError as error:
+        raise CommandError(f"invalid terms: {error}", "Correct the options.") from None
+
+
+def _list_terms(details: dict[str, Any], pending: GrantRequest | None = None) -> list[Row]:
+    """Describe the current terms of a grant, or else these terms of its pending version."""
+    describer = GrantDescriber(
+        language=Language("en"),
+        consumer=details["consumer"],
+        situation=details["emergency"]["situation"] if details["emergency"] else "",
+        in_my_data=details["in_my_data"],
+        is_reported=details["reported"],
+        margin_ms=details["disclosed_from_ms"] - details["deferred_until_ms"],
+    )
+    current = _parse_terms(details, details)
+    if pending is None:
+        original = _parse_terms(details, details["original_request"] or details)
+        return describer.list_rows(current, requested=original)
+    return describer.list_rows(
+        pending,
+        current=None if details["status"] == "requested" else current,
+        requested=_parse_terms(details, details["pending"]["request"]),
+    )
+
+
+def _get_pending_terms(
+    details: dict[str, Any], restrictions: dict[str, Any] | None = None
+) -> GrantRequest | None:
+    """Return what the approvals so far allow of the pending version, less `restrictions`."""
+    if details["pending"] is None:
+        return None
+    allowed = details["pending"]["allowed"] or details["pending"]["request"]
+    terms = _parse_terms(details, allowed)
+    if not restrictions:
+        return terms
+    limits = allowed["limits"] | restrictions.get("limits", {})
+    part = _parse_terms(details, allowed | {"row_filter": []} | restrictions | {"limits": limits})
+    narrowed = intersect_approval(
+        terms, msgspec.convert(part, PartialApproval, from_attributes=True)
+    )
+    if isinstance(narrowed, str):
+        raise CommandError(narrowed, "Approve a part of the terms that `grant show` prints.")
+    return narrowed
+
+
+def list_term_changes(details: dict[str, Any], new: dict[str, Any]) -> list[str]:
+    """Return the lines that show how the terms `new` differ from a grant's current ones."""
+    amended = details | {"pending": {"request": new}}
+    lines = []
+    for row in _list_terms(amended, _parse_terms(details, new)):
+        if row.changes:
+            lines.append(f"{row.label}: {collapse_whitespace(row.text)}")
+            lines += [f"  {collapse_whitespace(change)}" for change in row.changes]
+    return lines
+
+
+def print_changes(details: dict[str, Any]) -> None:
+    """Print the terms that an amendment or a partial approval changes, if there is one."""
+    rows = [row for row in _list_terms(details, _get_pending_terms(details)) if row.changes]
+    pending = details["pending"]
+    if pending is not None and (rows or pending["version"] != details["version"]):
+        print_summary(f"version {pending['version']} is not approved yet:", summarize_rows(rows))
+    elif rows:
+        print_summary("less than requested:", summarize_rows(rows))
 
 
 def print_grant(details: dict[str, Any]) -> None:
     """Print the output of `grant show`."""
     print_summary(f"grant {details['grant_id']}", _summarize_grant(details))
+    if details["pending"] is not None:
+        print_changes(details)
     if details["exchanges"]:
         print_wrapped(f"Rows and bytes are upper bounds. {ROUNDING_NOTE}")
         if details["limits"]["rows_max"] or details["limits"]["size_bytes_max"]:
@@ -62,7 +125,6 @@ def _format_availability(details: dict[str, Any]) -> str:
 
 def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | None]:
     """Return the labelled lines of `grant show`."""
-    original = details["original_request"]
     usage = []
     if details["exchanges"]:
         usage = [
@@ -75,15 +137,12 @@ def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | Non
     ]
     is_undecided = details["decided"] == details["requested"]
     return {
-        "Dataset": f"{details['provider']}/{details['dataset']}",
-        "Consumer": details["consumer"],
         "Status": f"{details['status']}, version {details['version']}",
         "Reason": details["reason"],
         "Exchanges": _format_availability(details),
         "Next": format_next_action(details["next_action"]),
-        **_summarize_terms(details),
-        "Disclosure": _format_disclosure(details),
-        "Asked for": None if original is None else list_term_changes(details, original),
+        **summarize_rows(_list_terms(details)),
+        "Scope": describe_scope(details),
         "Co-approvers": ", ".join(details["co_approvers"]),
         "Suspended by": ", ".join(details["suspended_by"]),
         "Requested": _format_event(details["requested"]),
@@ -110,27 +169,6 @@ def _summarize_retention(retention: dict[str, Any]) -> dict[str, str | list[str]
     }
 
 
-def _summarize_terms(terms: dict[str, Any]) -> dict[str, str]:
-    """Return the labelled terms of a grant or a request."""
-    return {
-        "Fields": ", ".join(terms["fields"]),
-        "Modes": ", ".join(terms["modes"]),
-        "Row filter": _format_row_filter(terms) or "none",
-        "Scope": describe_scope(terms),
-        "Purpose": format_term(terms["purpose"], terms["description"]),
-        "Legal basis": format_term(terms["legal_basis"], terms["legal_reference"]),
-        "Valid": f"{format_time(terms['valid_from_ms'])} to {format_time(terms['valid_until_ms'])}",
-        "Limits": _format_limits(terms["limits"]) or "none",
-        "Applications": ", ".join(terms["applications"]) or "none (stewards only)",
-        "Onward sharing": "allowed" if terms["onward"] else "not allowed",
-    }
-
-
-def _format_row_filter(terms: dict[str, Any]) -> str:
-    conditions = [(each["field"], each["operator"], each["values"]) for each in terms["row_filter"]]
-    return format_row_filter(msgspec.convert(conditions, RowFilter))
-
-
 def describe_scope(terms: dict[str, Any]) -> str:
     """State what the widest access mode allows the consumer to do."""
     rows = "that matches the row filter" if terms["row_filter"] else "in the dataset"
@@ -143,28 +181,13 @@ def describe_scope(terms: dict[str, Any]) -> str:
     return "can only look up the rows that it names"
 
 
-def list_term_changes(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
-    """List the terms of `new` that differ from those of `old`."""
-    old_terms = _summarize_terms(old)
-    return [
-        f"{label.lower()}: {text}"
-        for label, text in _summarize_terms(new).items()
-        if text != old_terms[label]
-    ]
-
-
 def _summarize_pending(details: dict[str, Any]) -> dict[str, str | list[str]]:
     pending = details["pending"]
     if pending is None:
         return {}
-    request, allowed = pending["request"], pending["allowed"]
     return {
-        "Pending": [
-            f"version {pending['version']} ({pending['stage']})",
-            *list_term_changes(details, request),
-        ],
+        "Pending": f"version {pending['version']} ({pending['stage']})",
         "Approved by": ", ".join(pending["approved_by"]),
-        "Approved only": [] if allowed is None else list_term_changes(request, request | allowed),
     }
 
 
@@ -172,7 +195,6 @@ def _summarize_emergency(emergency: dict[str, Any] | None) -> dict[str, str | No
     if emergency is None:
         return {}
     return {
-        "Emergency": emergency["situation"],
         "Confirmed": emergency["confirmed"] and _format_event(emergency["confirmed"]),
         "Review": emergency["verdict"] and f"{emergency['verdict']}: {emergency['findings']}",
     }
@@ -182,29 +204,6 @@ def _format_event(event: dict[str, Any]) -> str:
     return f"{format_time(event['time_ms'])} by {event['department']} ({event['actor']})"
 
 
-def _format_limits(limits: dict[str, Any]) -> str:
-    """Describe the limits that are set, or return "" if there are none."""
-    nouns = {
-        "exchanges_max": "exchange",
-        "rows_max": "row",
-        "size_bytes_max": "byte",
-        "subjects_max": "data subject",
-    }
-    parts = []
-    for name, limit in limits.items():
-        if not limit:
-            continue
-        if name in nouns:
-            per = " per retention period" if name == "subjects_max" else ""
-            parts.append(f"at most {format_count(limit, nouns[name])}{per}")
-        elif name == "rate":
-            count = format_count(limit["exchanges"], "exchange")
-            parts.append(f"at most {count} per {limit['window_ms'] / HOUR_MS:g} h")
-        else:
-            parts.append(f"{name.replace('_', ' ')} ({format_value(limit)})")
-    return "; ".join(parts)
-
-
 def extract_comment(body: dict[str, Any]) -> str:
     """Return the free text of a grant record, or "" if it has none."""
     merged = body | body.get("request", {})
@@ -212,24 +211,20 @@ def extract_comment(body: dict[str, Any]) -> str:
     return next((str(merged[name]) for name in names if merged.get(name)), "")
 
 
-def summarize_version(details: dict[str, Any]) -> dict[str, str | list[str] | None]:
-    """Return all terms of the pending version, and how they differ from those in force."""
-    request, allowed = details["pending"]["request"], details["pending"]["allowed"]
-    return {
-        "Dataset": f"{details['provider']}/{details['dataset']}",
-        "Consumer": details["consumer"],
-        **_summarize_terms(request),
-        "Disclosure": _format_disclosure(details),
-        "Changes": list_term_changes(details, request),
-        "Approved only": [] if allowed is None else list_term_changes(request, request | allowed),
-    }
+def summarize_version(
+    details: dict[str, Any], restrictions: dict[str, Any] | None = None
+) -> dict[str, list[str]]:
+    """Return all terms that await a decision, with their changes.
 
+    Args:
+        restrictions: The body of a partial approval that is about to be submitted.
 
-def _format_disclosure(details: dict[str, Any]) -> str:
-    if details["disclosure"] == "deferred":
-        until = format_time(details["deferred_until_ms"])
-        return f"deferred until {until}, disclosed from {format_time(details['disclosed_from_ms'])}"
-    return str(details["disclosure"])
+    Raises:
+        CommandError: The restrictions have nothing in common with the terms.
+    """
+    pending = _get_pending_terms(details, restrictions)
+    scope = describe_scope(msgspec.structs.asdict(pending) if pending else details)
+    return summarize_rows(_list_terms(details, pending)) | {"Scope": [scope]}
 
 
 def format_status(item: dict[str, Any]) -> str:

@@ -54,7 +54,7 @@ def import_xroad(
     idempotent.
 
     X-Road's records name no data subjects. Add their identifiers to the producer's records as
-    `subjects`; otherwise residents see the exchange only as a count. An entry of the grants
+    `subjects`; otherwise the exchange is recorded only as a count. An entry of the grants
     file may also have the `fields` and the `application` to report. The command needs a token of
     the role `reporter`, and the datasets must be published with external delivery.
 

@@ -260,7 +260,7 @@ def _iter_advice(
     )
     if not any(each.request or each.response for each in published.values()):
         yield (
-            "note: there are no locators, so if the service is about people, residents will see "
+            "note: there are no locators, so if the service is about people, access logs will have "
             "only counts of its calls; --identifier NAME adds locators"
         )
     else:

@@ -1,4 +1,4 @@
-"""Purposes and legal bases: people read and type them in words, and the API takes terms."""
+"""Terms in words: resolves typed purposes and legal bases, and lays out `common.terms` rows."""
 
 import re
 from collections.abc import Iterable
@@ -7,9 +7,18 @@ from typing import Literal
 
 from cli.client import Client
 from cli.output import CommandError
+from common.terms.rows import Row
 from contracts.vocabularies import term_title
 
 _VOCABULARY_LISTS = {"purpose": "purposes", "legal basis": "legal_bases"}
+
+
+def summarize_rows(rows: Iterable[Row]) -> dict[str, list[str]]:
+    """Convert rows for `print_summary`. A changed row is marked, and followed by its old value."""
+    return {
+        f"{row.label} (changed)" if row.changes else row.label: [row.text, *row.changes]
+        for row in rows
+    }
 
 
 def resolve_term(client: Client, kind: Literal["purpose", "legal basis"], text: str) -> str:

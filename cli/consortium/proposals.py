@@ -16,13 +16,16 @@ from cli.output import (
     console,
     error_console,
     output_options,
-    print_fields,
+    print_summary,
     print_table,
     print_wrapped,
 )
+from cli.terms import summarize_rows
 from cli.write_options import Writer, governance_command, write_command
 from common.click_help import SectionedGroup
 from common.click_types import ExistingFile
+from common.i18n import Language
+from common.terms.proposals import list_action_rows
 from common.text_files import read_text_file
 from contracts.issuers import issuer_from_json
 from contracts.membership import (
@@ -380,6 +383,8 @@ def vote(writer: Writer, proposal: str, ballot: str) -> None:
     proposal_id = _resolve_proposal_id(writer.client, proposal)
     with suppress(CommandError):  # the ballot reports an unknown proposal or an outage
         details = writer.client.get(f"/v1/proposals/{proposal_id}", consistent=True)
+        if writer.output.is_table:
+            _print_proposal(writer.client, details)
         _warn_of_ended_consents(details["ends_consents_of"])
     result = writer.post(f"/v1/proposals/{proposal_id}/ballot", {"approves": ballot == "yes"})
     if result is not None:
@@ -447,9 +452,7 @@ def status(
     client = connect(url, token)
     if proposal is not None:
         details = client.get(f"/v1/proposals/{_resolve_proposal_id(client, proposal)}")
-        output.result(
-            details, lambda: print_fields(details["proposal_id"], _format_proposal(details))
-        )
+        output.result(details, lambda: _print_proposal(client, details))
         _warn_of_ended_consents(details["ends_consents_of"])
         return
     consortium = client.get("/v1/consortium")
@@ -529,28 +532,27 @@ def _describe_nodes(department: dict[str, Any]) -> list[str]:
     return hosted + [f"{node['node_id'][:16]} {node['role']}" for node in department["nodes"]]
 
 
-def _format_proposal(proposal: dict[str, Any]) -> dict[str, Any]:
-    """Convert a proposal to the fields to display."""
-    action = proposal["action"]
-    enrolment = action.get("enrolment")
-    display = proposal | {
-        "action": _summarize_action(action),
-        "expires": format_time(proposal["expires_ms"]),
-        "ballots": [
+def _print_proposal(client: Client, proposal: dict[str, Any]) -> None:
+    """Print every field of a proposal's action, and the ballots so far."""
+    action, is_open = proposal["action"], proposal["status"] == "open"
+    consortium = client.get("/v1/consortium") if is_open else None
+    summary = {
+        "Action": action["action"],
+        **summarize_rows(list_action_rows(Language("en"), action, consortium)),
+        "Proposer": proposal["proposer"],
+        "Reason": proposal["reason"],
+        "Status": proposal["status"],
+        "Approvals": f"{proposal['approvals']} of {proposal['needed']} required",
+        "Expires": format_time(proposal["expires_ms"]),
+        "Ballots": [
             f"{ballot['department']}: {'yes' if ballot['approves'] else 'no'}"
             + ("" if ballot["counts"] else " (does not count)")
             for ballot in proposal["ballots"]
         ],
     }
-    del display["ends_consents_of"]  # printed as a warning
-    if enrolment is not None:
-        display["compare by telephone"] = enrolment["fingerprint"]
-        display["nodes"] = [
-            f"{node['node_id']} {node['rpc_address']}" for node in enrolment["nodes"]
-        ]
-        if enrolment.get("recovery_key"):
-            display["new recovery key"] = enrolment["recovery_key"]
-    return display
+    print_summary(f"proposal {proposal['proposal_id']}", summary)
+    if is_open and "enrolment" in action:
+        print_wrapped("Confirm the fingerprint with the department by telephone.")
 
 
 def _summarize_action(action: dict[str, Any]) -> str:
@@ -572,7 +574,7 @@ def _summarize_action(action: dict[str, Any]) -> str:
         elif isinstance(value, list):
             arguments += [f"{name} {node_id[:16]}" for node_id in value]
         else:
-            arguments.append(str(value)[:64])
+            arguments.append(str(value))
     return " ".join([action["action"], *arguments])
 
 

@@ -24,7 +24,9 @@ from starlette.responses import HTMLResponse, PlainTextResponse, RedirectRespons
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
+from common.i18n import nest_quotes
 from contracts.consortium import get_node
+from contracts.issuers import get_portal
 from contracts.vocabularies import get_current_terms
 from ledger.checkpoints import Certificate
 from node.console import csrf, login, navigation, post_redirect, tables
@@ -34,7 +36,6 @@ from node.console.i18n import (
     LANGUAGES,
     Translator,
     negotiate_language,
-    nest_quotes,
     strip_bidi_controls,
 )
 from node.console.oidc import ConsoleOpenIdClient
@@ -51,7 +52,12 @@ from node.console.views.grant_history import dataset_title, grant_purpose
 from node.console.widgets import Widgets
 from node.errors import StatsNotReady, Unavailable, describe_unavailable
 from node.handlers.context import DepartmentContext
-from node.handlers.grant_descriptions import get_department_title, load_field_titles
+from node.handlers.grant_descriptions import (
+    get_department_title,
+    has_my_data,
+    list_grant_terms,
+    load_field_titles,
+)
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import PROBLEMS, Problem
 from node.runtime.department_rpc import list_siblings
@@ -340,6 +346,7 @@ class Console:
         def download_url(name: str) -> str:
             return f"?{urlencode([*_page_query(ctx), (tables.QUERY_PARAMETER, name)])}"
 
+        ledger_ms = local_node.ledger_clock.now_ms()
         department_title = partial(get_department_title, view, language=ctx.translator)
         return {
             "ctx": ctx,
@@ -361,6 +368,9 @@ class Console:
             "departments": lambda names: ctx._(", ").join(map(department_title, names)),
             "dataset_title": lambda dataset_id: dataset_title(view, dataset_id, ctx.translator),
             "grant_purpose": partial(grant_purpose, view, ctx.translator),
+            "grant_terms": partial(list_grant_terms, view, ctx.translator, time_ms=ledger_ms),
+            "has_my_data": partial(has_my_data, view, time_ms=ledger_ms),
+            "has_portal": lambda: get_portal(view).department is not None,
             "field_titles": cache(partial(load_field_titles, view, language=ctx.translator)),
             "application_titles": lambda department, names: ctx.translator.format_applications(
                 department, names, get_current_terms(view)
@@ -417,7 +427,6 @@ class Console:
             iso_day=translator.format_iso_date,
             label=translator.format_label,
             last_day=translator.format_last_day,
-            limits=translator.format_limits,
             modes=translator.format_modes,
             row_filter=translator.format_row_filter,
             localize=translator.localize,
@@ -428,7 +437,9 @@ class Console:
             number=translator.format_number,
             quoted=translator.quote,
             remedy=_problem_remedy,
-            term=lambda name: translator.format_term(name, get_current_terms(self._node.view())),
+            term=lambda name, text="": translator.format_term(
+                name, get_current_terms(self._node.view()), text
+            ),
             time=translator.format_time,
             weekday=translator.format_weekday,
         )

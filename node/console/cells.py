@@ -103,11 +103,9 @@ class CellBuilder:
                 only if these versions agree on them.
         """
         _, request = self._ctx.translator, grant.request
-        text = _.format_term(request.purpose, self._terms)
         descriptions = {grant.get_terms(version).description for version in versions}
         description, *others = descriptions or {request.description}
-        if description and not others:
-            text += _(": ") + _.quote(description)
+        text = _.format_term(request.purpose, self._terms, "" if others else description)
         return Cell(text, url=grant_url(self._ctx, grant.grant_id.hex()))
 
     def _link(self, text: str, path: str) -> Cell:

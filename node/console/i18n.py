@@ -4,18 +4,13 @@ English is the source language. `message_extraction` collects the messages to tr
 """
 
 import re
-from collections.abc import Iterable, Mapping
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, datetime, time, timedelta, tzinfo
 
-from babel import Locale
 from babel.dates import format_date, format_datetime, format_time, format_timedelta
-from babel.numbers import format_decimal
 from markupsafe import Markup
 
-from common.i18n import LOCALES, N_, Language
-from contracts.limits import Hours, Limits
+from common.i18n import N_, Language
 from contracts.refusals import REFUSALS
-from contracts.row_filters import RowCondition, RowFilter
 from ledger.timestamps import LATEST_MS, to_datetime
 from node.errors import LocalizedText
 from node.exchange.error_codes import FAILURES
@@ -27,18 +22,10 @@ LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
 BIDI_CONTROLS = re.compile("[\u202a-\u202e\u2066-\u2069]")
 """Bidirectional formatting characters (Unicode Standard Annex #9, §2)."""
 
-NESTED_QUOTES = str.maketrans('“„”"', "‘‚’'")
-"""Maps double quotation marks to single ones."""
-
 
 def strip_bidi_controls(page: str) -> str:
     """Remove bidirectional controls, with which untrusted text could reorder a page's text."""
     return BIDI_CONTROLS.sub("", page)
-
-
-def nest_quotes(text: str) -> str:
-    """Replace double quotation marks, so that the text cannot close an enclosing quotation."""
-    return text.translate(NESTED_QUOTES)
 
 
 class Translator(Language):
@@ -52,7 +39,6 @@ class Translator(Language):
             zone: Time zone for display. None is the system's.
         """
         super().__init__(tag)
-        self.locale = Locale.parse(LOCALES[tag])
         self._zone = zone
 
     def format_message(self, text: str) -> Markup:
@@ -90,14 +76,6 @@ class Translator(Language):
             return self(entry.meaning)
         return self(VOID_REASONS[code]) if code in VOID_REASONS else self.quote(code)
 
-    def quote(self, text: str) -> str:
-        """Put untrusted text in quotation marks."""
-        return self("“%(said)s”", said=nest_quotes(text))
-
-    def format_number(self, value: float) -> str:
-        """Format a number, such as 12,406."""
-        return format_decimal(value, locale=self.locale)
-
     def format_date(self, time_ms: int) -> str:
         """Format a date, omitting the year if it is the current one."""
         local_time = self._to_local(time_ms)
@@ -116,6 +94,12 @@ class Translator(Language):
         time_of_day = format_time(local_time, "short", locale=self.locale)
         return pattern.format(time_of_day, self.format_date(time_ms))
 
+    def format_boundary(self, time_ms: int, *, is_end: bool = False) -> str:
+        """Format a period's start or exclusive end, as its first or last day if it is midnight."""
+        if self._to_local(time_ms).time() == time.min:
+            return self.format_last_day(time_ms) if is_end else self.format_date(time_ms)
+        return self.format_datetime(time_ms)
+
     def format_iso_date(self, time_ms: int) -> str:
         """Format the local date in ISO 8601, such as 2030-12-31."""
         return self._to_local(time_ms).date().isoformat()
@@ -132,78 +116,6 @@ class Translator(Language):
         """Format the time of day."""
         style = "medium" if with_seconds else "short"
         return format_time(self._to_local(time_ms), style, locale=self.locale)
-
-    def format_limits(self, limits: Limits) -> str:
-        """Describe a grant's limits, or state that it has none."""
-        parts = []
-        if limits.exchanges_max:
-            parts.append(
-                self("at most %(count)s exchanges", count=self.format_number(limits.exchanges_max))
-            )
-        if limits.rows_max:
-            parts.append(
-                self("at most %(count)s rows in total", count=self.format_number(limits.rows_max))
-            )
-        if limits.subjects_max:
-            parts.append(
-                self(
-                    "at most %(count)s people per retention period",
-                    count=self.format_number(limits.subjects_max),
-                )
-            )
-        if limits.size_bytes_max % 100_000:
-            size = self.format_number(limits.size_bytes_max)
-            parts.append(self("at most %(size)s bytes", size=size))
-        elif limits.size_bytes_max:
-            size = self.format_number(round(limits.size_bytes_max / 1_000_000, 1))
-            parts.append(self("at most %(size)s MB", size=size))
-        if limits.rate is not None:
-            count, window = (
-                self.format_number(limits.rate.exchanges),
-                self.format_duration(limits.rate.window_ms),
-            )
-            parts.append(self("%(count)s exchanges per %(window)s", count=count, window=window))
-        if limits.hours is not None:
-            parts.append(self.format_hours(limits.hours))
-        return self(", ").join(parts) or self("no limits")
-
-    def format_row_filter(self, row_filter: RowFilter, titles: Mapping[str, str]) -> str:
-        """Describe a row filter in words, such as: district is “Hill” and age is at least “18”.
-
-        An empty filter yields an empty string. `titles` has the fields' titles by name.
-        """
-        return self(" and ").join(self._format_condition(each, titles) for each in row_filter)
-
-    def _format_condition(self, condition: RowCondition, titles: Mapping[str, str]) -> str:
-        field = titles.get(condition.field) or condition.field.replace("_", " ")
-        if condition.values == (None,):
-            return self("%(field)s has no value", field=field)
-        values = [self("no value") if v is None else self.quote(v) for v in condition.values]
-        return self(
-            CONDITION_PHRASES[condition.operator], field=field, value=self(", ").join(values)
-        )
-
-    def format_modes(self, modes: Iterable[str]) -> str:
-        """Describe access modes, from the narrowest to the widest."""
-        allowed = set(modes)
-        return self(", ").join(self(text) for mode, text in MODE_LABELS.items() if mode in allowed)
-
-    def format_hours(self, hours: Hours) -> str:
-        """Describe the hours of the day in which a grant may be used."""
-        start, end = (
-            f"{minute // 60:02}:{minute % 60:02}"
-            for minute in (hours.from_minute, hours.until_minute)
-        )
-        return self(
-            "only from %(start)s to %(end)s (UTC%(offset)s)",
-            start=start,
-            end=end,
-            offset=hours.utc_offset,
-        )
-
-    def format_label(self, name: str) -> str:
-        """Return the label of a data classification or field type."""
-        return self(LABELS.get(name, name))
 
     def format_duration(self, length_ms: int) -> str:
         """Format a duration, such as "30 days"."""
@@ -265,38 +177,6 @@ def negotiate_language(preferred: str | None, accept_language: str) -> str:
                 return supported
     return "en"
 
-
-LABELS = {
-    "public": N_("public data"),
-    "internal": N_("internal data"),
-    "personal": N_("personal data"),
-    "sensitive": N_("sensitive data"),
-    "boolean": N_("yes or no"),
-    "date": N_("date"),
-    "decimal": N_("number"),
-    "integer": N_("whole number"),
-    "text": N_("text"),
-    "timestamp": N_("date and time"),
-}
-"""Labels of data classifications and field types."""
-
-MODE_LABELS = {
-    "lookup": N_("look up by identifier"),
-    "search": N_("search by conditions"),
-    "export": N_("download in full"),
-    "call": N_("call operations"),
-}
-"""What each access mode allows, from the narrowest to the widest."""
-
-CONDITION_PHRASES = {
-    "=": N_("%(field)s is %(value)s"),
-    "in": N_("%(field)s is one of %(value)s"),
-    "<": N_("%(field)s is less than %(value)s"),
-    "<=": N_("%(field)s is at most %(value)s"),
-    ">": N_("%(field)s is greater than %(value)s"),
-    ">=": N_("%(field)s is at least %(value)s"),
-}
-"""The wording of a row filter's conditions, by operator."""
 
 VOID_REASONS = {"provider-restarted": N_("the provider's node restarted")}
 """Descriptions of the void reasons that are not also error codes."""

@@ -2,6 +2,7 @@
 
 Each email is a digest of all new items. An item is announced once, and again shortly before its
 deadline. Titles are untrusted, so they are reduced to one short line and never appear in headers.
+A grant's terms are listed in full, but without the consumer's free text, which might name people.
 
 If a department has several nodes, the running node with the lowest id sends the emails. The others
 track what it has announced, and take over a few minutes after it disappears.
@@ -34,7 +35,7 @@ from node.console.views.grant_history import grant_title
 from node.console.views.inbox import EXPIRING_MS, SHOWN_MAX
 from node.handlers.consortium import action_to_json, list_members
 from node.handlers.context import DepartmentContext
-from node.handlers.grant_descriptions import get_department_title
+from node.handlers.grant_descriptions import get_department_title, list_grant_terms
 from node.handlers.ledger_reads import open_snapshot
 from node.outbound.mail import deliver
 from node.replica.errors import NodeError
@@ -84,6 +85,7 @@ EXPIRES = N_("Your grant expires soon, and no renewal has been requested")
 VOTE = N_("A proposal is awaiting your vote")
 EMAIL_SUBJECT = N_("Pending items")
 DEADLINE = N_("Deadline: %(day)s")
+FREE_TEXT = N_("The consumer’s own words, and changes to them, are shown only in the console.")
 MORE = N_("%(count)s more:")
 FOOTER = N_("You receive one email for each item, and a reminder shortly before its deadline.")
 
@@ -100,6 +102,7 @@ class Notification(NamedTuple):
         due_ms: The deadline, if any.
         path: URL path of the item's page.
         detail: An untrusted line that says who caused the item, and why.
+        grant: The grant whose terms the email lists, if any.
     """
 
     key: str
@@ -110,6 +113,7 @@ class Notification(NamedTuple):
     due_ms: int | None
     path: str
     detail: str = ""
+    grant: Grant | None = None
 
 
 def pending_notifications(
@@ -164,7 +168,9 @@ def _grant_notifications(
             since_ms = grant.end_ms
         key = f"{grant_id[:32]} {awaited.action} {since_ms}"
         sentence = _action_sentence(grant, awaited, own_department)
-        yield Notification(key, grant.consumer, "steward", sentence, title, awaited.due_ms, page)
+        yield Notification(
+            key, grant.consumer, "steward", sentence, title, awaited.due_ms, page, grant=grant
+        )
         return
     until_ms = grant.request.valid_until_ms
     is_renewable = (
@@ -192,11 +198,13 @@ def _action_sentence(grant: Grant, awaited: NextAction, own_department: str) -> 
 
 def sanitize_title(title: str) -> str:
     """Reduce an untrusted title to one short line that email clients will not turn into a link."""
-    line = "".join(
-        character if character.isprintable() else " " for character in title[: 4 * TITLE_MAX]
-    )
-    line = " ".join(LINK_BREAKS.sub(" ", line).split())
+    line = _sanitize_line(title[: 4 * TITLE_MAX])
     return line if len(line) <= TITLE_MAX else f"{line[: TITLE_MAX - 1]}…"
+
+
+def _sanitize_line(text: str) -> str:
+    line = "".join(character if character.isprintable() else " " for character in text)
+    return " ".join(LINK_BREAKS.sub(" ", line).split())
 
 
 class Notifier:
@@ -276,10 +284,9 @@ class Notifier:
                 ]
                 if recipients and unannounced:
                     if sender == "this":
+                        email = await in_thread(self._build_email, recipients, unannounced, page)
                         try:
-                            await deliver(
-                                department.config, self._build_email(recipients, unannounced, page)
-                            )
+                            await deliver(department.config, email)
                         except NodeError as error:  # still try the other roles' emails
                             failure = error
                             continue
@@ -349,6 +356,8 @@ class Notifier:
             lines = [f"{translator(notification.sentence)}: {sanitize_title(notification.title)}"]
             if notification.detail:
                 lines.append(sanitize_title(notification.detail))
+            if notification.grant is not None:
+                lines += self._list_terms(notification.grant)
             if notification.due_ms is not None:
                 lines.append(
                     translator(DEADLINE, day=translator.format_datetime(notification.due_ms - 1))
@@ -367,6 +376,25 @@ class Notifier:
         text = "\n\n".join([*parts, translator(FOOTER)]) + "\n"
         email.set_content(text, cte="quoted-printable")  # some servers accept only ASCII
         return email
+
+    def _list_terms(self, grant: Grant) -> Iterator[str]:
+        """Yield the terms that await action as indented lines. Blocks."""
+        node, translator, pending = self._department.node, self._translator, grant.pending
+        terms = pending.allowed if pending and pending.allowed else grant.latest_request
+        now_ms = node.ledger_clock.now_ms()
+        rows = list_grant_terms(
+            node.view(),
+            translator,
+            grant,
+            terms,
+            time_ms=now_ms,
+            is_pending=pending is not None,
+            with_free_text=False,
+        )
+        for row in rows:
+            yield f"  {row.label}{translator(': ')}{_sanitize_line(row.text)}"
+            yield from (f"    {_sanitize_line(line)}" for line in row.changes)
+        yield f"  {translator(FREE_TEXT)}"
 
     def _load_announced(self) -> dict[str, int]:
         try:

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-import msgspec
 from msgspec.structs import asdict
 
 from contracts import governance
@@ -18,7 +17,7 @@ from contracts.consortium import (
     settings_for_rules,
 )
 from contracts.governance import tally
-from contracts.issuers import Issuer, get_issuers, get_portal
+from contracts.issuers import get_issuers, get_portal
 from contracts.membership import ACTIONS, Action, action_from_json, list_deregistered_issuers
 from ledger.blocks import VoterSets
 from ledger.errors import LedgerError
@@ -29,6 +28,7 @@ from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas import consortium as models
 from node.handlers.schemas.sharing import DryRunResult, WriteResult
+from node.handlers.serializers import to_jsonable
 from node.handlers.submit import WriteOptions, write
 from node.storage.leveldb import StateView
 
@@ -168,7 +168,7 @@ def proposal_view(
 
 
 def action_to_json(action: Action) -> dict[str, Any]:
-    """Convert an action to JSON. An enrolment is reduced to the parts that reviewers compare."""
+    """Convert an action to JSON. An enrolment becomes what it enrols, and its fingerprint."""
     result: dict[str, Any] = {"action": ACTIONS[type(action)].name}
     for name in action.__struct_fields__:
         result[name] = _field_to_json(getattr(action, name))
@@ -182,23 +182,5 @@ def _hex(key: bytes | None) -> str | None:
 def _field_to_json(value: Any) -> Any:
     if isinstance(value, SignedEnrolment):
         file = open_enrolment(value)
-        applicant = file.enrolment.department
-        return {
-            "department": applicant.department,
-            "title": applicant.title,
-            "translations": dict(applicant.translations),
-            "fingerprint": file.fingerprint,
-            "nodes": [
-                {"node_id": node.node_id.hex(), "rpc_address": node.rpc_address}
-                for node in applicant.nodes
-            ],
-            "record_keys": [record_key.key.hex() for record_key in applicant.record_keys],
-            "recovery_key": _hex(applicant.recovery_key),
-        }
-    if isinstance(value, Issuer):
-        return asdict(value)
-    if isinstance(value, bytes):
-        return value.hex()
-    if isinstance(value, tuple):
-        return [_field_to_json(item) for item in value]
-    return msgspec.to_builtins(value)
+        return to_jsonable(file.enrolment.department) | {"fingerprint": file.fingerprint}
+    return to_jsonable(value)

@@ -84,12 +84,18 @@ async def change_dataset(
             "invalid-request", f"the name is {offer.name} in the body but {name} in the URL"
         )
     current = catalogue.get_dataset(department.node.view(), department.name, name)
-    has_text_subject = any((f.name, f.type) == (offer.subject_field, "text") for f in offer.fields)
-    if current is not None and has_text_subject and "unpad" in current.tag_normalization:
-        offer = offer.model_copy(update={"normalization": [*offer.normalization, "unpad"]})
+    offer = keep_unpadding(offer, current)
     return await _write_dataset(
         department, token, options, "dataset.change", offer, skip_source_check
     )
+
+
+def keep_unpadding(offer: DatasetBody, current: catalogue.Dataset | None) -> DatasetBody:
+    """Return the offer as it is recorded: identifiers that were integers ignore leading zeros."""
+    has_text_subject = any((f.name, f.type) == (offer.subject_field, "text") for f in offer.fields)
+    if current is not None and has_text_subject and "unpad" in current.tag_normalization:
+        return offer.model_copy(update={"normalization": [*offer.normalization, "unpad"]})
+    return offer
 
 
 async def _examine_source(

@@ -1,14 +1,25 @@
 """Looks up grants, and describes their departments, fields and terms in the reader's language."""
 
 from collections.abc import Iterator
+from functools import partial
+
+from msgspec.structs import replace
 
 from common.i18n import Language
+from common.terms.grants import GrantDescriber
+from common.terms.rows import Row
 from contracts.calendars import DAY_MS
-from contracts.catalogue import Dataset, Field, get_dataset
-from contracts.consortium import get_member
-from contracts.grants import Grant
+from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Field, get_dataset
+from contracts.consortium import get_active_departments, get_member
+from contracts.grants import (
+    Grant,
+    GrantRequest,
+    find_grant_usability_refusal,
+    get_grant,
+)
+from contracts.issuers import get_portal
 from contracts.retention import get_holds
-from contracts.state import View
+from contracts.state import View, consumer_grants_list
 from contracts.vocabularies import get_current_terms
 from node.storage.leveldb import StateView
 
@@ -54,7 +65,7 @@ def load_field_titles(view: StateView, dataset_id: str, language: Language) -> d
 
 def describe_term(view: View, _: Language, term: str, text: str) -> str:
     """Describe a purpose or a legal basis by its vocabulary term and the grant's own words."""
-    return _(": ").join(filter(None, (_.format_term(term, get_current_terms(view)), text)))
+    return _.format_term(term, get_current_terms(view), text)
 
 
 def describe_retention(view: View, grant: Grant, _: Language) -> str:
@@ -63,3 +74,74 @@ def describe_retention(view: View, grant: Grant, _: Language) -> str:
         return _("until a legal hold is lifted")
     days = -(-get_grant_dataset(view, grant).offer.retention_ms // DAY_MS)
     return _("at least %(days)s days") % {"days": days}
+
+
+def has_my_data(view: StateView, provider: str, *, time_ms: int) -> bool:
+    """Return whether the ledger has a portal that may read a provider's access log. Blocks."""
+    portal = get_portal(view).department
+    if portal is None or portal not in get_active_departments(view):
+        return False
+    grant_ids = view.list_items(consumer_grants_list(portal, provider, ACCESS_LOG_DATASET))
+    latest_id = next(reversed(grant_ids), None)
+    if latest_id is None:
+        return True  # the nodes create this grant as soon as the provider has personal data
+    grant = get_grant(view, latest_id)
+    return grant is not None and find_grant_usability_refusal(view, grant, time_ms=time_ms) is None
+
+
+def is_in_my_data(view: StateView, grant: Grant, *, time_ms: int) -> bool | None:
+    """Return whether My data can show a grant's exchanges, or None if they concern no people."""
+    if get_grant_dataset(view, grant).subject_field is None:
+        return None
+    return has_my_data(view, grant.request.provider, time_ms=time_ms)
+
+
+def list_grant_terms(
+    view: StateView,
+    language: Language,
+    grant: Grant,
+    terms: GrantRequest,
+    *,
+    time_ms: int,
+    is_pending: bool,
+    deferred_until_ms: int = 0,
+    with_free_text: bool = True,
+) -> list[Row]:
+    """Describe `terms`, and how they differ from a grant's current and requested ones. Blocks.
+
+    Args:
+        is_pending: Whether `terms` are the pending version, or a part of it.
+        deferred_until_ms: The end of the deferral that is about to be decided, or 0.
+        with_free_text: Whether to include the consumer's own words, which might name people.
+    """
+
+    def prepare(version: GrantRequest, until_ms: int = 0) -> GrantRequest:
+        if not with_free_text:
+            version = replace(version, description="", legal_reference="")
+        return replace(version, deferred_until_ms=until_ms or grant.deferred_until_ms)
+
+    requested = None
+    if is_pending:
+        requested = grant.latest_request
+    elif terms == grant.request:
+        requested = grant.original_request
+    dataset = get_grant_dataset(view, grant)
+    titles = load_field_titles(view, terms.dataset_name, language)
+    describer = GrantDescriber(
+        language=language,
+        consumer=grant.consumer,
+        situation=grant.emergency.situation if grant.emergency and with_free_text else "",
+        in_my_data=is_in_my_data(view, grant, time_ms=time_ms),
+        is_reported=dataset.offer.delivery == "external",
+        margin_ms=grant.margin_ms,
+        vocabulary=get_current_terms(view),
+        department_title=partial(get_department_title, view, language=language),
+        dataset_title=f"{language.localize(dataset)} ({terms.dataset_name})",
+        field_titles={name: name.replace("_", " ") for name, _ in dataset.fields} | titles,
+    )
+    is_first_version = is_pending and grant.status == "requested"
+    return describer.list_rows(
+        prepare(terms, deferred_until_ms),
+        current=None if is_first_version else prepare(grant.request),
+        requested=prepare(requested, deferred_until_ms) if requested else None,
+    )

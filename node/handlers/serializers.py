@@ -19,6 +19,7 @@ from contracts.grants import (
 from contracts.limits import EXCHANGE_USAGE_MIN
 from contracts.retention import get_holds, list_unconfirmed_custodians
 from contracts.services import Service
+from node.handlers.grant_descriptions import is_in_my_data
 from node.handlers.schemas.sharing import (
     CustodianView,
     DatasetView,
@@ -98,6 +99,7 @@ def grant_view(view: StateView, grant: Grant, *, time_ms: int) -> GrantView:
         disclosure=request.disclosure,
         deferred_until_ms=grant.deferred_until_ms,
         disclosed_from_ms=grant.disclosed_from_ms,
+        in_my_data=is_in_my_data(view, grant, time_ms=time_ms),
         original_request=to_jsonable(grant.original_request),
         co_approvers=[name for name in get_approvers(view, grant) if name != request.provider],
         status=grant.status,

@@ -136,7 +136,9 @@ def test_grant_show_makes_no_promise_once_a_row_limit_is_in_use(node: DevConsort
     assert "allowed unless the limit on rows has been reached" in shown
     assert "Only the exact amounts count against the limits." in shown
     done = run_cli(node, "grant", "amend", grant_id, "--rows-max", "0")
-    assert re.search(r"version 2 is not approved yet:\s+limits: none", done.output)
+    assert re.search(
+        r"version 2 is not approved yet:(?s:.*)Limits \(changed\): +no limits", done.output
+    )
 
 
 def test_incompatible_source_is_reported_before_publishing(
@@ -260,7 +262,7 @@ def test_service_is_added_corrected_updated_and_downloaded(
     unknown = add(first, *terms, *url, "--identifier", "nobody", "--yes")
     assert re.search("It has these names: .*who", unknown.output), unknown.output
     counted = add(first, *terms, *url, "--name", "counted", "--yes")
-    assert counted.exit_code == 0 and "see only counts" in " ".join(counted.output.split())
+    assert counted.exit_code == 0 and "have only counts" in " ".join(counted.output.split())
     assert "person_id" in run_cli(node, "dataset", "show", "registry/counted").output
     corrections = "n\ncheck\nread\njson $.[\n\n\nn\ncheck\nread\njson $.who\n\ny\ny\n"
     done = add(first, *terms, answers=f"{corrections}http://127.0.0.1:1\n\n\ny\n")

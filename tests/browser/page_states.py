@@ -182,12 +182,27 @@ def _create_requests(cluster: Cluster, grants: dict[str, str]) -> dict[str, str]
         *("a discount on the annual ticket", "the passenger's consent", 365, "dpv:Consent"),
     )
     office.post(f"/v1/grants/{consent}/approve?version=1", {})
+    amended = request_grant(
+        *("transport", residents, ["address", "name"]),
+        *("parking permits for residents", "Road Traffic Act §45", 90),
+    )
+    office.post(f"/v1/grants/{amended}/approve?version=1", {})
+    transport = cluster["transport"].client("steward")
+    current = transport.get(f"/v1/grants/{amended}", consistent=True)
+    kept = {name: current[name] for name in ("provider", "dataset", "purpose", "legal_basis")}
+    changes = {
+        "fields": ["address", "born", "name"],
+        "description": "parking fines",
+        "onward": True,
+    }
+    transport.post(f"/v1/grants/{amended}/amend", kept | changes)
     setting = {"action": "change-setting", "name": "decide-days-conditional", "value": 5}
     proposal = {"action": setting, "reason": "Ten days are long for people who wait for money."}
     cluster["health"].client("delegate").post("/v1/proposals", proposal)
     return {
         "pending": pending,
         "answered": answered,
+        "amended": amended,
         "refused": refused,
         "ours": ours,
         "held": grants["civil-affairs"],
@@ -322,6 +337,8 @@ OTHER_STATES = (
     PageState("ledger proposal", "/console/ledger?kind=consortium.propose", then=_open_record),
     PageState("request in force", "/console/requests/{active}"),
     PageState("request answered", "/console/requests/{answered}"),
+    PageState("changed terms", "/console/requests/{amended}"),
+    PageState("changed terms, confirmation", "/console/requests/{amended}", then=_submit_approval),
     PageState("request refused", "/console/requests/{refused}"),
     PageState("own request", "/console/requests/{ours}"),
     PageState("own grant", "/console/requests/{held}"),

@@ -90,7 +90,7 @@ def submit_decision(page: "Page", decision: str, text: str = "") -> None:
 
 def read_summary(page: "Page") -> tuple[str, str]:
     """Return the title of a grant's page with its tags, and the grant's fields."""
-    fields = page.locator("dt:text-is('Fields') + dd").inner_text()
+    fields = page.locator("dt:text-is('Fields') + dd").evaluate("dd => dd.firstChild.data.trim()")
     return page.locator("h1").inner_text(), fields
 
 
@@ -364,7 +364,7 @@ def test_steward_approves_subset_of_requested_fields(consoles: Consoles) -> None
     page.get_by_role("checkbox", name="employees").uncheck()
     decide(page, "Approve selected fields")
     assert read_summary(page) == ("Service Desk: Companies In force", "district, name")
-    assert "Withheld fields: employees" in page.locator("main").inner_text()
+    assert "As requested: district, employees, name" in page.locator("main").inner_text()
 
 
 def test_unmodified_approval_grants_all_of_many_fields(consoles: Consoles) -> None:
@@ -380,7 +380,7 @@ def test_unmodified_approval_grants_all_of_many_fields(consoles: Consoles) -> No
     decide(page, "Approve")
     page.get_by_role("heading", name="Status").wait_for()
     assert page.get_by_role("row", name="visible").count() == len(names)
-    assert "Withheld fields" not in page.locator("main").inner_text()
+    assert "As requested" not in page.locator("main").inner_text()
 
 
 def test_steward_approves_shorter_period_and_lower_limits(consoles: Consoles) -> None:
@@ -405,13 +405,13 @@ def test_steward_approves_shorter_period_and_lower_limits(consoles: Consoles) ->
     assert page.get_by_label("Total rows").input_value() == "100"
     page.get_by_role("button", name="Sign the decision").click()
     confirm(page)
-    assert "Restrictions on the request" in page.locator("main").inner_text()
+    assert page.locator(".terms .changed").count() == 2
     assert (
         "at most 100 rows in total, 5 exchanges per 24 hours" in page.locator("main").inner_text()
     )
     desk = consoles.person("service-desk")
     desk.goto(f"/console/requests/{grant_id}")
-    assert "Requested: no limits" in desk.locator("main").inner_text()
+    assert "As requested: no limits" in desk.locator("main").inner_text()
 
 
 def test_invalid_partial_approval_keeps_page_accessible(consoles: Consoles) -> None:

@@ -39,7 +39,7 @@ def test_delegate_votes_on_proposal(browser: "Browser", node: DevConsortium) -> 
     assert made.ok, made.text()
     page.goto("/console/consortium")
     proposal = page.get_by_role("listitem").filter(has_text="change to 2")
-    expect(proposal).to_contain_text("Currently: 1")
+    expect(proposal).to_contain_text("Until now: 1")
     expect(proposal).to_contain_text("Service Desk voted in favour")
     same, late = page.context.new_page(), page.context.new_page()
     for each in (same, late):

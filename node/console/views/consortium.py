@@ -8,6 +8,7 @@ from typing import Any
 from anyio.to_thread import run_sync
 
 from common.i18n import N_
+from common.terms.proposals import format_setting, list_action_rows
 from contracts.consortium import SETTINGS
 from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
 from contracts.state import PROPOSALS_LIST
@@ -71,15 +72,6 @@ ROLES = {
     "learner": N_("non-voter"),
 }
 """Labels of node roles."""
-
-
-def format_setting(translator: Translator, name: str, value: int) -> str:
-    """Format a setting's value, as a duration if its name ends in "-ms"."""
-    return (
-        translator.format_duration(value)
-        if name.endswith("-ms")
-        else translator.format_number(value)
-    )
 
 
 class DepartmentTitles:
@@ -171,7 +163,7 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
         open_proposals=undecided,
         closed_proposals=closed,
         describe=describe,
-        format_setting=partial(format_setting, ctx.translator),
+        action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
         statuses=STATUSES,
         members=members,
     )
@@ -210,7 +202,8 @@ def _closed_proposals(view: StateView, now_ms: int) -> Iterator[Proposal]:
 
 def _confirm_vote(ctx: PageContext, proposal_id: bytes, approves: bool) -> None:
     """Require confirmation of a vote. Blocks. Raises Problem if there is no such proposal."""
-    titles = DepartmentTitles(get_consortium(ctx.department).departments, ctx.translator)
+    overview = get_consortium(ctx.department)
+    titles = DepartmentTitles(overview.departments, ctx.translator)
     with open_snapshot(ctx.department) as view:
         entry = get_proposal(view, proposal_id)
         if entry is None:
@@ -221,6 +214,7 @@ def _confirm_vote(ctx: PageContext, proposal_id: bytes, approves: bool) -> None:
         "confirm_vote.html",
         proposal=proposal,
         summary=titles.describe_action(proposal.action),
+        action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
         approves=approves,
         cancel_url="/console/consortium",
     )

@@ -18,7 +18,7 @@ from contracts.grants import Grant, GrantRequest, get_next_action, intersect_app
 from contracts.state import View
 from ledger.codec import Format
 from node.console.confirmation import require_confirmation
-from node.console.field_labels import list_meanings, load_description
+from node.console.field_labels import load_description
 from node.console.page_context import PageContext, invalid_form
 from node.console.views.grant_history import grant_title
 from node.console.views.partial_approval import parse_partial_approval
@@ -204,7 +204,6 @@ def confirm_action(ctx: PageContext, grant: Grant, decision: str, terms: GrantRe
             decision=decision,
             terms=terms,
             what=grant_title(view, grant, ctx.translator),
-            fields=list_meanings(description, terms.fields, ctx.translator),
             has_subjects=description.subject_field is not None,
             others=[name for name in deciders if name != ctx.department.name],
         )

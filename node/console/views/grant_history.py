@@ -122,7 +122,7 @@ def grant_purpose(view: StateView, translator: Translator, grant_id: str) -> str
     if grant is None:
         return ""
     request = grant.request
-    return request.description or translator.format_term(request.purpose, get_current_terms(view))
+    return translator.format_term(request.purpose, get_current_terms(view), request.description)
 
 
 def dataset_title(view: StateView, dataset_id: str, translator: Translator) -> str:

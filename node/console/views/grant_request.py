@@ -10,7 +10,6 @@ from contracts.catalogue import Field, get_dataset
 from contracts.exchanges import parse_item
 from contracts.grants import (
     Grant,
-    GrantRequest,
     find_grant_status_refusal,
     find_grant_usability_refusal,
     get_grant,
@@ -149,7 +148,6 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "statuses": STATUSES,
             "verdicts": VERDICTS,
             "awaited": awaited,
-            "narrowed_terms": _narrowed_terms(grant),
             "limit_fields": limit_fields(
                 grant.latest_request,
                 allowed_terms,
@@ -161,7 +159,6 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "service": service,
             "co_approvers": () if published is None else published.offer.co_approvers,
             "retention": retention_view(view, grant),
-            "disclosed_from_ms": grant.disclosed_from_ms,
             "has_narrowing_input": any(ctx.form.get(name) for name in NARROWING_FIELDS),
             "actions": actions,
             "must_act": bool(actions.decisions),
@@ -195,15 +192,6 @@ def _list_active_grants(
     return [g for g in grants if find_grant_usability_refusal(view, g, time_ms=now_ms) is None]
 
 
-def _narrowed_terms(grant: Grant) -> tuple[GrantRequest, GrantRequest] | None:
-    """Return the requested and the approved terms, or None if no approval has narrowed them."""
-    allowed, requested = (
-        get_allowed_terms(grant),
-        grant.original_request if grant.pending is None else grant.latest_request,
-    )
-    return None if requested in (None, allowed) else (requested, allowed)
-
-
 def _build_examples(ctx: PageContext, view: StateView, grant: Grant, now_ms: int) -> dict[str, str]:
     """Return example requests by access mode, if the user's department holds the grant."""
     is_held = grant.consumer == ctx.department.name and grant.status != "requested"
@@ -220,7 +208,7 @@ def _field_rows(
     ctx: PageContext, view: StateView, grant: Grant, active_grants: Sequence[Grant]
 ) -> list[FieldRow]:
     """Return the dataset's fields, starting with those that are granted or requested."""
-    request = grant.latest_request
+    request = get_allowed_terms(grant)
     description = load_description(view, request.provider, request.dataset, ctx.translator)
     readable = {
         name

@@ -75,9 +75,9 @@ def is_lagging(ctx: PageContext) -> bool:
 
 
 def purpose_cell(ctx: PageContext, grant: Grant, description: str) -> Cell:
-    """Return a description of a grant's purpose, or else its term, with a link to its page."""
+    """Return a grant's purpose and the consumer's own words, with a link to its page."""
     vocabulary = get_current_terms(ctx.department.node.view())
-    purpose = description or ctx.translator.format_term(grant.request.purpose, vocabulary)
+    purpose = ctx.translator.format_term(grant.request.purpose, vocabulary, description)
     if grant.emergency is not None:
         purpose = ctx._("Emergency: %(purpose)s", purpose=purpose)
     return Cell(purpose, url=grant_url(ctx, grant.grant_id.hex()))

@@ -11,6 +11,7 @@ from pydantic import ValidationError
 from starlette.datastructures import FormData
 
 from common.i18n import N_
+from common.terms.datasets import list_dataset_rows
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     PERSONAL_CLASSIFICATIONS,
@@ -34,9 +35,11 @@ from node.console.page_context import (
     validation_problem,
 )
 from node.console.views.translation_inputs import TranslationInputs
-from node.handlers.datasets import change_dataset, draft_dataset, publish_dataset
+from node.handlers.datasets import change_dataset, draft_dataset, keep_unpadding, publish_dataset
+from node.handlers.grant_descriptions import get_department_title
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DatasetBody, DatasetDraft
+from node.handlers.serializers import to_jsonable
 from node.handlers.submit import WriteOptions
 from node.sources.service import ServiceSource
 
@@ -158,14 +161,26 @@ async def submit_dataset(
 
     # An operator installs a service's file after the steward has uploaded it here.
     if body.service is None and not is_retry and "skip_source_check" not in ctx.form:
-        if warnings := await write(dry_run=True):
+        warnings = await write(dry_run=True)
+        if warnings:
             raise Problem("source-check-failed", "\n".join(warnings))
-        check_version()  # reading the source can take seconds
-    published = {field for field, _ in dataset.fields} if dataset else set()
-    offered = [str(item) for key in ("field", "operation") for item in ctx.form.getlist(key)]
-    added = [item for item in offered if item not in published]
-    require_confirmation(ctx, "confirm_dataset.html", dataset=dataset, offer=body, added=added)
+    await asyncio.to_thread(_confirm_dataset, ctx, body, dataset)
+    check_version()  # reading the source can take seconds
     return await write(dry_run=False)
+
+
+def _confirm_dataset(ctx: PageContext, body: DatasetBody, dataset: Dataset | None) -> None:
+    """Require confirmation of a new dataset's terms, or of all changes to them. Blocks."""
+    view, published = ctx.department.node.view(), None
+    if dataset is not None:
+        published = to_jsonable(dataset.offer) | to_jsonable(view.read_description(dataset))
+    rows = list_dataset_rows(
+        ctx.translator,
+        keep_unpadding(body, dataset).model_dump(mode="json"),
+        published,
+        department_title=partial(get_department_title, view, language=ctx.translator),
+    )
+    require_confirmation(ctx, "confirm_dataset.html", dataset=dataset, offer=body, rows=rows)
 
 
 def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> DatasetBody:

@@ -624,6 +624,8 @@ class GrantView(BaseModel):
         deferred_until_ms: 0 if data subjects see its exchanges immediately.
         disclosed_from_ms: When the exchanges of a deferred grant are disclosed, or 0. This is
             normally 36 hours after `deferred_until_ms`, as a margin for wrong clocks.
+        in_my_data: Whether a portal may read the provider's access log, so that data subjects can
+            see the exchanges. Null if the dataset is not about people.
         original_request: The consumer's request if only part of it was approved, otherwise null.
         allows_exchange: Whether the ledger allows an exchange now. Only the provider's node knows
             whether a limit on rows, bytes or data subjects has been reached.
@@ -657,6 +659,7 @@ class GrantView(BaseModel):
     disclosure: Disclosure
     deferred_until_ms: int
     disclosed_from_ms: int
+    in_my_data: bool | None
     original_request: dict[str, Any] | None
     co_approvers: list[str]
     status: str

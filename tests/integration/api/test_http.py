@@ -584,7 +584,7 @@ def test_disclosure_date_of_deferred_grant_can_be_changed(cluster: Cluster) -> N
     ) as browser:
         browser.post(page, data={"secret": provider.tokens["steward"]})
         shown = browser.get(page).text
-    assert "then every access to their data" in shown
+    assert "then each access" in shown
     assert "changed the date of disclosure to data subjects" in shown
     assert later["reason"] in shown
 

@@ -196,8 +196,8 @@ def test_console_warns_voters_that_consents_end(tmp_path: Path) -> None:
             confirmation = await visit(path, stop_at_confirmation=True, **ballot)
             for page in (listing, confirmation):
                 assert warning in page.text
-                assert f"<code>{MOVE.issuer.client_id}</code>" in page.text
-                assert f"<code>{MOVE.issuer.person_claim}</code>" in page.text
+                assert f"<dd>{MOVE.issuer.client_id}</dd>" in page.text
+                assert f"<dd>{MOVE.issuer.person_claim}</dd>" in page.text
             assert warning not in (await visit(path, **ballot)).text
 
     run(tmp_path, scenario)

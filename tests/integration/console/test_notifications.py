@@ -61,7 +61,8 @@ def test_each_task_gets_one_notification_and_one_reminder(
             text = mail.get_content()
             for grant_id in (first, second):
                 assert f"https://data.example/console/requests/{grant_id.hex()}\n" in text
-            assert "A request is awaiting your decision: Residents\nDeadline: " in text
+            assert "A request is awaiting your decision: Residents\n" in text
+            assert "\n  Purpose: Research and development" in text and "\nDeadline: " in text
             assert "trying out" not in text  # no reasons and no personal names
             await looking.poll()
             await Notifier(department, GrantCache()).poll()  # as after a restart

@@ -126,7 +126,7 @@ def test_enrolment_proposal_shows_fingerprint(cluster: Cluster, tmp_path: Path) 
     fingerprint = json.loads(enrolment.read_text())["fingerprint"]
     assert action["enrolment"]["fingerprint"] == fingerprint
     assert fingerprint in shown
-    assert "compare by telephone" in concordat(health, "status", proposal)
+    assert "Fingerprint:" in concordat(health, "status", proposal)
     concordat(health, "withdraw", proposal)
     founders = json.loads((health.folder / "health.enrolment.json").read_text())
     body = {"action": {"action": "admit-department", "enrolment": founders}, "reason": "x"}

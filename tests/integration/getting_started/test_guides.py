@@ -201,7 +201,7 @@ def test_delegates_admit_a_department(cluster: Cluster) -> None:
     voter = delegate_terminal(cluster["health"])
     voter.replacements["PROPOSAL"] = propose(cluster, admit)
     output = voter.run(page_section("Vote on a proposal", guide="governance.md"))
-    assert "compare by telephone" in output
+    assert "Fingerprint:" in output
     assert get_departments(cluster)["fisheries"]["status"] == "active"
 
     for command in (

@@ -44,7 +44,7 @@ def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> Non
             assert "Retention: 1,096 days." in (await visit(f"/console/{dataset}")).text
             hold = {"decision": "hold", "hold": "a lawsuit"}
             page = (await visit(f"/console/{grant}", stop_at_confirmation=True, **hold)).text
-            assert "The people concerned will see the hold." in page
+            assert "No receipt of this grant expires" in page
             assert "placed a legal hold" not in (await visit(f"/console/{grant}")).text
             page = (await visit(f"/console/{grant}", **hold)).text
             assert "Registry placed a legal hold on" in page and "Release the legal hold" in page
@@ -122,7 +122,7 @@ def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> N
             assert "registered needs a valid value" in page.text
             for where, words in (
                 ("= null", "has no value"),
-                ("in (false, null)", "is one of “false”, no value"),
+                ("in (false, null)", "is false or has no value"),
             ):
                 page = await visit(
                     path, stop_at_confirmation=True, **form, where=f"registered {where}"
@@ -130,9 +130,10 @@ def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> N
                 assert f"registered {words}" in page.text
             form |= {"where": "registered = false", "withheld_mode": "export"}
             page = await visit(path, stop_at_confirmation=True, **form)
-            assert "; only rows where registered is “false”</dd>" in page.text
+            assert '<dd class="changed">registered is false ' in page.text
+            assert "As requested: none: all rows" in page.text
             page = await visit(path, **form)
-            assert "to search everybody whose row matches: registered is “false”" in page.text
+            assert "to search everybody whose row matches: registered is false" in page.text
             assert "The row filter uses withheld fields: <em>registered</em>" in page.text
             assert "download everybody" not in page.text
         await harness.consumer.node.read_barrier(timeout_s=5.0)

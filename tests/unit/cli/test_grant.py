@@ -9,6 +9,7 @@ import pytest
 
 from cli.client import connect
 from cli.grant import _confirm_version
+from cli.grant_text import list_term_changes, summarize_version
 from cli.output import CommandError
 from node.handlers.serializers import grant_view
 from unit.contracts.builders import amendment
@@ -38,8 +39,26 @@ def test_terms_are_shown_before_confirmation(
     monkeypatch.setattr("click.termui.visible_prompt_func", lambda _: next(answers))
     with pytest.raises(click.Abort):
         _confirm_version(writer, "ab", "approve", None)
-    assert "fields: insured, person" in capsys.readouterr().out
+    assert "Fields (changed): insured, person Until now:" in " ".join(
+        capsys.readouterr().out.split()
+    )
     assert _confirm_version(writer, "ab", "approve", None) == "/v1/grants/ab/approve?version=2"
+
+
+def test_confirmation_shows_restrictions_of_partial_approval(writer: Any) -> None:
+    restrictions = {"fields": ["person"], "limits": {"subjects_max": 7}}
+    summary = summarize_version(writer.client.get(), restrictions)
+    assert summary["Fields (changed)"][0] == "person"
+    assert "As requested: insured, person" in summary["Fields (changed)"]
+    assert "at most 7 people" in summary["Limits (changed)"][0]
+
+
+def test_changed_term_is_listed_with_its_old_value(writer: Any) -> None:
+    details = writer.client.get()
+    assert list_term_changes(details, details | {"onward": True}) == [
+        "Onward sharing: permitted for derived data",
+        "  Until now: not permitted",
+    ]
 
 
 def test_version_reaches_node_beside_other_parameters(monkeypatch: pytest.MonkeyPatch) -> None:

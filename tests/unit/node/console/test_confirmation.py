@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from jinja2 import ChoiceLoader, DictLoader
 
+from common.terms.proposals import list_action_rows
 from node.console.app import Console
 from node.console.i18n import Translator
 from node.console.views import PAGES
@@ -73,10 +74,15 @@ def test_vote_shows_every_title_of_an_enrolment() -> None:
     frame = DictLoader({"confirm.html": "{% block effect %}{% endblock %}"})
     environment.loader = ChoiceLoader([frame, environment.loader])
     translations = {"en-GB": "Tourism", "zh-Hans": "<b>公安局"}
-    enrolment = Mock(department="tourism", title="Police", translations=translations)
+    enrolment = {"department": "tourism", "title": "Police", "translations": translations}
     proposal = Mock(action={"enrolment": enrolment}, reason="", expires_ms=1, approvals=0, needed=2)
     proposal.ends_consents_of = []
     page = environment.get_template("confirm_vote.html").render(
-        proposal=proposal, summary="Admit Tourism", approves=True, department=str, cancel_url=""
+        proposal=proposal,
+        summary="Admit Tourism",
+        approves=True,
+        department=str,
+        cancel_url="",
+        action_rows=lambda action: list_action_rows(Translator("en"), action, None),
     )
-    assert all(text in page for text in ("<code>tourism</code>", "Police", "&lt;b&gt;公安局"))
+    assert all(text in page for text in ("<dd>tourism</dd>", "Police", "&lt;b&gt;公安局"))

@@ -65,6 +65,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, DatasetBody]]:
     monkeypatch.setattr(publishing, "change_dataset", change)
     monkeypatch.setattr(publishing, "get_dataset", lambda *_: PUBLISHED)
     monkeypatch.setattr(publishing, "_load_published", lambda *_: DESCRIPTION)
+    monkeypatch.setattr(publishing, "_confirm_dataset", lambda *_: None)
     return found
 
 

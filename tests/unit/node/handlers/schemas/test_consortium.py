@@ -4,25 +4,34 @@ them.
 
 import json
 import re
+from collections.abc import Iterator
+from html import unescape
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from pydantic import TypeAdapter, ValidationError
 from support import event_loop, id_tokens
 from support.console_client import console_session
 from support.factories import InMemoryConsortium, joining_enrolment
+from support.grant_variants import list_field_paths
 from support.in_process_cluster import bootstrap_single_node
 
+from cli.consortium.proposals import _print_proposal
+from common.i18n import Language
+from common.terms.proposals import LABELS, list_action_rows
 from contracts import membership
 from contracts.governance import CastVote, Proposal, Propose
 from contracts.membership import ACTIONS, Action
+from ledger.genesis import EnrolledDepartment
 from node.admin.dev import _submit
 from node.config import load_config
 from node.console.views import consortium
-from node.handlers.consortium import action_to_json, parse_action
+from node.handlers.consortium import action_to_json, get_consortium, parse_action, proposal_view
 from node.handlers.problems import Problem
 from node.handlers.schemas.consortium import ActionJson
+from node.handlers.serializers import to_jsonable
 from node.server.wiring import run_node
 
 CITY = InMemoryConsortium()
@@ -141,6 +150,59 @@ def test_page_renders_proposal_of_every_action(
     found = [open_proposal(action) for _, action in CASES]
     monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
     assert render_page(tmp_path).count("Vote in favour") == len(CASES)
+
+
+def test_every_field_of_every_action_has_label() -> None:
+    paths = [path for each in (*ACTIONS, EnrolledDepartment) for path in list_field_paths(each)]
+    names = {name for path in paths for name in path.split(".")}
+    # An issuer and an enrolment are shown by their fields. The contract verifies the signatures.
+    assert set(LABELS) == names - {"issuer", "enrolment", "signatures"} | {"fingerprint"}
+
+
+def iter_texts(value: Any) -> Iterator[str]:
+    """Yield the strings in a JSON value."""
+    if isinstance(value, dict | list):
+        for part in value.values() if isinstance(value, dict) else value:
+            yield from iter_texts(part)
+    elif isinstance(value, str):
+        yield value
+
+
+def test_voter_sees_every_field_on_page_confirmation_and_command_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def scenario() -> None:
+        config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
+        async with run_node(config) as department, console_session(department, "delegate") as visit:
+            client = Mock(**{"get.return_value": get_consortium(department).model_dump()})
+            for _, action in CASES:
+                proposal = open_proposal(action)
+                monkeypatch.setattr(consortium, "get_open_proposals", Mock(return_value=[proposal]))
+                monkeypatch.setattr(consortium, "get_proposal", Mock(return_value=proposal))
+                page = await visit("/console/consortium")
+                form = {"proposal": FIRST.hex(), "approves": "yes"}
+                asked = await visit("/console/consortium/vote", stop_at_confirmation=True, **form)
+                capsys.readouterr()
+                view = proposal_view(department.node.view(), proposal, time_ms=0)
+                _print_proposal(client, view.model_dump())
+
+                fields = to_jsonable(action)
+                if "enrolment" in fields:
+                    fields["enrolment"] = [to_jsonable(FILE.enrolment.department), FILE.fingerprint]
+                expected = list(iter_texts(fields))
+                expected += [LABELS[name] for name, each in fields.items() if isinstance(each, int)]
+                for output in (page.text, asked.text, capsys.readouterr().out):
+                    shown = "".join(unescape(output).split())
+                    assert [text for text in expected if "".join(text.split()) not in shown] == []
+
+    event_loop.run(scenario())
+
+
+def test_setting_is_shown_unrounded_beside_its_current_value() -> None:
+    action = action_to_json(membership.ChangeSetting("rules-notice-ms", 49 * 3_600_000))
+    current = {"settings": {"rules-notice-ms": 48 * 3_600_000}}
+    row = list_action_rows(Language("en"), action, current)[-1]
+    assert row == ("Value", "2 days 1 hour", ("Until now: 2 days",))
 
 
 def test_page_offers_repeat_vote_once_proposal_has_enough_votes(

@@ -1,0 +1,127 @@
+"""The terms of a grant, and what an amendment or a partial approval changes."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from common.i18n import Language
+from common.terms.rows import Row, Value, compare
+from contracts.grants import GrantRequest
+from contracts.row_filters import format_row_filter
+from contracts.vocabularies import DEFAULT_TERMS, Terms
+from ledger.timestamps import format_rfc3339
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GrantDescriber:
+    """Describes versions of one grant. Without titles, it uses the names on the ledger.
+
+    Attributes:
+        situation: That of an emergency, or "".
+        in_my_data: Whether My data can show the exchanges, or None if they are not about people.
+        is_reported: Whether the provider's own gateway carries out the exchanges.
+        margin_ms: How long disclosure waits after the end of a deferral.
+    """
+
+    language: Language
+    consumer: str
+    situation: str = ""
+    in_my_data: bool | None = None
+    is_reported: bool = False
+    margin_ms: int = 0
+    vocabulary: Terms = DEFAULT_TERMS
+    department_title: Callable[[str], str] = str
+    dataset_title: str = ""
+    field_titles: Mapping[str, str] = field(default_factory=dict)
+
+    def list_rows(
+        self,
+        terms: GrantRequest,
+        *,
+        current: GrantRequest | None = None,
+        requested: GrantRequest | None = None,
+    ) -> list[Row]:
+        """Return all terms, with their differences from the current and the requested ones."""
+        _ = self.language
+        others = {_("Until now"): current, _("As requested"): requested}
+        baselines = {caption: self._describe(each) for caption, each in others.items() if each}
+        return compare(_, self._describe(terms), baselines)
+
+    def _describe(self, terms: GrantRequest) -> dict[str, Value]:
+        _, is_service = self.language, "call" in terms.modes
+        titles = {name: name for name in terms.revealed_fields} | self._get_distinct_titles()
+        fields = self._describe_list((titles[name] for name in terms.fields), terms.fields)
+        conditions = _.format_row_filter(terms.row_filter, titles) or _("none: all rows")
+        onward = _("permitted for derived data") if terms.onward else _("not permitted")
+        values = {
+            _("Dataset"): Value(self.dataset_title or terms.dataset_name, terms.dataset_name),
+            _("Provider"): Value(self.department_title(terms.provider), terms.provider),
+            _("Consumer"): Value(self.department_title(self.consumer), self.consumer),
+            _("Emergency"): Value(self.situation and _.quote(self.situation), self.situation),
+            _("Purpose"): self._describe_term(terms.purpose, terms.description),
+            _("Legal basis"): self._describe_term(terms.legal_basis, terms.legal_reference),
+            _("Operations") if is_service else _("Fields"): fields,
+            _("Kinds of access"): Value(_.format_modes(terms.modes), terms.modes),
+            _("Row filter"): Value(
+                "" if is_service else conditions, format_row_filter(terms.row_filter)
+            ),
+            _("Valid from"): self._describe_time(terms.valid_from_ms),
+            _("Valid until"): self._describe_time(terms.valid_until_ms, is_end=True),
+            _("Limits"): self._describe_list(_.list_limits(terms.limits), terms.limits),
+            _("Onward sharing"): Value(onward, terms.onward),
+            _("May be used by"): Value(self._format_users(terms), terms.applications),
+            _("Data subjects see"): Value(self._format_disclosure(terms), terms.disclosure),
+        }
+        if terms.deferred_until_ms:
+            values[_("Deferred until")] = self._describe_time(terms.deferred_until_ms)
+        return {label: value for label, value in values.items() if value.text}
+
+    def _get_distinct_titles(self) -> dict[str, str]:
+        counts = Counter(self.field_titles.values())
+        return {
+            name: title if counts[title] == 1 else f"{title} ({name})"
+            for name, title in self.field_titles.items()
+        }
+
+    def _describe_list(self, texts: Iterable[str], exact: object) -> Value:
+        items = tuple(texts)
+        return Value(self.language(", ").join(items), exact, items)
+
+    def _describe_term(self, term: str, text: str) -> Value:
+        return Value(self.language.format_term(term, self.vocabulary, text), (term, text))
+
+    def _describe_time(self, time_ms: int, *, is_end: bool = False) -> Value:
+        exact = format_rfc3339(time_ms, timespec="milliseconds")
+        return Value(self.language.format_boundary(time_ms, is_end=is_end), exact)
+
+    def _format_users(self, terms: GrantRequest) -> str:
+        _ = self.language
+        if not terms.applications:
+            return _("the department’s stewards, but no application")
+        return _.translations.ngettext(
+            "the application %(names)s, and the department’s stewards",
+            "the applications %(names)s, and the department’s stewards",
+            len(terms.applications),
+        ) % {"names": _.format_applications(self.consumer, terms.applications, self.vocabulary)}
+
+    def _format_disclosure(self, terms: GrantRequest) -> str:
+        _ = self.language
+        if self.in_my_data is None and terms.disclosure == "open":
+            return ""
+        if "call" in terms.modes:
+            what = _("the number of calls, and those in which the node finds them")
+        elif self.is_reported:
+            what = _("the accesses that the provider reports")
+        else:
+            what = _("every access to their data") if self.in_my_data else _("each access")
+        if terms.disclosure == "folded":
+            what = _("%(what)s, in one summary entry per day", what=what)
+        elif terms.disclosure == "deferred":
+            time = _.format_boundary(terms.deferred_until_ms + self.margin_ms)
+            what = _("nothing before %(time)s, then %(what)s", time=time, what=what)
+        if self.in_my_data:
+            return what
+        return _(
+            "nothing, because My data is not available for this dataset. If it were: %(what)s",
+            what=what,
+        )

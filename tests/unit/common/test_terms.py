@@ -1,0 +1,113 @@
+"""`common.terms`: every field is described, and no change looks like its old value."""
+
+from typing import Any
+
+import pytest
+from msgspec import Struct, inspect
+from msgspec.structs import replace
+from support.grant_variants import (
+    FIELD_PATHS,
+    build_full_request,
+    build_variants,
+    list_field_paths,
+)
+
+from common.i18n import LOCALES, Language
+from common.terms import datasets, proposals
+from common.terms.datasets import list_dataset_rows
+from common.terms.grants import GrantDescriber
+from common.terms.rows import Row
+from contracts.catalogue import DatasetOffer, Description
+from contracts.row_filters import RowCondition
+from node.console.i18n import Translator
+
+ENGLISH = Language("en")
+REQUEST = build_full_request(1_800_000_012_345)
+DATASET_PATHS = list_field_paths(DatasetOffer) + list_field_paths(Description)
+
+
+def assert_visible_change(rows: list[Row]) -> None:
+    changed = [row for row in rows if row.changes]
+    assert changed
+    for row in changed:
+        old = row.changes[0].removeprefix("Until now: ").removeprefix("变更前：")
+        assert old.split() != row.text.split()
+
+
+@pytest.mark.parametrize("language", [ENGLISH, *map(Translator, LOCALES)])
+@pytest.mark.parametrize("path", FIELD_PATHS)
+def test_change_of_any_field_of_grant_is_visible(path: str, language: Language) -> None:
+    describer = GrantDescriber(language=language, consumer="housing")
+    assert_visible_change(describer.list_rows(build_variants(REQUEST)[path], current=REQUEST))
+
+
+@pytest.mark.parametrize("text", ["a  'b'", 'a "b"', "a\n'b'", "a \u202e'b'", "a\u00a0'b'"])
+def test_texts_that_look_alike_are_spelled_out(text: str) -> None:
+    old, new = replace(REQUEST, description="a 'b'"), replace(REQUEST, description=text)
+    rows = GrantDescriber(language=ENGLISH, consumer="housing").list_rows(new, current=old)
+    assert_visible_change(rows)
+
+
+def test_fields_with_equal_titles_have_their_names() -> None:
+    titles = {"age": "Number", "children": "Number", "id_number": "ID"}
+    describer = GrantDescriber(language=ENGLISH, consumer="housing", field_titles=titles)
+    assert Row("Fields", "Number (age), ID") in describer.list_rows(REQUEST)
+
+
+def test_long_list_is_complete_and_its_differences_are_named() -> None:
+    names = tuple(f"f{number}" for number in range(200))
+    old, new = replace(REQUEST, fields=names[:-1]), replace(REQUEST, fields=names[1:])
+    rows = GrantDescriber(language=ENGLISH, consumer="housing").list_rows(new, current=old)
+    [row] = [row for row in rows if row.changes]
+    assert row.text == ", ".join(new.fields)
+    assert row.changes[1:] == ("Added: f199", "Removed: f0")
+
+
+@pytest.mark.parametrize(
+    ("values", "text"),
+    [
+        (("false", None), "protected is false or has no value"),
+        (("a", "b", None), "protected is one of “a”, “b” or has no value"),
+    ],
+)
+def test_condition_with_null_reads_as_sentence(values: tuple[str | None, ...], text: str) -> None:
+    assert ENGLISH.format_row_filter((RowCondition("protected", "in", values),), {}) == text
+
+
+def build_json(struct: type[Struct], changed_path: str) -> dict[str, Any]:
+    """Give every field a value of its type, and another one to the field at `changed_path`."""
+
+    def build(kind: inspect.Type, path: tuple[str, ...]) -> Any:
+        is_changed = ".".join(path) == changed_path
+        match kind:
+            case inspect.StructType(fields=fields):
+                return {field.name: build(field.type, (*path, field.name)) for field in fields}
+            case _ if path[-1].endswith("translations"):
+                return {"fr": "new" if is_changed else "old"}
+            case inspect.UnionType(types=types):
+                return build(next(t for t in types if not isinstance(t, inspect.NoneType)), path)
+            case inspect.VarTupleType(item_type=item_type):
+                return [build(item_type, path)]
+            case inspect.BoolType():
+                return is_changed
+            case inspect.IntType():
+                return 86_400_000 + is_changed
+        return "new" if is_changed else "old"
+
+    return dict(build(inspect.type_info(struct), ()))
+
+
+@pytest.mark.parametrize("tag", LOCALES)
+@pytest.mark.parametrize("path", DATASET_PATHS)
+def test_change_of_any_field_of_dataset_is_visible(path: str, tag: str) -> None:
+    old, new = (build_json(DatasetOffer, p) | build_json(Description, p) for p in ("", path))
+    assert path.rpartition(".")[2] in datasets.LABELS
+    assert list_dataset_rows(Language(tag), old, old) == []
+    assert_visible_change(list_dataset_rows(Language(tag), new, old))
+
+
+@pytest.mark.parametrize("tag", LOCALES)
+@pytest.mark.parametrize("labels", [datasets.LABELS, proposals.LABELS])
+def test_no_row_can_replace_another(labels: dict[str, str], tag: str) -> None:
+    texts = [Language(tag)(labels[name]) for name in labels if not name.endswith("translations")]
+    assert len(set(texts)) == len(texts)
