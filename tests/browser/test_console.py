@@ -269,7 +269,7 @@ def test_grant_can_be_ended_from_stale_page(consoles: Consoles) -> None:
     consoles.ask("service-desk", f"grants/{grant_id}/amend", **wanted, **ASKED)
     change = page.context.new_page()
     change.goto(f"/console/requests/{grant_id}")
-    change.get_by_text("the grant continues unchanged: name until").wait_for()
+    change.get_by_text("Until now: name").wait_for()
     page.get_by_role("button", name="Revoke the grant").click()
     confirm(page)
     page.get_by_role("heading", name="Revoked").wait_for()
