@@ -64,16 +64,10 @@ class Replies(NamedTuple):
 def iter_line_items(
     view: LedgerView, record: StoredRecord, budget: ScanBudget
 ) -> Iterator[tuple[Any, dict[int, Item | None]]]:
-    """Yield each line of an exchange record with its items, by their index in the attachment.
-
-    An item that cannot be read is None.
-    """
-    items, start = view.find_exchange_items(record) or [], 0
-    for line in record.body.lines:
+    """Like `LedgerView.iter_lines`, and charge each line to the budget."""
+    for line, items in view.iter_lines(record):
         budget.spent += RECORD_COST + line.count
-        indexes = range(start, start + line.count)
-        yield line, {index: items[index] if index < len(items) else None for index in indexes}
-        start += line.count
+        yield line, items
 
 
 class ReplyFinder:

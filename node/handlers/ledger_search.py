@@ -10,9 +10,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
-from audit.ledger_reader import read_items_by_line
 from contracts.consortium import get_node
-from contracts.exchanges import EXCHANGE_ID
 from contracts.registry import CONTRACTS
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
@@ -205,12 +203,12 @@ def _search_exchanges(
             return
         if whole_bytes not in attachment:
             continue
-        for line, items in read_items_by_line(view.reader, record.leaf_index, record.signed) or ():
+        for line, items in view.iter_lines(record):
             grant = describer.find_grant(record, line.grant_id)
             if grant is None or department.name not in (grant.consumer, grant.request.provider):
                 continue
-            for exchange_id in (item[EXCHANGE_ID].hex() for item in items):
-                if len(exchange_id) == 64 and exchange_id.startswith(prefix):
+            for exchange_id in (item.exchange_id.hex() for item in items.values() if item):
+                if exchange_id.startswith(prefix):
                     record_id = record.record_id.hex()
                     yield SearchResult(
                         height=record.height, record_id=record_id, exchange_id=exchange_id

@@ -10,8 +10,10 @@ from typing import Any
 from common.i18n import N_, Language
 from contracts.catalogue import get_dataset
 from contracts.exchanges import DenialLine, ReceiptLine, SummaryLine
+from contracts.governance import Propose
 from contracts.grants import Grant, get_grant
 from node.credentials.tokens import Token
+from node.handlers.consortium import action_to_json
 from node.handlers.grant_descriptions import get_department_title
 from node.handlers.schemas.sharing import RecordView
 from node.handlers.scope import list_datasets, may_see_grant
@@ -138,7 +140,9 @@ class RecordDescriber:
 
     def serialize(self, record: StoredRecord) -> RecordView:
         """Convert a record to its response schema, without `raw`."""
-        header = record.header
+        header, body = record.header, to_jsonable(record.body)
+        if isinstance(record.body, Propose):
+            body["action"] = action_to_json(record.body.action)  # adds the action's name
         return RecordView(
             record_id=record.record_id.hex(),
             leaf_index=record.leaf_index,
@@ -151,7 +155,7 @@ class RecordDescriber:
             signature=record.signed.signature.hex(),
             created_ms=header.created_ms,
             valid_until_ms=header.valid_until_ms,
-            body=to_jsonable(record.body),
+            body=body,
             attached=to_jsonable(header.attached),
         )
 
@@ -198,4 +202,4 @@ class RecordDescriber:
     def _dataset_title(self, name: str) -> str:
         dataset = get_dataset(self._view, *name.split("/"))
         title = name if dataset is None else self._language.localize(dataset)
-        return self._language(N_("“%(said)s”"), said=title)
+        return self._language.quote(title)

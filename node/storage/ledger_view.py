@@ -226,17 +226,30 @@ class LedgerView:
         """Return a record's attachment (`ledger.attachments`), or None if the store has none."""
         return self.reader.get(store_keys.attached_key(LeafIndex(record.leaf_index)))
 
-    def find_exchange_items(self, record: StoredRecord) -> list[exchanges.Item | None] | None:
-        """Return the items of an exchange record, or None if its attachment is missing or damaged.
+    def iter_lines(
+        self, record: StoredRecord
+    ) -> Iterator[tuple[Any, dict[int, exchanges.Item | None]]]:
+        """Yield each line of an exchange record with its items, by their index in the attachment.
 
-        The contracts do not validate items. One that is malformed or of another kind is None.
+        The contracts do not validate items. One that is missing, malformed or of another kind is
+        None. Records of other kinds have no lines.
         """
+        expected = ITEM_TYPES.get(record.header.kind)
+        if expected is None:
+            return
         try:
             encoded = parse_items(self.find_attachment(record) or b"")
         except Malformed:
-            return None
-        expected = ITEM_TYPES[record.header.kind]
-        return [item if type(item) is expected else None for item in map(read_item, encoded)]
+            encoded = ()
+
+        def parse(index: int) -> exchanges.Item | None:
+            item = read_item(encoded[index]) if index < len(encoded) else None
+            return item if type(item) is expected else None
+
+        start = 0
+        for line in record.body.lines:
+            yield line, {index: parse(index) for index in range(start, start + line.count)}
+            start += line.count
 
     def read_leaf(self, index: int) -> bytes:
         """Return the encoded record or block header at a leaf index that the store has."""

@@ -14,7 +14,7 @@ from contracts.consortium import get_member
 from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
 from node.console.grant_cache import RECENT_MS, GrantCache
-from node.console.views.grant_history import recent_history
+from node.console.views.grant_history import get_action, get_comment, recent_history
 from node.storage.leveldb import StateView
 
 HISTORY_MAX = 10
@@ -85,11 +85,12 @@ class _ChangeFinder:
         """Yield the changes to a grant, its dataset and its two parties."""
         view, request, emergency = self._view, grant.request, grant.emergency
         if grant.status == "suspended" or grant.decided.time_ms >= self._now_ms - RECENT_MS:
-            for entry in recent_history(view, grant, HISTORY_MAX):
-                if entry.kind in _DECISIONS:
-                    time_ms = view.find_block_time(entry.height) or 0
-                    cause = _DECISIONS[entry.kind], entry.department, entry.comment
-                    yield AccessChange(time_ms, *cause, is_restoring=entry.kind == "resume")
+            for record in recent_history(view, grant, HISTORY_MAX):
+                action = get_action(record)
+                if action in _DECISIONS:
+                    time_ms = view.read_block_header(record.height).time_ms
+                    cause = _DECISIONS[action], record.header.department, get_comment(record)
+                    yield AccessChange(time_ms, *cause, is_restoring=action == "resume")
         if grant.status == "revoked":
             return
         if emergency is not None and request.valid_until_ms <= self._now_ms:

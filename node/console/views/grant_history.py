@@ -1,9 +1,10 @@
 """Reads a grant's history and its dataset's title for display."""
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from contracts.catalogue import get_dataset
-from contracts.emergencies import EmergencyReview, EmergencyStart
+from contracts.emergencies import EmergencyStart
 from contracts.grants import (
     Grant,
     GrantAmend,
@@ -12,95 +13,92 @@ from contracts.grants import (
     PartialApproval,
     get_grant,
 )
-from contracts.registry import CONTRACTS
 from contracts.state import grant_events_list
 from contracts.vocabularies import get_current_terms
-from ledger import store_keys
-from ledger.records import parse_leaf
-from ledger.store_keys import find_record, hash_key, read_leaf
 from node.console.cells import CellBuilder
 from node.console.i18n import Translator
 from node.console.page_context import PageContext
 from node.console.tables import Table, is_download, time_cell
+from node.handlers.record_descriptions import RecordDescriber
+from node.handlers.schemas.sharing import RecordView
+from node.storage.ledger_view import StoredRecord
 from node.storage.leveldb import StateView
 
 DOWNLOADED_MAX = 1_000
 """Maximum number of history entries in a download."""
 
+DIALOGUE_SEARCHED_MAX = 100
+"""Number of a grant's latest records that are searched for a question or its answer."""
+
 
 class HistoryEntry(NamedTuple):
-    """One action on a grant.
+    """A record that changed a grant, with what the grant's page says about it."""
 
-    Attributes:
-        record_id: In hexadecimal.
-        kind: The record kind without its prefix, such as "approve". For the review of an
-            emergency, its verdict: "justified" or "unjustified".
-        comment: The reason, question, answer or findings.
-        terms: What was requested or partially approved, if the action states it.
-    """
-
-    record_id: str
-    kind: str
-    department: str
-    actor: str
-    time_ms: int
+    record: RecordView
     comment: str
-    height: int
-    terms: GrantRequest | PartialApproval | None = None
+    terms: GrantRequest | PartialApproval | None
 
 
-def recent_history(view: StateView, grant: Grant, count: int) -> list[HistoryEntry]:
-    """Return up to `count` of the latest actions on a grant, newest first."""
-    list_key = hash_key(grant_events_list(grant.grant_id))
-    entries = []
-    for number in range(grant.events.count - 1, max(-1, grant.events.count - 1 - count), -1):
-        # A list item starts with the 32-byte id of its record.
-        item = view.reader.get(store_keys.list_item_key(list_key, number=number))
-        location = None if item is None else find_record(view.reader.get, item[:32])
-        if item is None or location is None:
+def describe_history(
+    ctx: PageContext, view: StateView, grant: Grant, count: int
+) -> list[HistoryEntry]:
+    """Describe up to `count` of the latest actions on a grant, newest first."""
+    describer = RecordDescriber(view, ctx.token, ctx.department.name, ctx.translator)
+    return [
+        HistoryEntry(describer.serialize(record), get_comment(record), get_terms(record.body))
+        for record in recent_history(view, grant, count)
+    ]
+
+
+def recent_history(view: StateView, grant: Grant, count: int) -> Iterator[StoredRecord]:
+    """Yield up to `count` of the latest records that changed a grant, newest first."""
+    return view.listed_records(grant_events_list(grant.grant_id)).latest(count)
+
+
+def find_last_message(view: StateView, grant: Grant) -> StoredRecord | None:
+    """Return the latest question or answer about a grant's pending version, or None."""
+    for record in recent_history(view, grant, DIALOGUE_SEARCHED_MAX):
+        if grant.pending is None or record.header.kind == "grant.amend":
             break
-        header = parse_leaf(read_leaf(view.reader.get, location.leaf_index)).header
-        body = CONTRACTS[header.kind].body.decode(bytes(header.body))
-        comment = getattr(body, "reason", "") or getattr(body, "findings", "")
-        kind = body.verdict if isinstance(body, EmergencyReview) else header.kind.partition(".")[2]
-        entries.append(
-            HistoryEntry(
-                item[:32].hex(),
-                kind,
-                header.department,
-                header.actor,
-                header.created_ms,
-                comment,
-                location.height,
-                _get_terms(body),
-            )
-        )
-    return entries
+        if record.header.kind in ("grant.ask", "grant.answer"):
+            return record
+    return None
+
+
+def get_action(record: StoredRecord) -> str:
+    """Return a record's kind without its group, such as "approve", or a review's verdict."""
+    return getattr(record.body, "verdict", record.header.kind.partition(".")[2])
+
+
+def get_comment(record: StoredRecord) -> str:
+    """Return a record's reason, question, answer or findings, or ""."""
+    return getattr(record.body, "reason", "") or getattr(record.body, "findings", "")
 
 
 def build_history_table(ctx: PageContext, view: StateView, grant: Grant) -> Table:
     """Return a grant's history for download, newest first. It is read only for a download."""
     _, cells = ctx.translator, CellBuilder(ctx, view)
-    entries = recent_history(view, grant, DOWNLOADED_MAX) if is_download(ctx) else []
+    records = list(recent_history(view, grant, DOWNLOADED_MAX)) if is_download(ctx) else []
     return Table(
         "history",
         _("History"),
         (_("Time"), _("Department"), _("Action"), _("Comment"), _("Record")),
         [
             (
-                time_cell(ctx, entry.time_ms),
-                cells.department(entry.department),
-                entry.kind,
-                entry.comment,
-                entry.record_id,
+                time_cell(ctx, record.header.created_ms),
+                cells.department(record.header.department),
+                get_action(record),
+                get_comment(record),
+                record.record_id.hex(),
             )
-            for entry in entries
+            for record in records
         ],
-        is_incomplete=is_download(ctx) and len(entries) < grant.events.count,
+        is_incomplete=is_download(ctx) and len(records) < grant.events.count,
     )
 
 
-def _get_terms(body: object) -> GrantRequest | PartialApproval | None:
+def get_terms(body: object) -> GrantRequest | PartialApproval | None:
+    """Return what a record's body requests or partially approves, if it states that."""
     match body:
         case GrantRequest():
             return body

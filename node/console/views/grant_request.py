@@ -7,7 +7,6 @@ from typing import Any, NamedTuple
 from anyio.to_thread import run_sync
 
 from contracts.catalogue import Field, get_dataset
-from contracts.exchanges import parse_item
 from contracts.grants import (
     Grant,
     find_grant_status_refusal,
@@ -21,9 +20,6 @@ from contracts.policies import get_policy
 from contracts.policy_pauses import needs_steward
 from contracts.services import Operation
 from contracts.state import consumer_grants_list, receipts_list
-from ledger import store_keys
-from ledger.attachments import parse_items
-from ledger.store_keys import find_record, hash_key
 from node.console.example_requests import build_example_requests
 from node.console.field_labels import load_description
 from node.console.page_context import (
@@ -33,7 +29,11 @@ from node.console.page_context import (
 )
 from node.console.views.exchange_list import list_latest_exchanges
 from node.console.views.grant_actions import get_allowed_terms, list_actions, submit_action
-from node.console.views.grant_history import build_history_table, recent_history
+from node.console.views.grant_history import (
+    build_history_table,
+    describe_history,
+    find_last_message,
+)
 from node.console.views.grants import STATUSES, VERDICTS, get_grant_status
 from node.console.views.partial_approval import (
     NARROWING_FIELDS,
@@ -171,7 +171,8 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "hidden_row_count": len(rows[row_count:]),
             "other_grants": [other for other in active_grants if other.grant_id != grant.grant_id],
             "prior_usage": _prior_usage(department, view, grant) if is_provider else None,
-            "history": recent_history(view, grant, HISTORY_MAX),
+            "history": describe_history(ctx, view, grant, HISTORY_MAX),
+            "last_message": find_last_message(view, grant),
             "exchanges": list_latest_exchanges(ctx, view, grant),
             "history_table": build_history_table(ctx, view, grant),
             "display_name": ctx.display_name,
@@ -261,12 +262,8 @@ def _prior_usage(department: DepartmentContext, view: StateView, grant: Grant) -
 
 
 def _latest_used_grant(view: StateView, grant: Grant) -> Grant | None:
-    list_key = hash_key(
-        consumer_grants_list(grant.consumer, grant.request.provider, grant.request.dataset)
-    )
-    prefix = store_keys.LIST_ITEM + list_key
-    newest_first = view.reader.scan(prefix, store_keys.prefix_end(prefix), reverse=True)
-    for _, grant_id in islice(newest_first, EARLIER_GRANTS_MAX + 1):  # + 1 for this grant
+    name = consumer_grants_list(grant.consumer, grant.request.provider, grant.request.dataset)
+    for grant_id in view.list_items(name).latest(EARLIER_GRANTS_MAX + 1):  # + 1 for this grant
         earlier = get_grant(view, grant_id)
         if earlier is not None and earlier.exchanges:
             return earlier
@@ -282,25 +279,15 @@ def _requested_fields(
     """
     requested: set[str] = set()
     sample_size = 0
-    prefix = store_keys.LIST_ITEM + hash_key(receipts_list(grant.grant_id))
-    newest_first = view.reader.scan(prefix, store_keys.prefix_end(prefix), reverse=True)
-    items = chain.from_iterable(_receipt_items(view, list_entry) for _, list_entry in newest_first)
+    records = view.listed_records(receipts_list(grant.grant_id)).latest(SAMPLED_EXCHANGES_MAX)
+    lines = chain.from_iterable(map(view.iter_lines, records))
+    items = chain.from_iterable(by_index.values() for _, by_index in lines)
     for item in islice(items, SAMPLED_EXCHANGES_MAX):
-        entry = department.vault.get(parse_item(item).exchange_id)
+        entry = None if item is None else department.vault.get(item.exchange_id)
         if entry is not None and entry.grant_id == grant.grant_id:
             requested.update(entry.fields)
             sample_size += 1
     return requested, sample_size
-
-
-def _receipt_items(view: StateView, list_entry: bytes) -> Sequence[bytes]:
-    """Return the items of the record that a receipt list entry refers to.
-
-    The result is empty if this node does not have the record's attachment.
-    """
-    location = find_record(view.reader.get, list_entry[:32])
-    attachment = location and view.reader.get(store_keys.attached_key(location.leaf_index))
-    return parse_items(attachment) if attachment else ()
 
 
 PAGES = (WebPage("/console/requests/{grant_id}", _handle_request, roles=("steward",)),)

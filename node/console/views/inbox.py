@@ -7,9 +7,10 @@ from contracts.grants import Grant, NextAction, find_grant_usability_refusal, ge
 from ledger.quotas import select_fairly
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.access_changes import list_access_changes
-from node.console.views.grant_history import HistoryEntry, recent_history
+from node.console.views.grant_history import find_last_message
 from node.console.views.grants import STATUSES, get_grant_status
 from node.handlers.ledger_reads import open_snapshot
+from node.storage.ledger_view import StoredRecord
 from node.storage.leveldb import StateView
 
 SHOWN_MAX = 50
@@ -24,7 +25,7 @@ class InboxItem(NamedTuple):
 
     grant: Grant
     awaited: NextAction
-    last_entry: HistoryEntry
+    last_message: StoredRecord | None
 
 
 def _show_inbox(ctx: PageContext) -> PageResponse:
@@ -92,7 +93,7 @@ def _by_deadline(item: tuple[Grant, NextAction]) -> tuple[int, bytes]:
 
 
 def _build_item(view: StateView, grant: Grant, awaited: NextAction) -> InboxItem:
-    return InboxItem(grant, awaited, recent_history(view, grant, 1)[0])
+    return InboxItem(grant, awaited, find_last_message(view, grant))
 
 
 PAGES = (WebPage("/console/inbox", _show_inbox, roles=("steward",)),)

@@ -5,18 +5,26 @@ import re
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
-from audit.ledger_reader import ITEM_TYPES, read_item, read_items_by_line
+from msgspec.structs import replace
+
 from common.i18n import N_
+from common.terms.proposals import list_action_rows
+from common.terms.rows import Row
 from contracts.exchanges import Item
-from contracts.grants import Grant
+from contracts.governance import Propose
+from contracts.grants import Grant, GrantRequest
 from contracts.state import grant_events_list
 from node.console.page_context import PageContext, PageResponse, WebPage
+from node.console.views.consortium import DepartmentTitles
+from node.console.views.grant_history import get_comment, get_terms
+from node.handlers.consortium import action_to_json, get_consortium
+from node.handlers.grant_descriptions import list_grant_terms
 from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.ledger_search import RecordQuery, describe_block, list_records, search_ledger
 from node.handlers.problems import Problem
 from node.handlers.record_descriptions import RecordDescriber
-from node.handlers.scope import get_visible_record
+from node.handlers.scope import get_visible_grant, get_visible_record
 from node.roles import READER_ROLES
 from node.storage.ledger_view import LedgerView, StoredRecord
 
@@ -135,6 +143,8 @@ def _show_record(ctx: PageContext) -> PageResponse:
             "ledger_record.html",
             record=serialized,
             content=json.dumps(serialized.body, ensure_ascii=False, indent=2),
+            comment=get_comment(record),
+            terms=_list_terms(ctx, view, record),
             grants=list(filter(None, grants.values())),
             exchanges=exchanges[:ITEMS_MAX],
             hidden_count=len(exchanges[ITEMS_MAX:]),
@@ -143,18 +153,32 @@ def _show_record(ctx: PageContext) -> PageResponse:
         )
 
 
+def _list_terms(ctx: PageContext, view: LedgerView, record: StoredRecord) -> list[Row]:
+    """Describe what a record requests or proposes, as it was signed."""
+    if isinstance(record.body, Propose):
+        action = action_to_json(record.body.action)
+        titles = DepartmentTitles(get_consortium(ctx.department).departments, ctx.translator)
+        summary = Row(ctx._("Proposal"), titles.describe_action(action))
+        return [summary, *list_action_rows(ctx.translator, action, None)]
+    terms = get_terms(record.body)
+    if not isinstance(terms, GrantRequest):
+        return []
+    grant = get_visible_grant(ctx.department, ctx.token, record.grant_ids[0].hex())
+    as_signed = replace(grant, request=terms, original_request=None, deferral=None)
+    time_ms = ctx.department.node.ledger_clock.now_ms()
+    return list_grant_terms(
+        view, ctx.translator, as_signed, terms, time_ms=time_ms, is_pending=False
+    )
+
+
 def _list_exchanges(
     view: LedgerView, record: StoredRecord, grants: dict[bytes, Grant | None]
 ) -> list[ExchangeRow]:
     """Return the well-formed items of a batch under the visible `grants`."""
-    item_type = ITEM_TYPES.get(record.header.kind)
-    if item_type is None:
-        return []
     rows = []
-    for line, items in read_items_by_line(view.reader, record.leaf_index, record.signed) or ():
+    for line, items in view.iter_lines(record):
         if grant := grants[line.grant_id]:
-            parsed = map(read_item, items)
-            rows += [ExchangeRow(item, grant) for item in parsed if isinstance(item, item_type)]
+            rows += [ExchangeRow(item, grant) for item in items.values() if item is not None]
     return rows
 
 
