@@ -57,7 +57,7 @@ def open_session(browser: "Browser", url: str, token: str, **options: Any) -> "B
     page.goto("/console")
     page.get_by_label("Token").fill(token)
     page.get_by_role("button", name="Sign in").click()
-    page.get_by_role("button", name="Sign out").wait_for()
+    page.locator("#menu").wait_for(state="attached")
     page.close()
     return context
 
