@@ -49,7 +49,7 @@ class Cell:
 
 def render_time_series(
     labels: Sequence[str],
-    series: Sequence[Sequence[float | None]],
+    series: Sequence[Sequence[float]],
     *,
     title: str,
     format_value: Callable[[float], str] = "{:,.0f}".format,
@@ -61,13 +61,13 @@ def render_time_series(
 
     Args:
         labels: The name of each interval, oldest first; at least one. As many are shown as fit.
-        series: A value per interval in each, or None where there is none. Bars are stacked.
+        series: A value per interval in each. Bars are stacked.
         title: Accessible name.
     """
     width, height = size_px
     label_px = max(map(_estimate_width, labels))
     every = ceil(len(labels) / max(1, (width - 60) // (label_px + 24)))
-    highest = max(sum(value or 0 for value in values) for values in zip(*series, strict=True))
+    highest = max(sum(values) for values in zip(*series, strict=True))
     ticks = _choose_ticks(highest)
     chart = pygal.StackedBar(
         width=width,
@@ -86,16 +86,15 @@ def render_time_series(
     return _render(chart, series, {"class": "chart", "role": "img", "aria-label": title})
 
 
-def render_sparkline(values: Sequence[float | None]) -> str:
+def render_sparkline(values: Sequence[float]) -> str:
     """Render a small line without axes, as decoration. Fewer than two values give no line."""
-    known = [value for value in values if value is not None]
-    if len(known) < 2:
+    if len(values) < 2:
         return ""
     chart = pygal.Line(
         width=160,
         height=24,
         margin=1,
-        range=(0, max(known) or 1),
+        range=(0, max(values) or 1),
         show_dots=False,
         show_x_labels=False,
         show_y_labels=False,
@@ -111,9 +110,7 @@ def _choose_ticks(highest: float) -> list[int]:
     return [step * index for index in range(max(1, ceil(highest / step)) + 1)]
 
 
-def _render(
-    chart: Any, series: Sequence[Sequence[float | None]], attributes: Mapping[str, str]
-) -> str:
+def _render(chart: Any, series: Sequence[Sequence[float]], attributes: Mapping[str, str]) -> str:
     """Render a pygal chart without what a Content Security Policy forbids, or what varies."""
 
     def make_static(root: Any) -> Any:

@@ -9,12 +9,8 @@ nothing. The consumer's node measures both (`node.runtime.metrics`).
 
 from collections.abc import Callable
 from dataclasses import astuple, dataclass, fields
-from typing import Literal
 
 from common.i18n import N_
-from contracts.calendars import DAY_MS
-
-Unit = Literal["count", "days"]
 
 
 @dataclass(slots=True)
@@ -28,15 +24,11 @@ class Totals:
         denied: Requests that were correctly refused or need consent (`audit.reports.denial_codes`),
             and writes that the service rejected.
         failed: Requests that the provider reported it could not serve or deliver.
-        decisions: Requests for new grants that were approved or refused.
-        decision_ms: Their total time from request to decision.
     """
 
     served: int = 0
     denied: int = 0
     failed: int = 0
-    decisions: int = 0
-    decision_ms: int = 0
 
     @property
     def requests(self) -> int:
@@ -58,15 +50,13 @@ class Metric:
     Attributes:
         definition: One sentence on what is counted.
         caveat: What the ledger cannot tell about it, or what is left out.
-        compute: Returns the value, or None if nothing was measured.
     """
 
     name: str
     title: str
     definition: str
     caveat: str
-    unit: Unit
-    compute: Callable[[Totals], float | None]
+    compute: Callable[[Totals], int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,17 +64,12 @@ class Figure:
     """A metric's value in a period.
 
     Attributes:
-        value: None if nothing was measured.
         previous: The value in the period before, or None if there is nothing to compare with.
     """
 
     metric: Metric
-    value: float | None
-    previous: float | None
-
-
-def _divide(total: float, count: int) -> float | None:
-    return total / count if count else None
+    value: int
+    previous: int | None
 
 
 METRICS = {
@@ -95,7 +80,6 @@ METRICS = {
             N_("Requests served"),
             N_("Requests for data and service calls that were answered, and completed writes."),
             N_("Voided receipts and residents’ visits to My data do not count."),
-            "count",
             lambda totals: totals.served,
         ),
         Metric(
@@ -106,16 +90,7 @@ METRICS = {
                 "A node that is down or unreachable reports nothing, so more requests may have "
                 "failed. Correct denials do not count."
             ),
-            "count",
             lambda totals: totals.failed,
-        ),
-        Metric(
-            "decision_days",
-            N_("Days to decide a grant"),
-            N_("The mean calendar days from the request for a new grant to approval or refusal."),
-            N_("Pending requests, emergencies and My data do not count."),
-            "days",
-            lambda totals: _divide(totals.decision_ms / DAY_MS, totals.decisions),
         ),
     )
 }

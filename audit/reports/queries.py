@@ -400,24 +400,14 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
               FROM (FROM outcomes WHERE {IN_PERIOD}) o
               JOIN (FROM records WHERE {IN_PERIOD}) r USING (record_id)
               JOIN (SELECT grant_id, provider FROM grants) USING (grant_id)
-              WHERE o.kind = 'denial' AND r.department = provider
-              UNION ALL BY NAME
-              SELECT grant_id, max(time_ms) AS time_ms, max(time_ms - requested_ms) AS decision_ms
-              FROM decisions d JOIN grants USING (grant_id)
-              WHERE d.version = 1 AND decision IN ('approved', 'refused') AND status <> 'requested'
-                AND (status <> 'withdrawn' -- and not retracted after a partial approval
-                     OR grant_id IN (SELECT grant_id FROM decisions WHERE decision = 'withdrawn'))
-              GROUP BY grant_id),
+              WHERE o.kind = 'denial' AND r.department = provider),
             attributed AS (
               SELECT e.*, consumer,
-                     coalesce(named, if(',' IN applications, '', applications), '') AS application,
-                     NOT emergency AS routine
+                     coalesce(named, if(',' IN applications, '', applications), '') AS application
               FROM events e JOIN grants USING (grant_id)
               WHERE time_ms >= $from_ms AND time_ms < $to_ms AND NOT my_data)
             SELECT consumer, application, coalesce(sum(served), 0) AS served,
-                   coalesce(sum(denied), 0) AS denied, coalesce(sum(failed), 0) AS failed,
-                   count(decision_ms) FILTER (routine) AS decisions,
-                   coalesce(sum(decision_ms) FILTER (routine), 0) AS decision_ms
+                   coalesce(sum(denied), 0) AS denied, coalesce(sum(failed), 0) AS failed
             FROM attributed GROUP BY GROUPING SETS ((consumer, application), ())
             ORDER BY grouping(consumer), served DESC, consumer, application""",
         has_period=True,

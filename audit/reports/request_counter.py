@@ -50,8 +50,6 @@ PROVIDER_FAULTS = (
 UNKNOWN_APPLICATION = "*"
 """Stands for the application of a denial, which the ledger does not name."""
 
-_DECISION_KINDS = ("grant.approve", "grant.permit", "grant.refuse", "grant.forbid")
-
 
 Unserved = Literal["denied", "failed"]
 
@@ -103,13 +101,10 @@ class RequestCounts:
     Attributes:
         totals: Increments, which are negative where they correct an earlier minute.
         health: In ledger order.
-        decided: By grant id, the time of the latest decision on its first version, or None if the
-            request was retracted.
     """
 
     totals: defaultdict[RequestKey, Totals] = field(default_factory=lambda: defaultdict(Totals))
     health: list[HealthEvent] = field(default_factory=list)
-    decided: dict[bytes, int | None] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -153,10 +148,6 @@ class RequestCounter:
                 self._count_line(time_ms, record, line, items)
         elif kind == "write.outcome":
             self._count_write(read_body(record))
-        elif kind in (*_DECISION_KINDS, "grant.retract"):
-            body = read_body(record)
-            if body.version == 1:
-                self.counts.decided[body.grant_id] = time_ms if kind in _DECISION_KINDS else None
 
     def _count_line(
         self, time_ms: int, record: Record, line: Any, items: Sequence[Item | None]

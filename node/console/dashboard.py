@@ -118,8 +118,8 @@ class Series:
         """True if there is anything to draw."""
         return any(point.totals.requests for point in self.points)
 
-    def values(self, metric: str) -> list[float | None]:
-        """Return a metric's value in each interval, or None where nothing was measured."""
+    def values(self, metric: str) -> list[int]:
+        """Return a metric's value in each interval."""
         return [METRICS[metric].compute(point.totals) for point in self.points]
 
 
@@ -225,7 +225,7 @@ def get_breakdown(
 ) -> list[BreakdownRow]:
     """Return the figures per group, most served first, for at most `ROWS_MAX` groups.
 
-    Groups without requests or decisions in the period and the one before are omitted. There is no
+    Groups without requests in the period and the one before are omitted. There is no
     comparison with a period that began before sharing did.
     """
     dimensions = (by,) if isinstance(by, str) else by

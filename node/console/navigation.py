@@ -27,7 +27,6 @@ SECTIONS = (
         {
             "/console/catalogue": N_("Catalogue"),
             "/console/grants": N_("Grants"),
-            "/console/form-check": N_("Form check"),
         },
     ),
     Section(

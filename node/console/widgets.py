@@ -7,7 +7,7 @@ from babel.numbers import format_compact_decimal
 from markupsafe import Markup
 
 from audit.reports.anomalies import HOUR_MS
-from audit.reports.metrics import METRICS, Figure, Metric, Unit
+from audit.reports.metrics import METRICS, Figure, Metric
 from common.charts import render_sparkline, render_time_series
 from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS
@@ -33,27 +33,18 @@ class Widgets:
 
     translator: Translator
 
-    def format_value(self, value: float | None, unit: Unit) -> str:
-        """Format a metric's value."""
-        number = self.translator.format_number
-        if value is None:
-            return "–"
-        if unit == "days":
-            return f"<{number(0.1)}" if value < 0.1 else number(round(value, 1))
-        return number(round(value))
-
     def format_change(self, figure: Figure) -> str:
         """Format the change since the previous period, or return "" if it is unknown."""
         _, number = self.translator, self.translator.format_number
-        if figure.value is None or figure.previous is None:
+        if figure.previous is None:
             return ""
         difference = figure.value - figure.previous
         if figure.previous:
-            size: float = round(100 * abs(difference) / figure.previous)
+            size = round(100 * abs(difference) / figure.previous)
             text = f"{number(size)}%"
         else:
             size = abs(difference)
-            text = self.format_value(size, figure.metric.unit)
+            text = number(size)
         return f"{'+' if difference > 0 else '−'}{text}" if size else _("no change")
 
     def format_step(self, series: Series) -> str:
@@ -63,12 +54,12 @@ class Widgets:
         return self.translator(N_("per %(count)s days"), count=series.step_ms // DAY_MS)
 
     def build_cell(
-        self, metric: Metric, value: float | None, period: Period, selection: Selection
+        self, metric: Metric, value: int | None, period: Period, selection: Selection
     ) -> Cell:
         """Return a table cell with a metric's value. A number of requests links to them."""
         if value and metric.name in OUTCOMES:
             return total_cell(value, metric.name, period, selection)
-        return Cell(value, self.format_value(value, metric.unit))
+        return Cell(value, "–" if value is None else self.translator.format_number(value))
 
     def tabulate_figures(
         self, ctx: PageContext, figures: Mapping[str, Figure], period: Period, selection: Selection
@@ -113,7 +104,7 @@ class Widgets:
 
     def draw_requests(self, series: Series) -> Markup:
         """Draw the served, denied and failed requests as stacked bars."""
-        stacks: list[list[float | None]] = [
+        stacks: list[list[int]] = [
             [getattr(point.totals, outcome) for point in series.points] for outcome in OUTCOMES
         ]
         return self._draw(series, stacks, METRICS["served"].title)
@@ -122,7 +113,7 @@ class Widgets:
         """Draw the reported failures on their own scale."""
         return self._draw(series, [series.values("failed")], METRICS["failed"].title)
 
-    def _draw(self, series: Series, values: list[list[float | None]], title: str) -> Markup:
+    def _draw(self, series: Series, values: list[list[int]], title: str) -> Markup:
         translator = self.translator
 
         def format_tick(value: float) -> str:

@@ -39,14 +39,13 @@ def is_internal(dataset: Dataset, department: str) -> bool:
     return is_closed or dataset.offer.name == ACCESS_LOG_DATASET
 
 
-def parse_terms(query: str, *, whole_words: bool = False) -> frozenset[str]:
+def _parse_terms(query: str) -> frozenset[str]:
     """Return the substrings to look for in a normalized text."""
-    end = " " if whole_words else ""
     words = _normalize(query[:QUERY_LENGTH_MAX]).split()
-    return frozenset(f" {word}{end}" if word.isascii() else word for word in words)
+    return frozenset(f" {word}" if word.isascii() else word for word in words)
 
 
-def field_text(field: Field) -> str:
+def _field_text(field: Field) -> str:
     """Return a field's name, title and meaning in all languages, normalized."""
     translations = field.translations + field.meaning_translations
     return _normalize(f"{field.name} {field.title} {field.meaning}", translations)
@@ -54,7 +53,7 @@ def field_text(field: Field) -> str:
 
 def match_dataset(view: StateView, dataset: Dataset, query: str) -> Match | None:
     """Return why a dataset matches every word of a query, or None if it does not. Blocks."""
-    terms = parse_terms(query)
+    terms = _parse_terms(query)
     if not terms:
         return None if query.strip() else Match()
 
@@ -71,7 +70,7 @@ def match_dataset(view: StateView, dataset: Dataset, query: str) -> Match | None
     if not missing:
         return Match(by_department=True)
     description = view.read_description(dataset)
-    in_fields = [(field, find(field_text(field))) for field in description.fields]
+    in_fields = [(field, find(_field_text(field))) for field in description.fields]
     if complete := tuple(field for field, found in in_fields if missing <= found):
         return Match(fields=complete)
     in_description = find(_normalize(description.description, description.description_translations))

@@ -9,7 +9,7 @@ days, so that any period is covered by a few buckets (`cover_period`). The `dail
 day over many grants, so that a chart reads one row per day.
 
 A `line` is a row of the `lines` table: one grant with its consumer, provider and dataset. A grant
-is `in_key_figures` unless it is an emergency or serves My data. Visits to My data are only in
+`is_routine` unless it is an emergency or serves My data. Visits to My data are only in
 `counts` and `codes`, where they are read for alerts alone.
 
 A dataset in `faults` has recovered if it has `receipts` since its last fault that were not voided.
@@ -28,7 +28,7 @@ from audit.reports.usage_stats import (
 )
 from contracts.calendars import DAY_MS, MINUTE_MS
 
-SCHEMA_VERSION = 13
+SCHEMA_VERSION = 14
 """The schema version. A database with another version is rebuilt."""
 
 MINUTELY_RETENTION_MINUTES = 2 * 1_440
@@ -80,15 +80,12 @@ CREATE TABLE purposes (
 
 CREATE TABLE grants (
     grant_id PRIMARY KEY, consumer, provider, dataset, status, from_ms, until_ms, requested_ms,
-    purpose, applications, is_confirmed, in_key_figures, has_external_delivery,
+    purpose, applications, is_confirmed, is_routine, has_external_delivery,
     is_my_data) WITHOUT ROWID;
 CREATE INDEX requested ON grants (requested_ms);
 CREATE INDEX in_force ON grants (status, until_ms);
 CREATE INDEX confirmed ON grants (consumer) WHERE is_confirmed;
 CREATE INDEX my_data ON grants (grant_id) WHERE is_my_data;
-
-CREATE TABLE decisions (grant_id PRIMARY KEY, time_ms) WITHOUT ROWID;
-CREATE INDEX decision_times ON decisions (time_ms);
 
 CREATE TABLE faults (dataset PRIMARY KEY, since_ms, last_ms, code, receipts) WITHOUT ROWID;
 

@@ -78,7 +78,7 @@ _SELECTED_GRANTS = """
         AND (:scope = '[]' OR dataset IN (SELECT value FROM json_each(:scope)))"""
 """The grants that match a `Selection`, apart from its application. See `_bind_selection`.
 
-Decisions, and requests of an unknown application, are attributed to `sole_application`.
+Requests of an unknown application are attributed to `sole_application`.
 """
 
 
@@ -266,7 +266,7 @@ class UsageStatsReader:
         groupings: Sequence[Sequence[Dimension]],
     ) -> list[dict[tuple[str, ...], Totals]]:
         """Return the result of `totals` for each grouping, reading the period only once."""
-        # Requests and decisions are collected in one temporary table, which each grouping sums.
+        # Requests are collected in one temporary table, which each grouping sums.
         requests_sql = f"""
             CREATE TEMP TABLE grant_totals AS
             WITH ranges AS ({_RANGES}),
@@ -280,16 +280,6 @@ class UsageStatsReader:
                 consumer || '/' || coalesce(named, sole_application) AS application
             FROM sums CROSS JOIN selected_grants USING (grant_id)
             WHERE :application IS NULL OR :application = coalesce(named, sole_application)"""
-        decisions_sql = f"""
-            WITH selected_grants AS ({_SELECTED_GRANTS})
-            INSERT INTO grant_totals (
-                grant_id, consumer, provider, dataset, purpose, application, decisions, decision_ms)
-            SELECT grant_id, consumer, provider, dataset, purpose,
-                consumer || '/' || sole_application, 1, time_ms - requested_ms
-            FROM decisions CROSS JOIN selected_grants USING (grant_id)
-            WHERE time_ms >= :since_ms AND time_ms < :until_ms
-                AND status != 'requested' AND in_key_figures
-                AND (:application IS NULL OR :application = sole_application)"""
         parameters = _bind_selection(selection, scope)
         with self._read_transaction() as db:
             bucket_calendar = _query_bucket_calendar(db)
@@ -297,7 +287,6 @@ class UsageStatsReader:
             db.execute(
                 requests_sql, parameters | {"ranges": _encode_ranges(bucket_calendar, buckets)}
             )
-            db.execute(decisions_sql, parameters | _bind_period(bucket_calendar, buckets))
             return [_group_grant_totals(db, dimensions) for dimensions in groupings]
 
     def series(
@@ -313,32 +302,18 @@ class UsageStatsReader:
 
         The step is longer than `step_ms` if the period is no longer retained at that resolution.
         """
-        decisions_sql = f"""
-            WITH selected_grants AS ({_SELECTED_GRANTS})
-            SELECT (time_ms - :since_ms) / :step_ms AS interval,
-                count(*), CAST(max(0, total(time_ms - requested_ms)) AS INTEGER)
-            FROM decisions CROSS JOIN selected_grants USING (grant_id)
-            WHERE time_ms >= :since_ms AND time_ms < :until_ms
-                AND status != 'requested' AND in_key_figures
-                AND (:application IS NULL OR :application = sole_application)
-            GROUP BY interval"""
         with self._read_transaction() as db:
             bucket_calendar = _query_bucket_calendar(db)
             buckets = bucket_calendar.round_down(since_ms, until_ms, span_ms_max=step_ms)
             buckets_per_step = max(1, step_ms // SPAN_MS[buckets.span])
             step_ms = buckets_per_step * SPAN_MS[buckets.span]
             requests = _query_requests_per_bucket(db, selection, scope, buckets)
-            parameters = _bind_selection(selection, scope) | _bind_period(bucket_calendar, buckets)
-            decisions = db.execute(decisions_sql, parameters | {"step_ms": step_ms}).fetchall()
 
         starts = range(buckets.first, buckets.stop, buckets_per_step)
         rows_by_interval: list[list[Sequence[float]]] = [[] for _ in starts]
         for at, sums in requests.items():
             rows_by_interval[(at - buckets.first) // buckets_per_step].append(sums)
         totals = [_parse_totals(map(sum, zip(*rows, strict=True))) for rows in rows_by_interval]
-        for interval, count, duration_ms in decisions:
-            totals[interval].decisions += count
-            totals[interval].decision_ms += duration_ms
         starts_ms = [bucket_calendar.to_start_ms(buckets.span, at) for at in starts]
         return step_ms, dict(zip(starts_ms, totals, strict=True))
 
@@ -404,7 +379,7 @@ class UsageStatsReader:
             WHERE status = 'approved' AND from_ms <= :now_ms AND until_ms > :now_ms
                 AND NOT is_my_data
                 AND (code IS NOT NULL
-                    OR (provider IN offline AND in_key_figures AND NOT has_external_delivery))
+                    OR (provider IN offline AND is_routine AND NOT has_external_delivery))
                 AND (:application IS NULL
                     OR instr(',' || applications || ',', ',' || :application || ','))
             GROUP BY dataset ORDER BY dataset LIMIT :limit"""
@@ -481,13 +456,6 @@ def _query_bucket_calendar(db: sqlite3.Connection) -> BucketCalendar:
 def _encode_ranges(bucket_calendar: BucketCalendar, buckets: Buckets) -> str:
     ranges = cover_period(buckets.span, buckets.first, buckets.stop, bucket_calendar.utc_offset_ms)
     return json.dumps(ranges)
-
-
-def _bind_period(bucket_calendar: BucketCalendar, buckets: Buckets) -> dict[str, object]:
-    return {
-        "since_ms": bucket_calendar.to_start_ms(buckets.span, buckets.first),
-        "until_ms": bucket_calendar.to_start_ms(buckets.span, buckets.stop),
-    }
 
 
 def _bind_parties(provider: str | None, consumer: str | None) -> dict[str, object]:

@@ -95,10 +95,10 @@ _UPDATE_REQUESTS = """
         served = served + excluded.served, denied = denied + excluded.denied,
         failed = failed + excluded.failed"""
 _ADD_REQUESTS = f"""
-    INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)
+    INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?)
     {_UPDATE_REQUESTS}"""  # noqa: S608 - only constants
 _ADD_DAILY_REQUESTS = f"""
-    INSERT INTO daily_requests VALUES (?, ?, ?, ?, ?, ?, ?, ?)
+    INSERT INTO daily_requests VALUES (?, ?, ?, ?, ?, ?)
     {_UPDATE_REQUESTS}"""  # noqa: S608 - only constants
 _SELECT_GRANT = """
     SELECT consumer, provider, dataset FROM grants
@@ -217,10 +217,6 @@ class UsageStatsWriter:
                 self._db.execute(_ADD_DAILY_REQUESTS, (*subset, day, *values))
         for event in counts.health:
             self._db.execute(_ADD_FAULT if event.fault else _ADD_RECEIPTS, event._asdict())
-        self._db.executemany(
-            "INSERT OR REPLACE INTO decisions VALUES (?, ?)",
-            [(grant_id.hex(), time_ms) for grant_id, time_ms in counts.decided.items()],
-        )
 
     def _store_counts(self, counted: PendingCounts, newest_minute: int) -> None:
         """Add counts to the tables, and delete those that are past their retention."""
@@ -323,7 +319,7 @@ def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None
     dataset = get_dataset(view, request.provider, request.dataset)
     is_confirmed = grant.emergency is not None and grant.emergency.confirmed is not None
     is_my_data = serves_my_data(view, grant)
-    in_key_figures = grant.emergency is None and not is_my_data
+    is_routine = grant.emergency is None and not is_my_data
     has_external_delivery = dataset is not None and dataset.offer.delivery == "external"
     return (
         grant_id.hex(),
@@ -337,7 +333,7 @@ def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None
         request.purpose,
         ",".join(request.applications),
         is_confirmed,
-        in_key_figures,
+        is_routine,
         has_external_delivery,
         is_my_data,
     )

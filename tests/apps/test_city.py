@@ -11,7 +11,6 @@ import zipfile
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from functools import reduce
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +29,6 @@ from city.town.members import (
     OFFERS,
     PORTAL,
     REGISTERS,
-    required_grants,
 )
 from city.town.registers import days_ago, generate_people
 from city.town.simulation import SimulatedDay
@@ -54,8 +52,7 @@ from apps.city_figures import (
     wait_for,
 )
 from apps.investigation import Investigation, investigate, list_documented_words, list_words
-from audit.reports.metrics import Totals, compute_figures
-from contracts.calendars import DAY_MS
+from audit.reports.metrics import Totals
 
 APP = Path(__file__).resolve().parents[2] / "examples" / "city"
 
@@ -184,12 +181,6 @@ def test_key_figures_match_what_the_city_did(city: AuditedCity, auditor: Auditor
         shown, rents = read_page(page), 3 * city.count_reads("rent-allowance")
         assert f"Requests served {rents} " in shown and "reported by providers 0 " in shown
     assert totals[health_code].served <= 2 * (day.served["code"] + day.served["no code"])
-
-    total = reduce(Totals.plus, totals.values())
-    figures = {name: figure.value or 0 for name, figure in compute_figures(total).items()}
-    assert total.decisions == len(required_grants(set(town.departments))) + len(city.grants)
-    age_ms = 1_000 * (time.time() - town.genesis.stat().st_mtime)
-    assert 0 < figures["decision_days"] * DAY_MS < age_ms
 
     recomputed = {
         f"{row['consumer']}/{row['application']}": row["served"]

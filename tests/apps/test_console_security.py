@@ -83,9 +83,7 @@ def test_absurd_form_values_are_rejected(
     node: DevConsortium, path: str, typed: dict[str, str]
 ) -> None:
     with signed_in(node) as client:
-        found = re.search(
-            'name="csrf_token" value="([^"]+)"', client.get("/console/form-check").text
-        )
+        found = re.search('name="csrf_token" value="([^"]+)"', client.get("/console/exchange").text)
         assert found
         form = {"csrf_token": found[1], **typed}
         answer = client.post(path.format(grant=node.grant_id), data=form, follow_redirects=True)
@@ -95,11 +93,11 @@ def test_absurd_form_values_are_rejected(
 def test_form_result_is_visible_only_to_submitter(node: DevConsortium) -> None:
     with signed_in(node) as client, signed_in(node) as other:
         csrf_token = re.search(
-            'name="csrf_token" value="([^"]+)"', client.get("/console/form-check").text
+            'name="csrf_token" value="([^"]+)"', client.get("/console/exchange").text
         )
         assert csrf_token
-        form = {"csrf_token": csrf_token[1], "fields": "a secret plan"}
-        answer = client.post("/console/form-check", data=form, follow_redirects=True)
+        form = {"csrf_token": csrf_token[1], "search": "a secret plan"}
+        answer = client.post("/console/exchange", data=form, follow_redirects=True)
         assert "a secret plan" in answer.text
         assert "a secret plan" in client.get(answer.url).text
         assert "a secret plan" not in other.get(answer.url).text

@@ -240,7 +240,7 @@ def _submit_without_fields(page: "Page") -> None:
 
 def _expire_session(page: "Page") -> None:
     page.context.clear_cookies(name="concordat-session")
-    page.locator("#fields").fill("name")
+    page.locator("#search").fill(CASE)
     page.locator(SUBMIT_BUTTON).click()
     page.locator("#secret").wait_for()
 
@@ -315,9 +315,6 @@ MAIN_PAGES = (
     PageState("access-log", "/console/access-log"),
     PageState("exchange", "/console/exchange", "steward", then=fill_and_submit("search", CASE)),
     PageState("overview", "/console/overview"),
-    PageState(
-        "forms", "/console/form-check", then=fill_and_submit("fields", "name\naddress\nshoe size")
-    ),
     PageState("ledger", "/console/ledger"),
     PageState("ledger-block", "/console/ledger/records/{active}", then=_open_block),
     PageState("ledger-record", "/console/ledger/records/{active}", then=_wait_until_verified),
@@ -372,7 +369,6 @@ OTHER_STATES = (
         "dataset use, table", "/console/overview/datasets/civil-affairs/residents?table=used"
     ),
     PageState("invalid period", "/console/overview?from=2027-02-30"),
-    PageState("form check", "/console/form-check"),
     PageState("proposal, steward", "/console/consortium"),
     PageState("certificate", "/console/consortium", then=_open_certificate),
     PageState("node, steward", "/console/node"),
@@ -390,7 +386,7 @@ OTHER_STATES = (
     PageState("retention", "/console/data-protection/retention"),
     PageState("damaged proof", "/verify", "", then=_upload_invalid_proof),
     PageState("wrong token", "/console", "", then=fill_and_submit("secret", "cct_wrong")),
-    PageState("session ended", "/console/form-check", "auditor", then=_expire_session),
+    PageState("session ended", "/console/exchange", "auditor", then=_expire_session),
 )
 """Other states: empty, refused, invalid and forbidden."""
 

@@ -177,7 +177,7 @@ def test_role_reaches_all_its_pages_from_at_most_six_sections(
     for path in sections:
         page.goto(path)
         linked.update(page.locator("nav.tabs a").evaluate_all(read_paths))
-    names = ["inbox", "overview", "grants", "catalogue", "form-check", "alerts", "access-log"]
+    names = ["inbox", "overview", "grants", "catalogue", "alerts", "access-log"]
     names += ["exchange", "consortium", "node", "data-protection"]
     names += ["data-protection/processing", "data-protection/retention"]
     paths = [f"/console/{name}" for name in names]
@@ -573,11 +573,6 @@ def test_table_is_published_and_malicious_names_are_escaped(consoles: Consoles) 
         page.goto(f"/console/{path}")
         assert "owned" not in page.title().replace(ATTACK, "")
         assert find_accessibility_violations(page) == []
-    page.goto("/console/form-check")
-    page.locator("textarea").fill("z" * 200)
-    page.get_by_role("button", name="Check").click()
-    page.get_by_text("Your form").wait_for()
-    assert find_accessibility_violations(page) == []
 
 
 def test_dataset_with_field_missing_from_source_can_be_changed(consoles: Consoles) -> None:
@@ -634,10 +629,6 @@ def test_catalogue_search_finds_dataset_among_many(consoles: Consoles, numbers: 
     page.get_by_label("Search").fill(f"sheet {numbers[-1]}")
     page.keyboard.press("Enter")
     page.get_by_role("link", name=f"Sheet {numbers[-1]}").click()
-    page.goto("/console/form-check")
-    page.locator("textarea").fill("person's ID number")
-    page.get_by_role("button", name="Check").click()
-    page.get_by_text(re.compile(r"and \d{3,} more")).wait_for()
 
 
 def test_pages_report_that_signing_is_unavailable_without_quorum(

@@ -1,4 +1,4 @@
-"""The form check, consortium, exchange lookup and access log pages in a browser."""
+"""The consortium, exchange lookup and access log pages in a browser."""
 
 from typing import TYPE_CHECKING
 
@@ -12,17 +12,6 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
 pytestmark = pytest.mark.slow
-
-
-def test_form_check_requires_only_fields_that_no_department_has(
-    browser: "Browser", node: DevConsortium
-) -> None:
-    page = open_signed_in(browser, node, "steward", java_script_enabled=False)
-    page.goto("/console/form-check")
-    page.get_by_label("Fields, one per line").fill("full name\ndate of birth\nshoe size")
-    page.get_by_role("button", name="Check").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("1 of 3")
-    expect(page.get_by_role("row", name="date of birth")).to_contain_text("Registry")
 
 
 def test_delegate_votes_on_proposal(browser: "Browser", node: DevConsortium) -> None:

@@ -220,7 +220,7 @@ class CouncilReport:
         rows = []
         for figure in compute_figures(self._content.totals).values():
             metric = figure.metric
-            text = _("no data") if figure.value is None else f"{round(figure.value, 1):,}"
+            text = f"{figure.value:,}"
             rows.append((_(metric.title), text, f"{_(metric.definition)} {_(metric.caveat)}"))
         return rows
 

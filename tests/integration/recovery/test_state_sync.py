@@ -75,7 +75,7 @@ async def _join(folder: Path) -> None:
             assert each.status_code == 503
             assert each.json()["type"].endswith("blocks-missing")
         shown = await _http_get(
-            tourism, new, "/catalogue", "/console/form-check", "/verify", "/docs", "/console/node"
+            tourism, new, "/catalogue", "/console/catalogue", "/verify", "/docs", "/console/node"
         )
         assert [each.status_code for each in shown] == [503, 503, 503, 200, 401]
     async with AsyncExitStack() as stack:

@@ -34,5 +34,5 @@ def test_only_labels_that_fit_are_shown() -> None:
 
 
 def test_sparkline_needs_two_values() -> None:
-    assert render_sparkline([None, 4]) == ""
-    assert "<path" in render_sparkline([0, None, 4])
+    assert render_sparkline([4]) == ""
+    assert "<path" in render_sparkline([0, 4])

@@ -96,5 +96,4 @@ def test_figures_leave_out_voided_receipts() -> None:
     assert {name: each.value for name, each in figures.items()} == {
         "served": 30,
         "failed": 0,
-        "decision_days": None,
     }

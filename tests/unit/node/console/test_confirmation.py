@@ -28,7 +28,6 @@ IMMEDIATE = {
     # Lookups.
     "/console/data-protection",
     "/console/exchange",
-    "/console/form-check",
     # Sessions.
     "/console/role",
     "/console/sign-out",

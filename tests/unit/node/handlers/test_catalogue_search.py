@@ -10,10 +10,8 @@ from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, F
 from node.handlers import catalogue_search
 from node.handlers.catalogue_search import (
     Match,
-    field_text,
     is_internal,
     match_dataset,
-    parse_terms,
 )
 
 BORN = Field("born_on", "date", "date of birth", meaning_translations=(("zh-Hans", "出生日期"),))
@@ -59,12 +57,6 @@ def test_search_says_why_a_dataset_matches(
     monkeypatch.setattr(catalogue_search, "get_member", lambda *_: member)
     view: Any = SimpleNamespace(read_description=lambda _: DESCRIPTION)
     assert match_dataset(view, build_dataset(), query) == expected
-
-
-@pytest.mark.parametrize(("label", "is_held"), [("Birth", True), ("出生", True), ("bir", False)])
-def test_whole_words_do_not_match_prefixes(label: str, is_held: bool) -> None:
-    [term] = parse_terms(label, whole_words=True)
-    assert (term in field_text(BORN)) is is_held
 
 
 def test_access_logs_and_closed_datasets_of_others_are_internal() -> None:

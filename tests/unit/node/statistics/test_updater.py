@@ -93,7 +93,6 @@ def test_totals_match_auditors_query(ledger: UsageLedger) -> None:
             *rows, _ = db.query(NAMED_QUERIES["totals"].sql, period).rows
         counted = reader.totals(ALL, (), since_ms, until_ms, by=["consumer"])
         assert counted == {(row[0],): Totals(*row[2:]) for row in rows}
-        assert counted["tourism",].decision_ms // DAY_MS == 1
 
 
 def test_refusal_with_receipt_counts_once_and_is_not_served(ledger: UsageLedger) -> None:
@@ -220,7 +219,7 @@ def test_denial_under_another_providers_grant_is_ignored(ledger: UsageLedger) ->
     ledger.put("tourism", "exchange.denials", exchanges.Denials((line,)), (item,))
     reader = ledger.count()
     assert reader.failing(ALL, (), (), 0, ledger.recorder.clock.time_ms) == ()
-    assert reader.totals(ALL, (), *ALL_TIME)[()].requests == 0
+    assert reader.totals(ALL, (), *ALL_TIME) == {}
 
 
 def test_invented_applications_do_not_crowd_out_other_providers(
