@@ -50,13 +50,17 @@ class AccessLogPeriods:
             summaries.append(PeriodSummary(number, start_ms, end_ms, has_expiry))
         return summaries
 
+    def get_parts(self, number: int) -> dict[str, Period]:
+        """Return a period's parts by provider, except those whose grants are all still deferred."""
+        return self._by_number.get(number, {})
+
     def get_required(self, number: int) -> dict[str, Period]:
         """Return, by provider, the parts without which a period's log is incomplete.
 
         A log ends with its earliest index. A provider whose data was first used after that time
         needs no index yet.
         """
-        periods = self._by_number.get(number, {})
+        periods = self.get_parts(number)
         cutoffs_ms = [each.indexed_until_ms for each in periods.values() if each.indexed_until_ms]
         return {
             provider: period

@@ -409,6 +409,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "node.exchange.subject_tags",
         "audit.usage_index:OpenedTags",
         "node.access_logs.access_log:AccessDetailsRequest AccessDetails AccessLogResponse",
+        "node.access_logs.recent_accesses:RecentAccesses RecentAccess",
         "audit.usage_index:VerifiableAccessLog SubjectAccessProof AccessListProof",
     ),
     "frames": partial(docstring_table, "node.peers.frames"),

@@ -249,7 +249,7 @@ class Cluster:
             "consortium",
             "assemble",
             *enrolments,
-            *self._get_title_options("A city's departments"),
+            *self._get_title_options("Example City"),
             *("-o", str(self.genesis)),
             *(part for setting in settings for part in ("--set", setting)),
         )

@@ -1,6 +1,6 @@
 """Finds all accesses to a person's data at a provider, for auditors and access reports.
 
-Unlike her access log, the result includes the latest accesses and those under deferred grants
+Unlike her access log, the result includes the accesses under deferred grants
 (`node.usage_index.unindexed_accesses`). Periods are searched one at a time. A cancelled search
 stops at the end of its current period, and concurrent searches alternate between periods.
 """

@@ -8,14 +8,16 @@ person's access log next time.
     portal ── ID token ──> provider    verifies it, and proves all accesses in one period
        └───── ID token ──> consumers   report the case, and whether an official acted
 
+The response also lists the accesses since the latest index, without proof (`recent_accesses`).
 Accesses under deferred grants are in no index, so nothing is computed about them for the person.
-An auditor gets the same log, and also the accesses that no index covers yet (`access_history`).
+An auditor gets the same log, and also the deferred accesses (`access_history`).
 """
 
 import asyncio
 import base64
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import chain
 from typing import Annotated, Any, cast
 
@@ -53,6 +55,7 @@ from ledger.errors import Malformed
 from ledger.store_keys import Get
 from ledger.types import Hash, Identifier
 from ledger.vrf import VrfKey
+from node.access_logs.recent_accesses import RecentAccesses, RecentAccessFinder
 from node.errors import Unavailable
 from node.exchange.errors import SignInRefused
 from node.exchange.openings import queried_subjects
@@ -150,15 +153,18 @@ class AccessLogResponse(Format, frozen=True):
     """The content of an exchange of the dataset `access-log`.
 
     Attributes:
-        named: The ids of recent accesses whose query named the person, so that the consumer knows
+        log: None if the period has no usage index yet.
+        named: The ids of proven accesses whose query named the person, so that the consumer knows
             her identity. The portal asks consumers only about these. It is not proven or shown.
         unopened_grants: The disclosed grants with receipts after the log's cutoff that the provider
             cannot open. The next index proves them.
+        recent: May repeat accesses in `log`, if an index was published during the request.
     """
 
-    log: VerifiableAccessLog
+    log: VerifiableAccessLog | None
     named: tuple[bytes, ...]
     unopened_grants: tuple[Hash, ...] = ()
+    recent: RecentAccesses = RecentAccesses()
 
 
 DETAILS_REQUEST: Decoder[AccessDetailsRequest] = Decoder(
@@ -273,6 +279,43 @@ class AccessLogService:
                     entry.case, entry.actor != entry.app, entry.failed is not None
                 )
         return details
+
+    def build_response(
+        self,
+        identifiers: Sequence[str],
+        number: int,
+        loop: asyncio.AbstractEventLoop,
+        check_cancelled: Callable[[], None],
+    ) -> AccessLogResponse:
+        """Return a period's proven and recent accesses. Blocking. Raises SourceUnavailable."""
+
+        def is_named(grant_id: bytes, access: bytes, tags: set[bytes]) -> bool:
+            return self._is_named(self._node.store.get, grant_id, access, identifiers, tags)
+
+        updater = self._indexer.unindexed
+        finder = RecentAccessFinder(
+            node=self._node,
+            vault=self._vault,
+            updater=updater,
+            identifiers=identifiers,
+            load_tag_key=partial(self.load_tag_key, loop=loop),
+            is_named=is_named,
+        )
+        try:
+            recent = finder.find(number, loop, check_cancelled)
+        except Unavailable:
+            recent = RecentAccesses()
+        # The log is built last, so that a new index causes an overlap and not a gap.
+        period = get_period(self._node.view(), updater.department, number)
+        if period is None or not period.indexed_until_ms:
+            return AccessLogResponse(log=None, named=(), recent=recent)
+        log = self.build_access_log(identifiers, number, loop, check_cancelled)
+        return AccessLogResponse(
+            log=log,
+            named=self.list_named_accesses(log),
+            unopened_grants=self.list_unopened_grants(number),
+            recent=recent,
+        )
 
     def build_access_log(
         self,
@@ -408,15 +451,13 @@ class _SingleAccessLogSource(Source):
     ) -> Generator[Row, None, None]:
         """Yield the parts of the access log."""
         del query, limits
-        log = self._service.build_access_log(
+        response = self._service.build_response(
             self._identifiers,
             self._period,
             self._loop,
             self._cancellation.check,
         )
-        unopened = self._service.list_unopened_grants(log.period)
-        data = encode(AccessLogResponse(log, self._service.list_named_accesses(log), unopened))
-        text = base64.b64encode(data).decode()
+        text = base64.b64encode(encode(response)).decode()
         for start in range(0, len(text), PART_CHARACTERS):
             part = text[start : start + PART_CHARACTERS].ljust(PART_CHARACTERS)
             row = {"part": part, "person": self._identifiers[0]}

@@ -352,6 +352,9 @@ class Console:
             "ctx": ctx,
             "home_url": MY_DATA_HOME if is_my_data_request(ctx.request) else "/console",
             "is_my_data": is_my_data_request(ctx.request),
+            # My data links to the verifier.
+            "is_for_residents": is_my_data_request(ctx.request)
+            or (ctx.session is None and ctx.request.url.path == "/verify"),
             "portal_url": next(iter(local_node.config.console.return_origin_list), ""),
             "session": ctx.session,
             "form": ctx.form,

@@ -46,6 +46,9 @@ SESSIONS_MAX = 5_000
 SESSIONS_BYTES_MAX = 256 * 1024 * 1024
 """Limits on the sessions in memory and on the total size of their access logs."""
 
+REFRESH_AFTER_MS = 30_000
+"""Age at which the main page fetches its period again. A session stays within the rate limit."""
+
 HISTORY_BUILDS_MAX = 2
 """Maximum number of whole histories that are built at once. Further ones wait."""
 
@@ -85,6 +88,7 @@ class SubjectSession:
         owner: Identifies the signed-in user, as in `VerifiedSubject`.
         until_ms: When the sign-in expires.
         period: The period that was viewed last.
+        fetched_ms: When it was fetched.
         default_period: The number of the period that is shown first.
         fetch_task: The task that fetches it after the sign-in.
         history: The file of the whole history, once it is built.
@@ -99,6 +103,7 @@ class SubjectSession:
     owner: str
     until_ms: int
     period: StoredPeriod | None = None
+    fetched_ms: int = 0
     default_period: int | None = None
     fetch_task: asyncio.Task[None] | None = None
     fetch_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -173,14 +178,20 @@ class SubjectSessions:
     async def fetch_period(
         self, department: DepartmentContext, session: SubjectSession, number: int | None
     ) -> StoredPeriod:
-        """Return a period, or with None the default one, and keep only that. Raises Problem."""
+        """Fetch a period, or with None the default one, and keep only that. Raises Problem."""
         clock = department.node.clock
+        previous = session.period
         async with session.fetch_lock:
-            if session.period is None or session.period.number != number:
+            wanted = session.default_period if number is None else number
+            # A concurrent request may have fetched it while this one was waiting.
+            if not session.period or session.period is previous or session.period.number != wanted:
                 request = AccessLogRequest(id_token=session.id_token, period=number)
                 token = portal_token(clock.now_ms())
                 view = await my_data.get_access_log(department, token, request)
                 session.period = await asyncio.to_thread(StoredPeriod.from_view, view)
+                session.fetched_ms = clock.now_ms()
+                if number is None:
+                    session.default_period = view.period.number
                 if self.find(session.key, clock.now_ms()) is session:  # unless signed out meanwhile
                     self.add(session)
             return session.period
@@ -224,16 +235,29 @@ async def get_tagged_session(ctx: PageContext) -> SubjectSession | None:
     return session if session is not None and ctx.query.get("session") == session.url_tag else None
 
 
-async def load_period(ctx: PageContext, session: SubjectSession, period: str) -> StoredPeriod:
-    """Return the period with a number from a URL, or with "" the default one. Raises Problem."""
+async def load_period(
+    ctx: PageContext, session: SubjectSession, period: str, *, refresh: bool = False
+) -> StoredPeriod:
+    """Return the period with a number from a URL, or with "" the default one. Raises Problem.
+
+    Args:
+        refresh: Whether to fetch it again if the stored copy is `REFRESH_AFTER_MS` old.
+    """
     if not re.fullmatch("[0-9]{0,15}", period):
         raise Problem("not-found", LocalizedText("the access log has no such entry"))
     number = int(period) if period else session.default_period
-    if session.period is not None and session.period.number == number:
-        return session.period
-    work = get_sessions(ctx).fetch_period(ctx.department, session, number)
-    with citizen_errors():
-        return await cancel_on_disconnect(ctx.request, work)
+    stored = session.period if session.period and session.period.number == number else None
+    is_stale = ctx.department.node.clock.now_ms() - session.fetched_ms >= REFRESH_AFTER_MS
+    if stored is not None and not (refresh and is_stale):
+        return stored
+    work = get_sessions(ctx).fetch_period(ctx.department, session, number if period else None)
+    try:
+        with citizen_errors():
+            return await cancel_on_disconnect(ctx.request, work)
+    except Problem as problem:
+        if stored is None or problem.kind != "lookup-rate-limited":
+            raise
+        return stored  # the page states its time
 
 
 def has_valid_csrf_token(ctx: PageContext, session: SubjectSession) -> bool:

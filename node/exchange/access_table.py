@@ -55,7 +55,7 @@ _CURSOR = msgpack.Decoder(AccessCursor)
 
 
 class AccessTable:
-    """The accesses of one period. All methods block, and calls of `append` must not overlap.
+    """The accesses of one period. All methods block. Appends for one grant must not overlap.
 
     Args:
         ledger_id: A successor ledger may lack the latest receipts, so it starts a new table.
@@ -95,6 +95,12 @@ class AccessTable:
                 break
             rows.add(_ROW.decode(stored))
         return sorted(rows)
+
+    def find_last(self, scope: Scope, tag: bytes, limit: int) -> list[AccessRow]:
+        """Return the `limit` rows of a tag that were added last, including any duplicates."""
+        names = (self._row_name(tag, number) for number in range(self._count(scope, tag))[-limit:])
+        values = (self._scoped.get(scope, _TABLE, name) for name in names)
+        return [_ROW.decode(value) for value in values if value is not None]
 
     def _count(self, scope: Scope, tag: bytes) -> int:
         """Return the number of a tag's rows, by exponential search."""

@@ -9,6 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
+from msgspec.structs import replace
+
 from audit.proofs.access_log import list_noticed_grants
 from audit.proofs.access_log_periods import AccessLogPeriods
 from audit.proofs.build import Unprovable
@@ -30,7 +32,7 @@ from contracts.periods import Period, get_provider_periods, period_end_ms, perio
 from contracts.refusals import REFUSALS
 from contracts.retention import get_holds
 from contracts.state import View
-from contracts.usage_index import get_index, get_latest_index
+from contracts.usage_index import get_index, get_latest_index, is_disclosed
 from contracts.vocabularies import is_consent
 from ledger.codec import encode
 from ledger.errors import LedgerError
@@ -46,6 +48,7 @@ from node.access_logs.access_log import (
     AccessLogResponse,
 )
 from node.access_logs.portal_grants import latest_portal_grant
+from node.access_logs.recent_accesses import RecentAccesses
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
 from node.exchange.consumer.client import DataRequest, DataResponse
@@ -68,6 +71,7 @@ from node.handlers.schemas.my_data import (
     PersonView,
     ProviderView,
     ReceiptView,
+    RecentView,
 )
 from node.handlers.schemas.sharing import RowFilterCondition
 from node.oidc.id_token import VerifiedSubject, verify_id_token
@@ -106,7 +110,7 @@ class SignedInPerson(NamedTuple):
 
 
 class AccessList(NamedTuple):
-    """Verified accesses from several periods, and the departments whose part is incomplete."""
+    """Accesses from several periods, and the departments whose part is incomplete."""
 
     entries: list[AccessLogEntry]
     notices: list[GrantNotice]
@@ -122,8 +126,15 @@ async def get_access_log(
     periods = await in_thread(_load_periods, department, executor=REQUEST_POOL)
     period = _select_period(department, periods, payload)
     results = await _query_period(department, person, periods, period.number)
+    queried = list(results)
+    if payload.period is None:  # on a period's first day, the default is the one before
+        for newer in periods.summarize():
+            is_in_range = payload.until_ms is None or newer.start_ms < payload.until_ms
+            if newer.number > period.number and is_in_range:
+                queried += await _query_period(department, person, periods, newer.number)
+    recent = await in_thread(_build_recent, department, queried, payload, executor=REQUEST_POOL)
     log = await in_thread(_build_entries, department, results, payload, executor=REQUEST_POOL)
-    named = [entry for entry in log.entries if entry.named_in_request]
+    named = [entry for entry in recent.entries + log.entries if entry.named_in_request]
     await _add_consumer_details(department, payload.id_token, named)
     logs = {each.provider: [each.response] for each in results if each.response is not None}
     proven = await _prove_access_log(department, period.number, logs)
@@ -145,6 +156,7 @@ async def get_access_log(
         from_ms=proven.periods.from_ms,
         providers=providers,
         entries=log.entries,
+        recent=recent,
         notices=proven.notices,
         holds=await in_thread(_list_holds, department, results, executor=REQUEST_POOL),
         has_more=log.has_more,
@@ -170,7 +182,9 @@ async def list_accesses(
             continue
         results = await _query_period(department, person, periods, period.number)
         log = await in_thread(_build_entries, department, results, request, executor=REQUEST_POOL)
-        entries += log.entries
+        recent = await in_thread(_build_recent, department, results, request, executor=REQUEST_POOL)
+        entries += sorted(recent.entries + log.entries, key=lambda entry: -entry.time_ms)
+        missing.update(recent.missing)
         logs = [each.response for each in results if each.response is not None]
         for notice in await in_thread(_load_notices, department, logs, executor=REQUEST_POOL):
             notices[notice.grant_id] = notice
@@ -315,12 +329,14 @@ class _ProviderResult:
         response: None if the department has no usage index, or did not respond.
         missing: Why entries are missing. Also set if the index is out of date.
         named: The ids of the accesses whose query named the person.
+        recent: The accesses that `response` does not cover.
     """
 
     provider: str
     response: VerifiableAccessLog | None = None
     missing: MissingView | None = None
     named: frozenset[bytes] = frozenset()
+    recent: RecentAccesses = field(default_factory=RecentAccesses)
 
     def to_view(self, department: DepartmentContext) -> ProviderView:
         state = department.node.view()
@@ -358,15 +374,24 @@ async def _query_period(
     """Query the departments whose data was used in a period. Raises Problem if rate-limited."""
     _check_rate_limit(department, person.subject, number)
     required = periods.get_required(number)
-    if _is_too_new(department, required.values()):
-        return [_ProviderResult(name, missing=_index_pending(name)) for name in required]
+    is_too_new = _is_too_new(department, required.values())
     semaphore = asyncio.Semaphore(CONCURRENT_PROVIDERS_MAX)
 
-    async def query(provider: str) -> _ProviderResult:
+    async def query(provider: str, period: Period) -> _ProviderResult:
         async with semaphore:
-            return await _query_provider(department, person, provider, required[provider])
+            result = await _query_provider(department, person, provider, period)
+        if result.response is None and not period.indexed_until_ms:
+            # No proof was expected, so a failure affects only the recent accesses.
+            if provider not in required:
+                result.missing = None
+            elif is_too_new:
+                result.missing = _index_pending(provider)
+            else:
+                detail = f"{provider} has not published a usage index for this period"
+                result.missing = _index_late(detail)
+        return result
 
-    return await asyncio.gather(*map(query, required))
+    return await asyncio.gather(*(query(*part) for part in periods.get_parts(number).items()))
 
 
 async def _query_provider(
@@ -377,9 +402,6 @@ async def _query_provider(
 ) -> _ProviderResult:
     """Query one department, through an exchange under the portal's grant."""
     view, portal = department.node.view(), department.name
-    if not period.indexed_until_ms:
-        detail = f"{provider} has not published a usage index for this period"
-        return _ProviderResult(provider, missing=_index_late(detail))
     identifiers = person.subject.identifiers
     portal_grant = latest_portal_grant(department.node, portal, provider)
     membership = get_member(view, provider)
@@ -431,13 +453,37 @@ async def _query_provider(
         )
     except (ArithmeticError, LedgerError, LookupError, ValueError) as error:
         return _failed_result(provider, "malformed-response", str(error))
-    missing = _find_gap(department, provider, period, response.log.until_ms, is_whole=is_whole)
-    if missing is None or not is_whole:
-        missing = (
+    log = response.log
+    recent = await in_thread(
+        _select_recent, department, provider, period, response, executor=REQUEST_POOL
+    )
+    if log is None:
+        missing = _index_late(f"{provider} responded without a usage index")
+        return _ProviderResult(provider, missing=missing, recent=recent)
+    gap = _find_gap(department, provider, period, log.until_ms, is_whole=is_whole)
+    if gap is None or not is_whole:
+        gap = (
             await in_thread(_find_unopened, department, provider, response, executor=REQUEST_POOL)
-            or missing
+            or gap
         )
-    return _ProviderResult(provider, response.log, missing, frozenset(response.named))
+    return _ProviderResult(provider, log, gap, frozenset(response.named), recent)
+
+
+def _select_recent(
+    department: DepartmentContext, provider: str, period: Period, response: AccessLogResponse
+) -> RecentAccesses:
+    """Keep a provider's own, disclosed accesses of a period that its log does not cover. Blocks."""
+    view, now_ms = department.node.view(), department.node.clock.now_ms()
+    cutoff_ms = 0 if response.log is None else response.log.until_ms
+    selected = []
+    for each in dict.fromkeys(response.recent.accesses):
+        grant = get_grant(view, each.grant_id)
+        if grant is None or grant.request.provider != provider or not is_disclosed(grant, now_ms):
+            continue
+        is_covered = each.time_ms < cutoff_ms and is_disclosed(grant, cutoff_ms)
+        if period.start_ms <= each.time_ms < period.end_ms and not is_covered:
+            selected.append(each)
+    return replace(response.recent, accesses=tuple(selected))
 
 
 def _find_unopened(
@@ -445,6 +491,7 @@ def _find_unopened(
 ) -> MissingView | None:
     """Return the gap left by receipts that a provider cannot open, or None. Blocks."""
     view, log = department.node.view(), response.log
+    assert log is not None, "the caller has checked"
     index = get_index(view, provider, log.period, log.until_ms)
     grants = (get_grant(view, x) for x in {*log.unopened_grant_ids, *response.unopened_grants})
     consumers = {each.consumer for each in grants if each and each.request.provider == provider}
@@ -528,6 +575,8 @@ def _verify_response(
     """
     response = ACCESS_LOG_RESPONSE.decode(base64.b64decode(text))
     view, log = department.node.view(), response.log
+    if log is None:
+        return response, True
     if log.period != period:
         raise ValueError(f"the response is for period {log.period} instead of {period}")
     _check_not_superseded(view, provider, log, department.node.ledger_clock.now_ms())
@@ -563,9 +612,7 @@ class _Entries:
 def _build_entries(
     department: DepartmentContext, results: Sequence[_ProviderResult], request: AccessLogRequest
 ) -> _Entries:
-    """Build the entries for the requested period, newest first. Blocks."""
-    log = _Entries()
-    days: dict[tuple[object, ...], AccessLogEntry] = {}
+    """Build the proven entries for the requested period, newest first. Blocks."""
     with open_snapshot(department) as view:
         lists = [
             _iter_accesses(view, grant_id, accesses, request.until_ms)
@@ -575,28 +622,62 @@ def _build_entries(
             if accesses
         ]
         named = frozenset().union(*(result.named for result in results))
-        newest = heapq.merge(*lists, key=lambda item: -item.indexed.time_ms)
-        for number, access in enumerate(newest):
-            if access.indexed.time_ms < request.since_ms:
-                break
-            if number >= ACCESSES_READ_MAX or len(log.entries) >= ENTRIES_MAX:
-                log.has_more = True
-                break
-            entry = _build_entry(view, access, is_named=access.indexed.access in named)
-            # Merging would hide on which side of a withdrawal each access lies.
-            if access.grant.request.disclosure == "folded" and entry.consent is None:
-                source = (entry.consumer, entry.provider, entry.dataset)
-                purpose = (entry.purpose, entry.description)
-                law = (entry.legal_basis, entry.legal_reference)
-                day = (entry.time_ms // DAY_MS, source, purpose, law, entry.mode)
-                if day in days:
-                    days[day].count += 1
-                    days[day].named_in_request &= entry.named_in_request
-                    days[day].fields = sorted({*days[day].fields, *entry.fields})
-                    days[day].receipts += entry.receipts
-                    continue
-                days[day] = entry
-            log.entries.append(entry)
+        return _merge_accesses(view, lists, named, request.since_ms, proven=True)
+
+
+def _build_recent(
+    department: DepartmentContext, results: Sequence[_ProviderResult], request: AccessLogRequest
+) -> RecentView:
+    """Build the entries that are not proven yet, newest first. Blocks."""
+    accesses = [each for result in results for each in result.recent.accesses]
+    by_grant: dict[bytes, list[IndexedAccess]] = {}
+    for each in sorted(accesses, key=lambda each: each.time_ms):
+        access = IndexedAccess(each.access, each.time_ms, each.terms)
+        by_grant.setdefault(each.grant_id, []).append(access)
+    named = frozenset(each.access for each in accesses if each.is_named)
+    with open_snapshot(department) as view:
+        lists = [_iter_accesses(view, *item, request.until_ms) for item in by_grant.items()]
+        log = _merge_accesses(view, lists, named, request.since_ms, proven=False)
+    return RecentView(
+        entries=log.entries,
+        missing=sorted({each.provider for each in results if not each.recent.is_whole}),
+        has_more=log.has_more or any(each.recent.has_more for each in results),
+    )
+
+
+def _merge_accesses(
+    view: StateView,
+    lists: Sequence[Iterator["_Access"]],
+    named: frozenset[bytes],
+    since_ms: int,
+    *,
+    proven: bool,
+) -> _Entries:
+    """Merge lists that are ordered newest first, and combine each day's folded accesses."""
+    log = _Entries()
+    days: dict[tuple[object, ...], AccessLogEntry] = {}
+    newest = heapq.merge(*lists, key=lambda item: -item.indexed.time_ms)
+    for number, access in enumerate(newest):
+        if access.indexed.time_ms < since_ms:
+            break
+        if number >= ACCESSES_READ_MAX or len(log.entries) >= ENTRIES_MAX:
+            log.has_more = True
+            break
+        entry = _build_entry(view, access, is_named=access.indexed.access in named, proven=proven)
+        # Merging would hide on which side of a withdrawal each access lies.
+        if access.grant.request.disclosure == "folded" and entry.consent is None:
+            source = (entry.consumer, entry.provider, entry.dataset)
+            purpose = (entry.purpose, entry.description)
+            law = (entry.legal_basis, entry.legal_reference)
+            day = (entry.time_ms // DAY_MS, source, purpose, law, entry.mode)
+            if day in days:
+                days[day].count += 1
+                days[day].named_in_request &= entry.named_in_request
+                days[day].fields = sorted({*days[day].fields, *entry.fields})
+                days[day].receipts += entry.receipts
+                continue
+            days[day] = entry
+        log.entries.append(entry)
     return log
 
 
@@ -664,7 +745,9 @@ def _name_parties(view: StateView, grant: Grant) -> dict[str, Any]:
     }
 
 
-def _build_entry(view: StateView, access: _Access, *, is_named: bool) -> AccessLogEntry:
+def _build_entry(
+    view: StateView, access: _Access, *, is_named: bool, proven: bool
+) -> AccessLogEntry:
     grant, indexed, receipt = access
     request = grant.request
     terms = indexed.terms
@@ -676,6 +759,7 @@ def _build_entry(view: StateView, access: _Access, *, is_named: bool) -> AccessL
     return AccessLogEntry(
         time_ms=indexed.time_ms,
         count=1,
+        proven=proven,
         kind="lookup" if request.dataset == ACCESS_LOG_DATASET else "exchange",
         **_name_parties(view, grant),
         mode=terms.mode,

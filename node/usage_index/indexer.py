@@ -86,7 +86,7 @@ class UsageIndexer:
             vault=vault,
             tag_keys=tag_keys,
             publisher=self.publisher,
-            builder=IndexBuilder(node, name, vault, self._stores),
+            create_builder=partial(IndexBuilder, node, name, vault, self._stores),
             settled_ms=self.settled_ms,
         )
         self._poll_lock = asyncio.Lock()

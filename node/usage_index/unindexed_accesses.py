@@ -13,6 +13,9 @@ projection of the ledger, and these rules keep it exact:
 5. The table is updated every `UPDATE_INTERVAL_S` and before each search, even if the next index is
    late. A search therefore reads only the latest receipts, and the person's own rows. Updates and
    searches both pause while a lost index is rebuilt.
+6. Disclosed and deferred grants are updated in separate partitions, each with its own thread and
+   lock. My data waits only for the first, so a deferred receipt can neither delay it nor make it
+   incomplete. A grant changes its partition only between two updates of the deferred one.
 
 The periodic update also fetches the tag keys that this node has missed.
 """
@@ -20,6 +23,8 @@ The periodic update also fetches the tag keys that this node has missed.
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -43,6 +48,7 @@ from contracts.periods import (
     get_period,
     get_provider_periods,
 )
+from contracts.usage_index import is_disclosed
 from ledger.errors import Malformed
 from ledger.store_keys import Get
 from node.errors import Unavailable
@@ -73,12 +79,35 @@ class _Step(NamedTuple):
     reached: GrantProgress
 
 
+@dataclass(slots=True)
+class _Partition:
+    """The state of the updates of either the disclosed or the deferred grants.
+
+    Attributes:
+        as_of_ms: The Unix time that decides which grants the latest update covers.
+        finished: By ended period that needs no further update, its number of disclosures so far.
+        lost: By period, the cursors with unopened receipts.
+    """
+
+    builder: IndexBuilder
+    is_disclosed: bool
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    as_of_ms: int = 0
+    finished: dict[int, int] = field(default_factory=dict)
+    lost: dict[int, dict[bytes, AccessCursor]] = field(default_factory=dict)
+    has_counted: bool = False
+
+    def list_disclosures(self, period: Period) -> list[int]:
+        """Return the disclosure times of this partition's grants that were used while deferred."""
+        return [each for each in period.disclosures if (each <= self.as_of_ms) == self.is_disclosed]
+
+
 class AccessTableUpdater:
     """Updates one department's `AccessTable` of each period.
 
     Args:
-        builder: Provides the throttled thread and the tags. It is not the one that builds indexes,
-            so that a late index does not delay the table.
+        create_builder: A builder provides a throttled thread and the tags. The one that builds
+            indexes is not used, so that a late index does not delay the table.
         settled_ms: Returns the Unix time up to which this node has all receipts.
     """
 
@@ -90,51 +119,64 @@ class AccessTableUpdater:
         vault: Vault,
         tag_keys: TagKeys,
         publisher: IndexPublisher,
-        builder: IndexBuilder,
+        create_builder: Callable[[], IndexBuilder],
         settled_ms: Callable[[], int],
     ) -> None:
         self._node = node
-        self._department = department
+        self.department = department
         self._vault = vault
         self._tag_keys = tag_keys
         self._publisher = publisher
-        self._builder = builder
+        self._disclosed = _Partition(create_builder(), is_disclosed=True)
+        self._deferred = _Partition(create_builder(), is_disclosed=False)
+        self._partitions = (self._deferred, self._disclosed)
         self._settled_ms = settled_ms
-        self._finished_periods: set[int] = set()
         self._periods_with_keys: set[int] = set()  # ended, and no key is left to fetch
-        self._lost: dict[int, dict[bytes, AccessCursor]] = {}  # cursors with unopened receipts
-        self._has_counted = False
-        self._update_lock = asyncio.Lock()
 
     async def run(self) -> None:
-        """Call `poll` every `UPDATE_INTERVAL_S`."""
-        await self._builder.run_periodically(self.poll, interval_s=UPDATE_INTERVAL_S)
+        """Poll each partition every `UPDATE_INTERVAL_S`."""
+        async with asyncio.TaskGroup() as tasks:
+            for each in self._partitions:
+                poll = partial(self._poll, each)
+                tasks.create_task(each.builder.run_periodically(poll, interval_s=UPDATE_INTERVAL_S))
 
     def close(self) -> None:
-        """Wait for the thread to end."""
-        self._builder.close()
+        """Wait for the threads to end."""
+        for each in self._partitions:
+            each.builder.close()
 
-    async def poll(self) -> float | None:
+    async def poll(self) -> None:
+        """Poll each partition once."""
+        for each in self._partitions:
+            await self._poll(each)
+
+    async def _poll(self, partition: _Partition) -> float | None:
         """Update the table of each retained period. Return `RETRY_S` if one is not ready."""
         is_ready = await self.catch_up() and self._settled_ms() and not self._vault.is_locked
         pause_s = None if is_ready else RETRY_S
-        retained = get_provider_periods(self._node.view(), self._department).retained
-        self._finished_periods.intersection_update(retained)
+        retained = get_provider_periods(self._node.view(), self.department).retained
         self._periods_with_keys.intersection_update(retained)
-        self._lost = {number: self._lost[number] for number in self._lost.keys() & retained}
+        for by_period in (partition.finished, partition.lost):
+            for number in by_period.keys() - retained:
+                del by_period[number]
         for period in reversed(retained.values()):
             try:
-                await self._fetch_keys(period)
-                await self.update(period)
+                if partition is self._deferred:  # some of the keys are those of deferred grants
+                    await self._fetch_keys(period)
+                await self._update(partition, period)
             except Unavailable:  # the indexer and the stores report their own faults
                 pause_s = RETRY_S
-        self._has_counted |= pause_s is None
+        partition.has_counted |= pause_s is None
         return pause_s
+
+    def disclosed_ms(self) -> int:
+        """Return the Unix time as of which grants count as disclosed (rule 6)."""
+        return self._deferred.as_of_ms if self._deferred.lock.locked() else self._settled_ms()
 
     async def catch_up(self) -> bool:
         """Wait for the receipts of what siblings have served so far. Return False on failure."""
         node = self._node
-        if not list_siblings(node, self._department):
+        if not list_siblings(node, self.department):
             return True
         if node.cut_off_reason is not None:
             return False
@@ -142,17 +184,18 @@ class AccessTableUpdater:
 
     async def _fetch_keys(self, period: Period) -> None:
         number = period.number
-        if number in self._periods_with_keys or not list_siblings(self._node, self._department):
+        if number in self._periods_with_keys or not list_siblings(self._node, self.department):
             return
         has_ended = period.end_ms <= self._settled_ms()
-        ledger = self._builder.throttled(self._node.store.get)
-        missing = await self._builder.run(self._tag_keys.list_missing, ledger, number)
+        ledger = self._deferred.builder.throttled(self._node.store.get)
+        missing = await self._deferred.builder.run(self._tag_keys.list_missing, ledger, number)
         if await self._tag_keys.fetch_missing(missing) and has_ended:
             self._periods_with_keys.add(number)
 
     def is_counting_losses(self) -> bool:
         """Return True if the vault was restored, and `count_unopened` may be too low. Blocking."""
-        return not self._has_counted and bool(self._vault.list_gaps())
+        has_counted = all(each.has_counted for each in self._partitions)
+        return not has_counted and bool(self._vault.list_gaps())
 
     def count_unopened(self, number: int) -> dict[bytes, int]:
         """Count a period's unopened receipts that no index covers yet, by grant id. Blocking.
@@ -160,7 +203,8 @@ class AccessTableUpdater:
         The counts are as of the latest update. Raises the same as `update`.
         """
         view, counts = self._node.view(), {}
-        period, lost = get_period(view, self._department, number), self._lost.get(number)
+        period = get_period(view, self.department, number)
+        lost = self._deferred.lost.get(number, {}) | self._disclosed.lost.get(number, {})
         if period is None or not lost:
             return {}
         with self.open_index(period) as index:
@@ -179,19 +223,32 @@ class AccessTableUpdater:
         Raises:
             Unavailable: The vault or the period's published index cannot be read at the moment.
         """
-        if period.number in self._finished_periods:
-            return True
+        # In this order, a grant that is disclosed in between is updated twice, and not skipped.
+        has_deferred = await self._update(self._deferred, period)
+        return await self.update_disclosed(period) and has_deferred
+
+    async def update_disclosed(self, period: Period) -> bool:
+        """Like `update`, but only for the grants that are disclosed at `disclosed_ms`."""
+        return await self._update(self._disclosed, period)
+
+    async def _update(self, partition: _Partition, period: Period) -> bool:
         await self._node.wait_for_backfill()
-        async with self._update_lock:
+        async with partition.lock:
+            now_ms = self.disclosed_ms() if partition.is_disclosed else self._settled_ms()
+            # Even if the clock goes back, no grant may be in both partitions.
+            partition.as_of_ms = max(now_ms, self._disclosed.as_of_ms)
+            disclosures = len(partition.list_disclosures(period))
+            if partition.finished.get(period.number) == disclosures:
+                return True
             has_ended = period.end_ms <= self._settled_ms()
             try:
-                await self._add_receipts(period, local_only=False)
+                await self._add_receipts(partition, period, local_only=False)
             except (Malformed, PeerUnavailable, RpcError):
                 with suppress(Malformed):
-                    await self._add_receipts(period, local_only=True)
+                    await self._add_receipts(partition, period, local_only=True)
                 return False
             if has_ended:
-                self._finished_periods.add(period.number)
+                partition.finished[period.number] = disclosures
             return True
 
     @contextmanager
@@ -203,10 +260,12 @@ class AccessTableUpdater:
         else:
             yield PublishedIndex(0, lambda _: None)
 
-    async def _add_receipts(self, period: Period, *, local_only: bool) -> None:
+    async def _add_receipts(
+        self, partition: _Partition, period: Period, *, local_only: bool
+    ) -> None:
         table = self._vault.get_access_table(self._node.ledger_id, period.number)
-        grants, cursors = await self._builder.run(self._load_cursors, period, table)
-        ledger = self._builder.throttled(self._node.store.get)
+        grants, cursors = await partition.builder.run(self._load_cursors, partition, period, table)
+        ledger = partition.builder.throttled(self._node.store.get)
 
         def iter_steps() -> Iterator[_Step]:
             for grant, used in grants:
@@ -218,33 +277,37 @@ class AccessTableUpdater:
         def add_batch(steps: Iterator[_Step]) -> bool:
             batch = _take_batch(steps)
             receipts = [step.pending for step in batch if step.pending is not None]
-            openings = self._builder.open_receipts(
-                self._department, period.number, receipts, local_only=local_only
+            openings = partition.builder.open_receipts(
+                self.department, period.number, receipts, local_only=local_only
             )
             opened = {each.access: tags for each, tags in zip(receipts, openings, strict=True)}
             if batch:
                 changed = _advance_cursors(cursors, batch, opened, local_only=local_only)
-                table.append(self._iter_rows(batch, opened), changed)
+                table.append(self._iter_rows(partition, batch, opened), changed)
                 cursors.update(changed)
             return bool(batch)
 
         steps = iter_steps()
-        while await self._builder.run(add_batch, steps):
+        while await partition.builder.run(add_batch, steps):
             pass
-        self._lost[period.number] = {key: each for key, each in cursors.items() if each.unopened}
+        partition.lost[period.number] = {
+            key: each for key, each in cursors.items() if each.unopened
+        }
 
     def _load_cursors(
-        self, period: Period, table: AccessTable
+        self, partition: _Partition, period: Period, table: AccessTable
     ) -> tuple[list[tuple[Grant, GrantPeriod]], dict[bytes, AccessCursor]]:
-        """Return a period's grants, and their cursors moved past what is indexed. Blocking."""
+        """Return a partition's grants, and their cursors moved past what is indexed. Blocking."""
         with self.open_index(period) as index, closing(self._node.store.snapshot()) as snapshot:
-            if index.until_ms >= max((period.end_ms, *period.disclosures)):
+            if index.until_ms >= max((period.end_ms, *partition.list_disclosures(period))):
                 return [], {}
             view, grants, cursors = StateView(snapshot), [], {}
             for grant, used in iter_period_grants(
-                snapshot.get, view, self._department, period.number
+                snapshot.get, view, self.department, period.number
             ):
-                self._builder.throttle()
+                partition.builder.throttle()
+                if is_disclosed(grant, partition.as_of_ms) != partition.is_disclosed:
+                    continue
                 line = get_progress(index.get, grant.grant_id, used).line
                 cursor = table.get_cursor(grant.grant_id)
                 if cursor.position < (line, 0):
@@ -257,7 +320,7 @@ class AccessTableUpdater:
             return grants, cursors
 
     def _iter_rows(
-        self, batch: Sequence[_Step], opened: dict[bytes, OpenedTags | None]
+        self, partition: _Partition, batch: Sequence[_Step], opened: dict[bytes, OpenedTags | None]
     ) -> Iterator[tuple[Scope, bytes, AccessRow]]:
         for grant, pending, reached in batch:
             if pending is None:
@@ -270,7 +333,7 @@ class AccessTableUpdater:
                 terms = replace(pending.terms, fields=group.fields)
                 row = AccessRow(_get_line(reached), pending.access, pending.time_ms, terms)
                 for tag in group.tags:
-                    self._builder.throttle()
+                    partition.builder.throttle()
                     yield scope, tag, row
 
 

@@ -376,6 +376,7 @@ OTHER_STATES = (
     PageState("no page", "/console/nowhere"),
     PageState("no grant", "/console/requests/00ff"),
     PageState("my data, signed out", "/my-data", ""),
+    PageState("my data, no page", "/my-data/nowhere", ""),
     PageState("about my data", "/my-data", "", then=_open_about),
     PageState("one use", "/my-data", "", then=_open_first_entry),
     PageState(

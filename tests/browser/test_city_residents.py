@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 CONTACT = "privacy@city.example"
-USER_CONTENT = f"A city's departments {REGISTERS} {NODES} {HOSTED_DEPARTMENTS} {ROLES} {CONTACT}"
+USER_CONTENT = f"Example City {REGISTERS} {NODES} {HOSTED_DEPARTMENTS} {ROLES} {CONTACT}"
 
 
 def open_phone(browser: "Browser", language: str, url: str) -> "Page":

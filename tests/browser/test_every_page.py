@@ -59,6 +59,12 @@ def find_problems(city: RunningCity, place: PageState, language: str) -> list[st
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         found += [f"{width} px, {scheme}: {each}" for each in find_accessibility_violations(page)]
     found += find_phone_problems(page)
+    if place.path.startswith(("/my-data", "/verify")):
+        name = page.locator(".mark").inner_text()
+        if "Concordat" in name or not name or not page.title().endswith(name):
+            found.append("residents do not see their city's name")
+        if page.locator("a[href$='/docs']").count():
+            found.append("residents see a link to the API")
     page.context.close()
     print(f"{place.name}, {language}: {size / 1000:.0f} kB, {len(found)} findings")
     return found

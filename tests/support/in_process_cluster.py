@@ -79,7 +79,7 @@ def bootstrap_cluster(
         voting = enrolled[:voters]
     genesis = Genesis(
         version=1,
-        title="A city's departments",
+        title="Example City",
         created_ms=now_ms if created_ms is None else created_ms,
         departments=tuple(enrolled),
         voters=tuple(sorted(entry.nodes[0].node_id for entry in voting)),

@@ -25,7 +25,7 @@ from node.console.views.my_data_consents import ConsentsSection, build_consents_
 from node.errors import LocalizedText
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogEntry, GrantNotice
+from node.handlers.schemas.my_data import AccessLogEntry, AccessLogView, GrantNotice
 
 # The access log
 
@@ -34,7 +34,7 @@ class AccessRow(NamedTuple):
     """An access log entry, which may combine one day's accesses.
 
     Attributes:
-        number: Index in the period's entries.
+        number: Index in `_number_entries`.
         fields: Descriptions of the fields that were read.
         emergency: Set if the access was made under an emergency grant.
     """
@@ -62,7 +62,7 @@ async def _show_access_log(ctx: PageContext) -> PageResponse:
     session = await await_session(ctx)
     if session is None:
         return await render_sign_in(ctx, status=200)
-    stored = await load_period(ctx, session, ctx.query.get("period", ""))
+    stored = await load_period(ctx, session, ctx.query.get("period", ""), refresh=True)
     consents = await build_consents_section(ctx, session)
     return await run_in_thread(ctx, _render_access_log, ctx, session, stored, consents)
 
@@ -72,7 +72,8 @@ def _render_access_log(
 ) -> PageResponse:
     """Render one period of the access log. Blocks."""
     access_log = stored.to_view()
-    rows = _describe_fields(ctx, access_log.entries)
+    rows = _describe_fields(ctx, _number_entries(access_log))
+    exchanges = [row for row in rows if row.access.kind == "exchange"]
     missing = [item for item in access_log.providers if item.missing and not item.index]
     codes = {item.missing.code for item in missing if item.missing}
     awaits_first_index = access_log.cutoff_ms is None and codes <= {"index-pending"}
@@ -91,7 +92,9 @@ def _render_access_log(
         consent_gaps=consents.gaps,
         violations=violations,
         declined_grant=consents.find_declined(ctx.query.get("declined", "")),
-        groups=group_accesses([row for row in rows if row.access.kind == "exchange"], violations),
+        groups=group_accesses([row for row in exchanges if row.access.proven], violations),
+        recent=access_log.recent,
+        recent_groups=group_accesses([row for row in exchanges[::-1] if not row.access.proven], ()),
         notices=_describe_notices(ctx, access_log.notices),
         providers=access_log.providers,
         awaits_first_index=awaits_first_index,
@@ -108,6 +111,11 @@ def _render_access_log(
         holds=access_log.holds,
         cutoff_ms=access_log.cutoff_ms,
     )
+
+
+def _number_entries(access_log: AccessLogView) -> list[AccessLogEntry]:
+    """Return all entries, in an order in which a new access changes no other's index."""
+    return [*access_log.entries, *reversed(access_log.recent.entries)]
 
 
 def _load_descriptions(
@@ -195,7 +203,7 @@ async def _get_access(ctx: PageContext, session: SubjectSession, number: str) ->
     """
     if match := re.fullmatch("([0-9]{1,15})-([0-9]{1,6})-([0-9]{1,15})", number):
         stored = await load_period(ctx, session, match[1])
-        entries, index = (await run_in_thread(ctx, stored.to_view)).entries, int(match[2])
+        entries, index = _number_entries(await run_in_thread(ctx, stored.to_view)), int(match[2])
         if index < len(entries) and entries[index].time_ms == int(match[3]):
             return entries[index]
     raise Problem("not-found", LocalizedText("the access log has no such entry"))
@@ -212,7 +220,7 @@ async def _show_access(ctx: PageContext) -> PageResponse:
         subject_session=session,
         access=access,
         fields=row.fields,
-        period=number.partition("-")[0],
+        period=int(number.partition("-")[0]),
     )
 
 

@@ -77,7 +77,7 @@ async def _fetch_access_log(
     department: DepartmentContext, sessions: SubjectSessions, session: SubjectSession
 ) -> None:
     """Fetch the first page of the access log from the departments. Raises Problem."""
-    session.default_period = (await sessions.fetch_period(department, session, None)).number
+    await sessions.fetch_period(department, session, None)
 
 
 async def _sign_out(ctx: PageContext) -> PageResponse:

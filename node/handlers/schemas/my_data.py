@@ -112,6 +112,7 @@ class AccessLogEntry(BaseModel):
 
     Attributes:
         time_ms: Time of the last access.
+        proven: False for a recent access, which no usage index covers yet.
         kind: `lookup` if the person or a representative viewed the access log.
         consumer: The department that made the request. In a write, it sent data to the provider.
         mode: `lookup` if the request named people, or `search` if it selected rows by conditions.
@@ -132,6 +133,7 @@ class AccessLogEntry(BaseModel):
 
     time_ms: int
     count: int
+    proven: bool
     kind: Literal["exchange", "lookup"]
     consumer: str
     consumer_title: str
@@ -158,6 +160,23 @@ class AccessLogEntry(BaseModel):
     def dataset_name(self) -> str:
         """The dataset as "publisher/name"."""
         return f"{self.provider}/{self.dataset}"
+
+
+class RecentView(BaseModel):
+    """Accesses that no usage index covers yet. Show them apart, and say that they are not proven.
+
+    The ledger has their receipts. That they concern this person, and that there are no others, is
+    only the providers' statement. Visits to My data are left out.
+
+    Attributes:
+        entries: Newest first.
+        missing: The departments whose part may be incomplete, as when one of their nodes is down.
+        has_more: Older ones were left out. They appear with the next usage index.
+    """
+
+    entries: list[AccessLogEntry]
+    missing: list[str]
+    has_more: bool
 
 
 class GrantNotice(BaseModel):
@@ -234,6 +253,9 @@ class AccessLogView(BaseModel):
             Later accesses may be missing from any log, so always show this time.
         periods: All periods with unexpired accesses to anybody's data, newest first.
         from_ms: Accesses before this time may have expired. 0 if none has.
+        entries: The proven accesses.
+        recent: The period's other accesses. Unless the request names a period, also those of newer
+            periods, which have no usage index yet.
         has_more: The period has further entries; request them with `until_ms`.
         proof: The whole period as a proof file. Null if none could be built in time.
     """
@@ -246,6 +268,7 @@ class AccessLogView(BaseModel):
     from_ms: int
     providers: list[ProviderView]
     entries: list[AccessLogEntry]
+    recent: RecentView
     notices: list[GrantNotice]
     holds: list[HoldNotice]
     has_more: bool

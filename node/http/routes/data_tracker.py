@@ -42,6 +42,7 @@ class DataTrackerUsage(BaseModel):
         action: The purpose. For an export, it is preceded by what was copied, and for a write, by
             who sent data to whom.
         receiverCode, receiverName, receiverSystem: The department that made the request.
+        proven: False if no usage index covers it yet. This is an extension to Data Tracker.
     """
 
     logtime: datetime
@@ -49,6 +50,7 @@ class DataTrackerUsage(BaseModel):
     receiverCode: str  # noqa: N815 - the interface's name
     receiverName: str  # noqa: N815
     receiverSystem: str  # noqa: N815
+    proven: bool
 
 
 class DataTrackerUsages(BaseModel):
@@ -122,6 +124,7 @@ def _build_usage(
         receiverCode=source.consumer,
         receiverName=source.consumer_title,
         receiverSystem=source.consumer_title,
+        proven=isinstance(source, GrantNotice) or source.proven,
     )
 
 
