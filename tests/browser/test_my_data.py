@@ -18,7 +18,13 @@ from support.demo_scenes import (
 )
 from support.in_process_cluster import bootstrap_cluster
 
-from browser.helpers import chromium, expect, find_accessibility_violations, open_session
+from browser.helpers import (
+    chromium,
+    expect,
+    find_accessibility_violations,
+    find_phone_problems,
+    open_session,
+)
 from browser.openid_server import ProviderUser
 from browser.portal import (
     FREQUENT_INDEXING,
@@ -132,6 +138,20 @@ def test_subject_verifies_access_and_finds_whom_to_contact(site: MyDataSite) -> 
     )  # even if someone else did
     records = site.cluster["transport"].client("auditor").get("/v1/records", limit=500)["items"]
     assert PERSON.id_number not in json.dumps(records)
+
+
+def test_recent_access_does_not_disturb_the_verification(site: MyDataSite) -> None:
+    resident = generate_people()[102]
+    switch_user(site.person, resident.name, resident.id_number)
+    site.use(resident, "H-20")
+    wait_until_indexed(site.cluster, PORTAL)
+    page = site.open()
+    while not page.locator("#recent tbody tr").count():  # an index may have been faster
+        site.use(resident, "H-21")
+        sign_in(page, site.person)
+        page.locator("#check > :is([data-state=valid], [data-state=partial]):visible").wait_for()
+    expect(page.locator("#recent h2")).to_contain_text("Not yet proven")
+    assert find_phone_problems(page) + find_accessibility_violations(page) == []
 
 
 def test_downloaded_access_log_verifies_at_another_department(
