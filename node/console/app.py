@@ -38,6 +38,7 @@ from node.console.i18n import (
     negotiate_language,
     strip_bidi_controls,
 )
+from node.console.next_step import find_next_step
 from node.console.oidc import ConsoleOpenIdClient
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, normalize_form
 from node.console.post_redirect import RenderedPage, RenderedPageStore
@@ -360,6 +361,7 @@ class Console:
             "form": ctx.form,
             "is_redisplayed": bool(ctx.form) and not (ctx.submitted or ctx.is_revising),
             "csrf_field": csrf.hidden_field(ctx.csrf_token),
+            "find_next_step": partial(find_next_step, ctx, view),
             "has_oidc": self.authenticator.provider is not None,
             "menu": navigation.build_menu(PAGES, ctx.token.role) if ctx.session else [],
             "current_path": navigation.find_current_tab(ctx.request.url.path),

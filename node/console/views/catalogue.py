@@ -16,6 +16,7 @@ from contracts.vocabularies import get_current_terms
 from node.console.cells import CellBuilder
 from node.console.field_labels import load_description
 from node.console.grant_cache import READ_MAX
+from node.console.next_step import list_unpublished_datasets
 from node.console.page_context import (
     PageContext,
     PageResponse,
@@ -76,7 +77,7 @@ def _show_catalogue(ctx: PageContext) -> PageResponse:
         search=search,
         with_internal=with_internal,
         next_cursor=next_cursor,
-        unpublished=_unpublished_datasets(ctx)
+        unpublished=list_unpublished_datasets(ctx)
         if is_first_page and ctx.token.role == "steward"
         else [],
     )
@@ -100,16 +101,6 @@ def _build_datasets_table(ctx: PageContext, cells: CellBuilder, datasets: list[D
         ],
         is_incomplete=len(datasets) > DOWNLOADED_MAX,
     )
-
-
-def _unpublished_datasets(ctx: PageContext) -> list[str]:
-    """Return the datasets that the department has a source for but has not published."""
-    own_department, view = ctx.department.name, ctx.department.node.view()
-    return [
-        name
-        for name in ctx.department.sources.datasets
-        if get_dataset(view, own_department, name) is None
-    ]
 
 
 async def _handle_dataset(ctx: PageContext) -> PageResponse:
