@@ -453,19 +453,26 @@ async def _query_provider(
         )
     except (ArithmeticError, LedgerError, LookupError, ValueError) as error:
         return _failed_result(provider, "malformed-response", str(error))
-    log = response.log
-    recent = await in_thread(
-        _select_recent, department, provider, period, response, executor=REQUEST_POOL
+    return await in_thread(
+        _build_result, department, provider, period, response, is_whole, executor=REQUEST_POOL
     )
+
+
+def _build_result(
+    department: DepartmentContext,
+    provider: str,
+    period: Period,
+    response: AccessLogResponse,
+    is_whole: bool,
+) -> _ProviderResult:
+    """Return the accesses and the gaps of a verified response. Blocks."""
+    log, recent = response.log, _select_recent(department, provider, period, response)
     if log is None:
         missing = _index_late(f"{provider} responded without a usage index")
         return _ProviderResult(provider, missing=missing, recent=recent)
     gap = _find_gap(department, provider, period, log.until_ms, is_whole=is_whole)
     if gap is None or not is_whole:
-        gap = (
-            await in_thread(_find_unopened, department, provider, response, executor=REQUEST_POOL)
-            or gap
-        )
+        gap = _find_unopened(department, provider, log, response.unopened_grants) or gap
     return _ProviderResult(provider, log, gap, frozenset(response.named), recent)
 
 
@@ -487,13 +494,15 @@ def _select_recent(
 
 
 def _find_unopened(
-    department: DepartmentContext, provider: str, response: AccessLogResponse
+    department: DepartmentContext,
+    provider: str,
+    log: VerifiableAccessLog,
+    unindexed: Sequence[bytes],
 ) -> MissingView | None:
     """Return the gap left by receipts that a provider cannot open, or None. Blocks."""
-    view, log = department.node.view(), response.log
-    assert log is not None, "the caller has checked"
+    view = department.node.view()
     index = get_index(view, provider, log.period, log.until_ms)
-    grants = (get_grant(view, x) for x in {*log.unopened_grant_ids, *response.unopened_grants})
+    grants = (get_grant(view, x) for x in {*log.unopened_grant_ids, *unindexed})
     consumers = {each.consumer for each in grants if each and each.request.provider == provider}
     if not consumers and not (index and index.index.unopened):
         return None

@@ -110,8 +110,8 @@ def _get_usage(town: Town) -> list[dict[str, Any]]:
 def _open_my_data(town: Town) -> None:
     """Follow the application's link to the My data page and sign out, like a browser.
 
-    Once a usage index exists, which depends on the time of day, the visit appears in the resident's
-    own access log. So it is not made by the complainant, whose accesses the investigation counts.
+    The visit appears in the resident's own access log. So it is not made by the complainant, whose
+    accesses the investigation counts.
     """
     with httpx2.Client(follow_redirects=True, trust_env=False, timeout=60) as browser:
         browser.post(f"{town.app}/sign-in", data={"card": APPLICANT}).raise_for_status()

@@ -139,7 +139,10 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: "Page", town: Town) -> No
     expect(page.locator("h1")).to_contain_text("Your journey costs CN¥320.")
     press(page, "Book everything")
     sentence = "City Services Office sent data about you to Cloud Valley Hotel."
-    while not page.get_by_text(sentence).count() or page.locator("#incomplete").is_visible():
+    while (
+        not page.get_by_text(sentence).count()
+        or page.locator("#incomplete:visible, #recent").count()
+    ):
         town.check_housing_eligibility("SYN-000021")  # an index is due only after a later block
         page.wait_for_timeout(5_000)  # a person may sign in only 30 times an hour
         page.context.clear_cookies(name="concordat-my-data")
