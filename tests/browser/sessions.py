@@ -20,5 +20,5 @@ def open_signed_in(browser: "Browser", node: DevConsortium, role: str, **setting
     page.goto("/console")
     page.locator("input[type=password]").fill(node.token.replace("steward", role))
     page.keyboard.press("Enter")
-    page.locator("form[action='/console/sign-out']").wait_for()
+    page.locator("form[action='/console/sign-out']").wait_for(state="attached")
     return page

@@ -35,7 +35,7 @@ def sign_in_as_dpo(browser: "Browser", language: str, town: Town, department: st
     page = open_phone(browser, language, f"{town[department].url}/console/data-protection")
     page.locator("input[type=password]").fill(town[department].tokens["dpo"])
     page.keyboard.press("Enter")
-    page.locator("form[action='/console/sign-out']").wait_for()
+    page.locator("form[action='/console/sign-out']").wait_for(state="attached")
     return page
 
 
