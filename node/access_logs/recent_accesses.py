@@ -25,7 +25,7 @@ from node.exchange.access_table import AccessRow
 from node.exchange.vault import Scope, Vault
 from node.peers.rpc import RpcError
 from node.runtime.node import Node
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 from node.usage_index.unindexed_accesses import AccessTableUpdater
 
 RECENT_ACCESSES_MAX = 1_000
@@ -113,7 +113,7 @@ class RecentAccessFinder:
             self._updater.open_index(period) as index,
             closing(self._node.store.snapshot()) as ledger,
         ):
-            view = StateView(ledger)
+            view = LedgerView(ledger)
             for grant, used in iter_period_grants(ledger.get, view, provider, number):
                 check_cancelled()
                 if is_disclosed(grant, disclosed_ms) and not serves_my_data(view, grant):

@@ -52,7 +52,8 @@ from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
 from node.runtime.clock_guard import read_guarded_time_ms
-from node.storage.leveldb import LedgerStore, StateView
+from node.storage.ledger_view import LedgerView
+from node.storage.leveldb import LedgerStore
 from node.system.files import write_atomically
 
 _SETTINGS = ReplicaSettings()
@@ -287,7 +288,7 @@ def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFil
     """
     identity = load_identity(config.path(config.node.keys))
     with closing(LedgerStore(config.path(config.node.data))) as store:
-        view = StateView(store)
+        view = LedgerView(store)
         is_known = get_node(view, identity.node_id) is not None
         if is_known or get_member(view, config.node.department) is None:
             return None

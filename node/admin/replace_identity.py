@@ -53,7 +53,8 @@ from node.errors import (
 )
 from node.exchange.vault import MARKER_FILE
 from node.replica.errors import StoreCorrupt
-from node.storage.leveldb import LedgerStore, StateView, check_store, check_store_exists
+from node.storage.ledger_view import LedgerView
+from node.storage.leveldb import LedgerStore, check_store, check_store_exists
 from node.storage.watermark import WatermarkFile
 from node.system.files import write_atomically
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
@@ -155,7 +156,7 @@ def _proposal_from_store(config: Config, genesis: GenesisFile, node_id: bytes | 
     if data.exists():
         with suppress(StoreCorrupt), closing(LedgerStore(data)) as store:
             if store.get(store_keys.GENESIS_MARK) == genesis.genesis_bytes:
-                return admission_proposal(config, StateView(store), node_id)
+                return admission_proposal(config, LedgerView(store), node_id)
     return admission_proposal(config, genesis_state(genesis.genesis), node_id)
 
 

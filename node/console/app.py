@@ -63,7 +63,7 @@ from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import PROBLEMS, Problem
 from node.runtime.department_rpc import list_siblings
 from node.runtime.ledger_time import get_standstill_end_ms
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 PACKAGE_DIR = Path(__file__).parent
 
@@ -337,7 +337,7 @@ class Console:
             )
         return response
 
-    def _template_context(self, ctx: PageContext, view: StateView) -> dict[str, Any]:
+    def _template_context(self, ctx: PageContext, view: LedgerView) -> dict[str, Any]:
         """Return the variables that are available in every template."""
         local_node = self._node
 
@@ -389,7 +389,7 @@ class Console:
             "download_url": download_url,
         }
 
-    def _signatures(self, view: StateView, certificate: Certificate) -> dict[str, bool]:
+    def _signatures(self, view: LedgerView, certificate: Certificate) -> dict[str, bool]:
         """Return, for each current voting department by name, whether it signed a certificate."""
         signers = {signer.node_id for signer in certificate.signers}
         signatures: dict[str, bool] = {}

@@ -14,7 +14,7 @@ from node.console.field_labels import load_description
 from node.console.page_context import PageContext
 from node.console.tables import Cell
 from node.statistics.reader import Selection
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 FIELDS_SHOWN_MAX = 12
 """Number of fields that a cell shows on the page. The download has all of them."""
@@ -54,7 +54,7 @@ class CellBuilder:
         query: The query string of these links, which selects the period.
     """
 
-    def __init__(self, ctx: PageContext, view: StateView, query: str = "") -> None:
+    def __init__(self, ctx: PageContext, view: LedgerView, query: str = "") -> None:
         self._ctx = ctx
         self._view = view
         self._query = f"?{query}" if query else ""

@@ -8,11 +8,11 @@ from common.i18n import Language
 from contracts.catalogue import Description, Field, get_dataset
 from node.console.i18n import Translator
 from node.handlers.grant_descriptions import get_field_title
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 def load_description(
-    view: StateView, provider: str, name: str, translator: Translator
+    view: LedgerView, provider: str, name: str, translator: Translator
 ) -> Description:
     """Return the description of a dataset that exists, in the reader's language. Blocks."""
     dataset = get_dataset(view, provider, name)

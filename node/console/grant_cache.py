@@ -15,7 +15,7 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
 from contracts.grants import Grant, get_grant, get_next_action
 from ledger.quotas import select_fairly
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 INCREMENTAL_LEAVES_MAX = 50_000
 """Number of new leaves above which a full rescan is faster than an incremental update."""
@@ -64,7 +64,7 @@ class GrantCache:
         self._tree_size: int | None = None
 
     def for_department(
-        self, view: StateView, department: str, *, now_ms: int, until_ms: int
+        self, view: LedgerView, department: str, *, now_ms: int, until_ms: int
     ) -> Iterator[Grant]:
         """Yield a department's grants that await an action or expire before `until_ms`."""
 
@@ -85,7 +85,7 @@ class GrantCache:
             ),
         )
 
-    def involving(self, view: StateView, *departments: str, now_ms: int) -> Iterator[Grant]:
+    def involving(self, view: LedgerView, *departments: str, now_ms: int) -> Iterator[Grant]:
         """Yield the grants that one of these departments provides or holds."""
         return self._select(
             view,
@@ -93,7 +93,7 @@ class GrantCache:
             lambda summary: summary.consumer in departments or summary.provider in departments,
         )
 
-    def list_under_legal_hold(self, view: StateView, department: str) -> list[Grant]:
+    def list_under_legal_hold(self, view: LedgerView, department: str) -> list[Grant]:
         """Return a department's grants that are under a legal hold, even if they have ended."""
         with self._lock:
             self._refresh(view)
@@ -103,7 +103,7 @@ class GrantCache:
         return list(islice(own, READ_MAX))
 
     def between(
-        self, view: StateView, consumer: str, provider: str, *, now_ms: int
+        self, view: LedgerView, consumer: str, provider: str, *, now_ms: int
     ) -> Iterator[Grant]:
         """Yield the approved grants from a provider to a consumer."""
         return self._select(
@@ -115,7 +115,7 @@ class GrantCache:
         )
 
     def for_dataset(
-        self, view: StateView, provider: str, name: str, *, now_ms: int
+        self, view: LedgerView, provider: str, name: str, *, now_ms: int
     ) -> Iterator[Grant]:
         """Yield the approved grants of a dataset."""
         return self._select(
@@ -126,7 +126,7 @@ class GrantCache:
             ),
         )
 
-    def recently_granted(self, view: StateView, consumer: str, *, now_ms: int) -> Iterator[Grant]:
+    def recently_granted(self, view: LedgerView, consumer: str, *, now_ms: int) -> Iterator[Grant]:
         """Yield a consumer's grants that were approved, unless they ended over `RECENT_MS` ago."""
         return self._select(
             view,
@@ -137,7 +137,7 @@ class GrantCache:
 
     def _select(
         self,
-        view: StateView,
+        view: LedgerView,
         now_ms: int,
         predicate: Callable[[_Summary], bool],
         *,
@@ -161,7 +161,7 @@ class GrantCache:
             if grant is not None:
                 yield grant
 
-    def _refresh(self, view: StateView) -> None:
+    def _refresh(self, view: LedgerView) -> None:
         """Update the index from the blocks added since the last call."""
         tree_size = view.available_leaves().stop
         if self._tree_size is None or tree_size - self._tree_size > INCREMENTAL_LEAVES_MAX:
@@ -176,7 +176,7 @@ class GrantCache:
                     self._index(view, grant)
         self._tree_size = max(tree_size, self._tree_size or 0)
 
-    def _index(self, view: StateView, grant: Grant) -> None:
+    def _index(self, view: LedgerView, grant: Grant) -> None:
         self._summaries.pop(grant.grant_id, None)
         (self._legal_hold_ids.add if grant.holds else self._legal_hold_ids.discard)(grant.grant_id)
         awaited = get_next_action(view, grant, time_ms=0)

@@ -9,7 +9,7 @@ from contracts.grants import find_grant_usability_refusal, serves_my_data
 from node.console.page_context import PageContext
 from node.handlers.catalogue_search import is_internal
 from node.handlers.ledger_reads import iter_offered_datasets
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 DATASETS_READ_MAX = 500
 """Maximum number of datasets that are read. Later ones do not affect the step."""
@@ -22,7 +22,7 @@ class NextStep(NamedTuple):
     target: str = ""
 
 
-def find_next_step(ctx: PageContext, view: StateView) -> NextStep | None:
+def find_next_step(ctx: PageContext, view: LedgerView) -> NextStep | None:
     """Return the user's next step, or None if there is none for her role. Blocks."""
     role, members = ctx.token.role, get_active_departments(view)
     if role not in ("steward", "operator", "delegate") or ctx.department.name not in members:
@@ -34,7 +34,7 @@ def find_next_step(ctx: PageContext, view: StateView) -> NextStep | None:
     return step if role == "steward" or step == NextStep("connect") else None
 
 
-def _find_stewards_step(ctx: PageContext, view: StateView, *, is_alone: bool) -> NextStep | None:
+def _find_stewards_step(ctx: PageContext, view: LedgerView, *, is_alone: bool) -> NextStep | None:
     name, now_ms = ctx.department.name, ctx.department.node.ledger_clock.now_ms()
     has_grants, step = False, None
     for grant in ctx.open_grants.involving(view, name, now_ms=now_ms):

@@ -40,7 +40,7 @@ from node.handlers.ledger_reads import open_snapshot
 from node.outbound.mail import deliver
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
@@ -117,7 +117,7 @@ class Notification(NamedTuple):
 
 
 def pending_notifications(
-    view: StateView,
+    view: LedgerView,
     grants: GrantCache,
     own_department: str,
     *,
@@ -155,7 +155,7 @@ def pending_notifications(
 
 
 def _grant_notifications(
-    view: StateView, grant: Grant, own_department: str, translator: Translator, now_ms: int
+    view: LedgerView, grant: Grant, own_department: str, translator: Translator, now_ms: int
 ) -> Iterator[Notification]:
     """Yield a notification if a grant awaits this department's action or expires soon."""
     awaited = get_next_action(view, grant, time_ms=now_ms)

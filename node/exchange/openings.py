@@ -32,12 +32,12 @@ from ledger import store_keys
 from ledger.errors import Malformed
 from ledger.timestamps import LATEST_MS
 from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 def export_openings(
     vault: Vault,
-    view: StateView,
+    view: LedgerView,
     *,
     provider: str,
     grant_id: bytes | None,

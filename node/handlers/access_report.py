@@ -20,11 +20,11 @@ from node.handlers.grant_descriptions import (
     iter_grants,
     load_field_titles,
 )
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 def build_access_report(
-    view: StateView, provider: str, found: FoundAccesses, _: Language, *, now_ms: int
+    view: LedgerView, provider: str, found: FoundAccesses, _: Language, *, now_ms: int
 ) -> Sheet:
     """List a person's accesses, newest first, and then those that may concern anybody. Blocks.
 
@@ -67,7 +67,7 @@ def _describe_gap(found: FoundAccesses, grant: Grant, _: Language) -> str | None
     return None
 
 
-def _iter_untagged(view: StateView, grant: Grant, _: Language) -> Iterator[str]:
+def _iter_untagged(view: LedgerView, grant: Grant, _: Language) -> Iterator[str]:
     """Describe the exchanges under a grant that can concern a person without tagging her."""
     dataset = get_grant_dataset(view, grant)
     if not dataset.is_personal and dataset.subject_field is None:
@@ -88,7 +88,7 @@ def _iter_untagged(view: StateView, grant: Grant, _: Language) -> Iterator[str]:
 
 
 def _describe(
-    view: StateView,
+    view: LedgerView,
     grant: Grant,
     access: str,
     terms: AccessTerms | None,
@@ -117,7 +117,7 @@ def _describe(
     )
 
 
-def _list_notes(view: StateView, provider: str, _: Language, *, now_ms: int) -> list[str]:
+def _list_notes(view: LedgerView, provider: str, _: Language, *, now_ms: int) -> list[str]:
     return [
         _("Accesses by other departments to data held by %(name)s, as of %(time)s.")
         % {"name": get_department_title(view, provider, _), "time": format_time(now_ms)},

@@ -8,7 +8,7 @@ from contracts.calendars import DAY_MS, get_working_days
 from contracts.state import consumer_grants_list
 from node.errors import StatsNotReady
 from node.handlers.context import DepartmentContext
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 from node.system.disconnects import watch_client
 
 ALERT_DAYS = 7
@@ -18,7 +18,7 @@ EARLIER_GRANTS_MAX = 10
 """How many of a consumer's latest grants on a dataset form the baseline for new fields."""
 
 
-def find_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:
+def find_alerts(department: DepartmentContext, view: LedgerView) -> list[Alert]:
     """Return the recent alerts, newest first. Blocks.
 
     In a large city this takes seconds, so the result is cached and recomputed periodically.
@@ -30,7 +30,7 @@ def find_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:
         return department.alerts.get(lambda: _compute_alerts(department, view))
 
 
-def _compute_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:
+def _compute_alerts(department: DepartmentContext, view: LedgerView) -> list[Alert]:
     """Compute the alerts.
 
     New fields can only be detected for this department's own data, because the ledger does not
@@ -61,7 +61,7 @@ def _compute_alerts(department: DepartmentContext, view: StateView) -> list[Aler
 
 
 def _new_fields(
-    department: DepartmentContext, view: StateView, names: GrantNames, since_ms: int
+    department: DepartmentContext, view: LedgerView, names: GrantNames, since_ms: int
 ) -> tuple[NewField, ...]:
     """Return a grant's requested fields, if any of them was first requested since `since_ms`."""
     grant_id = bytes.fromhex(names.grant_id)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Field
 from contracts.consortium import get_member
 from ledger.translations import Translations
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 QUERY_LENGTH_MAX = 100
 """Maximum length of a search, in characters."""
@@ -51,7 +51,7 @@ def _field_text(field: Field) -> str:
     return _normalize(f"{field.name} {field.title} {field.meaning}", translations)
 
 
-def match_dataset(view: StateView, dataset: Dataset, query: str) -> Match | None:
+def match_dataset(view: LedgerView, dataset: Dataset, query: str) -> Match | None:
     """Return why a dataset matches every word of a query, or None if it does not. Blocks."""
     terms = _parse_terms(query)
     if not terms:

@@ -30,7 +30,7 @@ from node.handlers.schemas import consortium as models
 from node.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.handlers.serializers import to_jsonable
 from node.handlers.submit import WriteOptions, write
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 def get_consortium(department: DepartmentContext) -> models.Consortium:
@@ -59,7 +59,7 @@ def get_consortium(department: DepartmentContext) -> models.Consortium:
         )
 
 
-def list_members(view: StateView, voters: VoterSets) -> list[models.MemberView]:
+def list_members(view: LedgerView, voters: VoterSets) -> list[models.MemberView]:
     """Describe every department that is or was a member. Blocks."""
     target = get_target_voters(view)
 
@@ -106,7 +106,7 @@ def parse_action(payload: models.ActionJson) -> Action:
         raise Problem("invalid-request", str(error)) from None
 
 
-def _node_view(view: StateView, node_id: bytes, role: str) -> models.NodeView:
+def _node_view(view: LedgerView, node_id: bytes, role: str) -> models.NodeView:
     state = get_node(view, node_id)
     assert state is not None, "a member's nodes are in the state"
     return models.NodeView(
@@ -124,7 +124,7 @@ def _host_view(host: Host | None) -> models.HostView | None:
     return models.HostView(department=host.department, key=host.key.hex())
 
 
-def _next_rules(view: StateView) -> models.NextRulesView | None:
+def _next_rules(view: LedgerView) -> models.NextRulesView | None:
     upgrade = get_next_rules(view)
     if upgrade is None:
         return None
@@ -133,7 +133,7 @@ def _next_rules(view: StateView) -> models.NextRulesView | None:
 
 
 def proposal_view(
-    view: StateView, value: governance.Proposal, *, time_ms: int
+    view: LedgerView, value: governance.Proposal, *, time_ms: int
 ) -> models.ProposalView:
     """Convert a proposal to its response schema, with its status at `time_ms`."""
     votes = tally(view, value)

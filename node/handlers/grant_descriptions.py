@@ -21,10 +21,10 @@ from contracts.issuers import get_portal
 from contracts.retention import get_holds
 from contracts.state import View, consumer_grants_list
 from contracts.vocabularies import get_current_terms
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
-def iter_grants(view: StateView, department: str) -> Iterator[Grant]:
+def iter_grants(view: LedgerView, department: str) -> Iterator[Grant]:
     """Yield all grants that a department provides or holds. Blocks, and reads every grant."""
     for grant in view.grants():
         if department in (grant.consumer, grant.request.provider):
@@ -53,7 +53,7 @@ def get_field_title(field: Field, language: Language) -> str:
     return summary if len(summary) <= 80 else ""
 
 
-def load_field_titles(view: StateView, dataset_id: str, language: Language) -> dict[str, str]:
+def load_field_titles(view: LedgerView, dataset_id: str, language: Language) -> dict[str, str]:
     """Return the titles that the fields of "publisher/name" have, by name. Blocks."""
     publisher, _, name = dataset_id.partition("/")
     dataset = get_dataset(view, publisher, name) if name else None
@@ -76,7 +76,7 @@ def describe_retention(view: View, grant: Grant, _: Language) -> str:
     return _("at least %(days)s days") % {"days": days}
 
 
-def has_my_data(view: StateView, provider: str, *, time_ms: int) -> bool:
+def has_my_data(view: LedgerView, provider: str, *, time_ms: int) -> bool:
     """Return whether the ledger has a portal that may read a provider's access log. Blocks."""
     portal = get_portal(view).department
     if portal is None or portal not in get_active_departments(view):
@@ -89,7 +89,7 @@ def has_my_data(view: StateView, provider: str, *, time_ms: int) -> bool:
     return grant is not None and find_grant_usability_refusal(view, grant, time_ms=time_ms) is None
 
 
-def is_in_my_data(view: StateView, grant: Grant, *, time_ms: int) -> bool | None:
+def is_in_my_data(view: LedgerView, grant: Grant, *, time_ms: int) -> bool | None:
     """Return whether My data can show a grant's exchanges, or None if they concern no people."""
     if get_grant_dataset(view, grant).subject_field is None:
         return None
@@ -97,7 +97,7 @@ def is_in_my_data(view: StateView, grant: Grant, *, time_ms: int) -> bool | None
 
 
 def list_grant_terms(
-    view: StateView,
+    view: LedgerView,
     language: Language,
     grant: Grant,
     terms: GrantRequest,

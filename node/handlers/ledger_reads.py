@@ -5,20 +5,20 @@ from contextlib import contextmanager
 
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import blocks_missing
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 @contextmanager
-def open_snapshot(department: DepartmentContext) -> Iterator[StateView]:
+def open_snapshot(department: DepartmentContext) -> Iterator[LedgerView]:
     """Open a snapshot of the state."""
     snapshot = department.node.store.snapshot()
     try:
-        yield StateView(snapshot)
+        yield LedgerView(snapshot)
     finally:
         snapshot.close()
 
 
-def check_leaf_backfilled(department: DepartmentContext, view: StateView, index: int) -> None:
+def check_leaf_backfilled(department: DepartmentContext, view: LedgerView, index: int) -> None:
     """Raise the Problem `blocks-missing` if `index` lies in blocks that are not backfilled yet.
 
     Args:

@@ -79,7 +79,7 @@ from node.peers.rpc import RpcError
 from node.runtime.department_rpc import call_department
 from node.runtime.ledger_time import was_skipped_by_clock_jump
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 from node.system.threads import REQUEST_POOL, CancellationToken, in_thread
 
 PROVIDER_TIMEOUT_S = 10.0
@@ -263,7 +263,7 @@ def _load_periods(department: DepartmentContext) -> AccessLogPeriods:
         return _read_periods(view)
 
 
-def _read_periods(view: StateView) -> AccessLogPeriods:
+def _read_periods(view: LedgerView) -> AccessLogPeriods:
     """Return the periods as of the view's newest block, as a verifier derives them. Blocks."""
     tip = view.find_tip()
     assert tip is not None, "a running node has a tip"
@@ -363,7 +363,7 @@ class _ProviderResult:
         )
 
 
-def _title(view: StateView, name: str) -> str:
+def _title(view: LedgerView, name: str) -> str:
     state = get_member(view, name)
     return name if state is None else state.title or name
 
@@ -655,7 +655,7 @@ def _build_recent(
 
 
 def _merge_accesses(
-    view: StateView,
+    view: LedgerView,
     lists: Sequence[Iterator["_Access"]],
     named: frozenset[bytes],
     since_ms: int,
@@ -699,7 +699,7 @@ class _Access(NamedTuple):
 
 
 def _iter_accesses(
-    view: StateView, grant_id: bytes, accesses: Sequence[IndexedAccess], until_ms: int | None
+    view: LedgerView, grant_id: bytes, accesses: Sequence[IndexedAccess], until_ms: int | None
 ) -> Iterator[_Access]:
     """Yield the accesses under one grant before `until_ms`, newest first.
 
@@ -740,7 +740,7 @@ def _list_holds(
         ]
 
 
-def _name_parties(view: StateView, grant: Grant) -> dict[str, Any]:
+def _name_parties(view: LedgerView, grant: Grant) -> dict[str, Any]:
     """Return the names and titles of a grant's consumer, provider and dataset."""
     request = grant.request
     offered = get_dataset(view, request.provider, request.dataset)
@@ -755,7 +755,7 @@ def _name_parties(view: StateView, grant: Grant) -> dict[str, Any]:
 
 
 def _build_entry(
-    view: StateView, access: _Access, *, is_named: bool, proven: bool
+    view: LedgerView, access: _Access, *, is_named: bool, proven: bool
 ) -> AccessLogEntry:
     grant, indexed, receipt = access
     request = grant.request
@@ -800,7 +800,7 @@ def _load_notices(
         return _build_notices(view, logs)
 
 
-def _build_notices(view: StateView, logs: Iterable[VerifiableAccessLog]) -> list[GrantNotice]:
+def _build_notices(view: LedgerView, logs: Iterable[VerifiableAccessLog]) -> list[GrantNotice]:
     """Report the searches, exports and calls under the grants that the logs cover. Blocks."""
     return [
         GrantNotice(
@@ -891,7 +891,7 @@ async def _prove_access_log(
     def prove() -> _ProvenLog:
         with certified as reader:
             prover = create_prover(department.node, reader, certified.certificate)
-            file, view = prover.access_log(period, logs), StateView(reader)
+            file, view = prover.access_log(period, logs), LedgerView(reader)
             return _ProvenLog(file, _build_notices(view, all_logs), _read_periods(view))
 
     try:

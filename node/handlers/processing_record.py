@@ -19,11 +19,11 @@ from node.handlers.grant_descriptions import (
     get_grant_dataset,
     load_field_titles,
 )
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 def build_processing_record(
-    view: StateView, department: str, grants: Iterable[Grant], _: Language, *, now_ms: int
+    view: LedgerView, department: str, grants: Iterable[Grant], _: Language, *, now_ms: int
 ) -> Sheet:
     """Return one row for each of the department's `grants` that is in force for personal data.
 
@@ -50,7 +50,7 @@ def build_processing_record(
 
 
 def _describe_activity(
-    view: StateView, department: str, grant: Grant, dataset: Dataset, _: Language
+    view: LedgerView, department: str, grant: Grant, dataset: Dataset, _: Language
 ) -> dict[str, str]:
     request, unknown = grant.request, _("not recorded")
     titles = load_field_titles(view, request.dataset_name, _)

@@ -21,11 +21,11 @@ from node.handlers.grant_descriptions import (
     iter_grants,
     load_field_titles,
 )
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 def build_recipient_list(
-    view: StateView, provider: str, found: FoundAccesses, _: Language, *, now_ms: int
+    view: LedgerView, provider: str, found: FoundAccesses, _: Language, *, now_ms: int
 ) -> Sheet:
     """List each grant under which a person's data was, or may have been, released. Blocks."""
     releases: dict[bytes, list[FoundAccess]] = defaultdict(list)
@@ -57,7 +57,7 @@ def build_recipient_list(
 
 
 def _describe_releases(
-    view: StateView, grant: Grant, releases: Sequence[FoundAccess], _: Language
+    view: LedgerView, grant: Grant, releases: Sequence[FoundAccess], _: Language
 ) -> str:
     titles = load_field_titles(view, grant.request.dataset_name, _)
     names = sorted({name for each in releases for name in each.terms.fields})

@@ -32,7 +32,7 @@ from node.handlers.schemas.sharing import (
     RetentionView,
     ServiceInterface,
 )
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 def dataset_view(dataset: Dataset) -> DatasetView:
@@ -67,7 +67,7 @@ def service_view(service: Service | None) -> ServiceInterface | None:
     return None if service is None else ServiceInterface.model_validate(to_jsonable(service))
 
 
-def grant_view(view: StateView, grant: Grant, *, time_ms: int) -> GrantView:
+def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
     """Convert a grant to its response schema, evaluating its validity at `time_ms`."""
     request = grant.request
     refusal = find_grant_refusal(view, grant, time_ms=time_ms)
@@ -123,7 +123,7 @@ def grant_view(view: StateView, grant: Grant, *, time_ms: int) -> GrantView:
     )
 
 
-def retention_view(view: StateView, grant: Grant) -> RetentionView:
+def retention_view(view: LedgerView, grant: Grant) -> RetentionView:
     """Describe a grant's retention, its legal holds, and who has yet to destroy what expired."""
     dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
     assert dataset is not None, "datasets are never deleted"
@@ -148,7 +148,7 @@ def _event_view(event: GrantEvent) -> GrantEventView:
 
 
 def _pending_view(
-    view: StateView, grant: Grant, pending: PendingVersion, *, time_ms: int
+    view: LedgerView, grant: Grant, pending: PendingVersion, *, time_ms: int
 ) -> PendingView:
     due = decision_deadline_ms(view, pending)
     return PendingView(
@@ -165,7 +165,7 @@ def _pending_view(
     )
 
 
-def _next_action_view(view: StateView, grant: Grant, *, time_ms: int) -> NextActionView | None:
+def _next_action_view(view: LedgerView, grant: Grant, *, time_ms: int) -> NextActionView | None:
     upcoming = get_next_action(view, grant, time_ms=time_ms)
     if upcoming is None:
         return None

@@ -58,7 +58,8 @@ from node.runtime.peer_monitor import PeerMonitor
 from node.runtime.store_writer import StoreWriter
 from node.runtime.transport import ReplicaTransport
 from node.storage import nonce_filter_file
-from node.storage.leveldb import LedgerStore, StateView, open_node_store
+from node.storage.ledger_view import LedgerView
+from node.storage.leveldb import LedgerStore, open_node_store
 from node.storage.sync_monitor import SyncMonitor
 from node.storage.watermark import WatermarkFile
 from node.system.alarms import Alarms
@@ -312,9 +313,9 @@ class Node:
         """Ids of the peers that claim to run a successor of this ledger."""
         return self._transport.peers_on_successor
 
-    def view(self) -> StateView:
+    def view(self) -> LedgerView:
         """Return a live view of the durable state."""
-        return StateView(self.store)
+        return LedgerView(self.store)
 
     def executed_view(self) -> View:
         """Return a view of the executed state, which may not be durable yet.

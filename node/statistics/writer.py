@@ -64,7 +64,8 @@ from node.statistics.database import (
     ROLLUPS,
     open_database,
 )
-from node.storage.leveldb import LedgerStore, StateView
+from node.storage.ledger_view import LedgerView
+from node.storage.leveldb import LedgerStore
 
 STEP_LEAVES = 2_000
 """Number of leaves after which a step ends at the next block boundary."""
@@ -179,7 +180,7 @@ class UsageStatsWriter:
             counted = counter.drain()
             _add_outcomes(counted, requests.counts, names_of)
             changed = [
-                _grant_row(StateView(snapshot), grant_id) for grant_id in sorted(counted.grants)
+                _grant_row(LedgerView(snapshot), grant_id) for grant_id in sorted(counted.grants)
             ]
         finally:
             snapshot.close()
@@ -310,7 +311,7 @@ def _add_outcomes(
         usage.failed += totals.failed
 
 
-def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None:
+def _grant_row(view: LedgerView, grant_id: bytes) -> tuple[str | int, ...] | None:
     """Return a grant's row for the `grants` table, or None if there is no such grant."""
     grant = get_grant(view, grant_id)
     if grant is None:
@@ -352,7 +353,7 @@ def _read_record(reader: StoreReader, record_id: bytes) -> tuple[int, Record] | 
     return time_ms, record if attached is None else with_attachment(record, attached)
 
 
-def _fields_at_version(view: StateView, grant: Grant, version: int) -> tuple[str, ...]:
+def _fields_at_version(view: LedgerView, grant: Grant, version: int) -> tuple[str, ...]:
     """Return the fields of an earlier version of a grant, by replaying its records."""
     tracker, list_key = GrantTracker(), hash_key(grant_events_list(grant.grant_id))
     for number in range(grant.events.count):
@@ -374,7 +375,7 @@ def _create_lookups(
     Callable[[bytes, int], tuple[str, ...]],
 ]:
     """Return the functions with which a `UsageCounter` looks up grants, record times and fields."""
-    view = StateView(reader)
+    view = LedgerView(reader)
 
     def names_of(grant_id: bytes) -> GrantNames | None:
         names = grant_cache.get(grant_id)

@@ -29,7 +29,6 @@ from node.errors import StoreInUse, StoreMissing, Unavailable
 from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, StoreReader, Watermark
 from node.replica.raft import read_hard_state
-from node.storage.ledger_view import LedgerView
 from node.storage.torn_write import truncate_torn_writes
 from node.storage.watermark import WatermarkFile, check_not_behind
 from node.system.files import make_private_directory, remedy_for_message, unavailable
@@ -341,9 +340,6 @@ def read_error(
     return Unavailable(
         f"reading {store_name} failed: {message}", remedy=remedy_for_message(message)
     )
-
-
-StateView = LedgerView
 
 
 def tree_node_reader(reader: StoreReader, size: TreeSize, roots: TileRoots) -> NodeReader:

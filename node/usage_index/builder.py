@@ -42,7 +42,7 @@ from node.exchange.vault import ExchangeTags, Scope, Vault
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.runtime.department_rpc import get_outage_wait_ms, get_silence_s, list_siblings
 from node.runtime.node import Node
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 from node.system.periodic import Step, run_periodically
 from node.system.threads import in_thread
 from node.usage_index.stores import IndexStores, StoreId
@@ -161,7 +161,7 @@ class IndexBuilder:
         """
         provider = store_id.provider
         with self._stores.open(store_id) as store, closing(self._node.store.snapshot()) as snapshot:
-            view = StateView(snapshot)
+            view = LedgerView(snapshot)
             period = get_period(view, provider, store_id.period)
             if period is None or store_id.is_expired(view):
                 return None

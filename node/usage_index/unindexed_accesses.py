@@ -58,7 +58,7 @@ from node.exchange.vault import Scope, Vault
 from node.peers.rpc import PeerUnavailable, RpcError
 from node.runtime.department_rpc import list_siblings
 from node.runtime.node import Node
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 from node.usage_index.builder import IndexBuilder
 from node.usage_index.publisher import IndexPublisher, PublishedIndex
 
@@ -301,7 +301,7 @@ class AccessTableUpdater:
         with self.open_index(period) as index, closing(self._node.store.snapshot()) as snapshot:
             if index.until_ms >= max((period.end_ms, *partition.list_disclosures(period))):
                 return [], {}
-            view, grants, cursors = StateView(snapshot), [], {}
+            view, grants, cursors = LedgerView(snapshot), [], {}
             for grant, used in iter_period_grants(
                 snapshot.get, view, self.department, period.number
             ):

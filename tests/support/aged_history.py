@@ -56,7 +56,7 @@ from node.exchange.vault import (
     TagKey,
     Vault,
 )
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 from support import id_tokens
 from support.aged_indexes import build_indexes
 from support.offline_ledger import SETTINGS, LedgerWriter, RecordSigner, open_ledger
@@ -591,7 +591,7 @@ class HistoryWriter:
 
     def _give_consent(self, consent: GivenConsent) -> None:
         consent_id, person, _ = consent
-        grant = get_grant(StateView(self._ledger.store), self._history.consent_grant)
+        grant = get_grant(LedgerView(self._ledger.store), self._history.consent_grant)
         assert grant is not None
         now_ms, until_ms = self._history.time_ms, grant.request.valid_until_ms
         terms = ConsentTerms(

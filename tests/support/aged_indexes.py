@@ -9,7 +9,8 @@ from contracts.periods import Period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from node.exchange.vault import ProviderEntry, Vault
 from node.storage.kv_store import KeyValueStore
-from node.storage.leveldb import LedgerStore, StateView
+from node.storage.ledger_view import LedgerView
+from node.storage.leveldb import LedgerStore
 from node.system.alarms import Alarms
 from node.usage_index.stores import IndexStores, StoreId
 
@@ -26,7 +27,7 @@ def build_indexes(
         vault: The provider's vault.
         provider, recounter: Node directories, named after their departments.
     """
-    name, view = provider.name, StateView(ledger)
+    name, view = provider.name, LedgerView(ledger)
     records = []
     shutil.rmtree(recounter / INDEX_DIRECTORY, ignore_errors=True)
     (recounter / INDEX_DIRECTORY).parent.mkdir(mode=0o700, exist_ok=True)
@@ -59,7 +60,7 @@ def _extend_index(
     *,
     until_ms: int,
 ) -> tuple[bytes, int]:
-    view = StateView(ledger)
+    view = LedgerView(ledger)
     for batch in usage_index.iter_pending_batches(
         ledger.get, view, store.get, provider=name, period=period, until_ms=until_ms
     ):

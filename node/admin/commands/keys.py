@@ -145,7 +145,8 @@ def _select_config(config: Config, hosted_department: str | None) -> Config:
 def _is_valid_record_key(config: Config, department: str, key: bytes) -> bool:
     """Return whether `key` is a valid record key of `department` in this node's store."""
     from contracts.consortium import department_of_key
-    from node.storage.leveldb import LedgerStore, StateView
+    from node.storage.ledger_view import LedgerView
+    from node.storage.leveldb import LedgerStore
 
     data = config.path(config.node.data)
     if not (data / "CURRENT").exists():
@@ -159,6 +160,6 @@ def _is_valid_record_key(config: Config, department: str, key: bytes) -> bool:
     try:
         if not store.batch_number:
             return False
-        return department_of_key(StateView(store), key) == department
+        return department_of_key(LedgerView(store), key) == department
     finally:
         store.close()

@@ -15,7 +15,7 @@ from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
 from node.console.grant_cache import RECENT_MS, GrantCache
 from node.console.views.grant_history import get_action, get_comment, recent_history
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 HISTORY_MAX = 10
 """Number of a grant's latest records that are searched for decisions."""
@@ -60,7 +60,7 @@ class AccessChange(NamedTuple):
 
 
 def list_access_changes(
-    view: StateView, grants: GrantCache, consumer: str, *, now_ms: int
+    view: LedgerView, grants: GrantCache, consumer: str, *, now_ms: int
 ) -> list[tuple[Grant, AccessChange]]:
     """Return the changes to a consumer's grants in the last `RECENT_MS`, newest first. Blocks."""
     finder = _ChangeFinder(view, now_ms)
@@ -77,7 +77,7 @@ def list_access_changes(
 class _ChangeFinder:
     """Finds the causes of changes in one snapshot. Many grants can share a cause."""
 
-    def __init__(self, view: StateView, now_ms: int) -> None:
+    def __init__(self, view: LedgerView, now_ms: int) -> None:
         self._view, self._now_ms = view, now_ms
         self._find_cause = cache(partial(_find_cause, view, now_ms - RECENT_MS))
 
@@ -129,7 +129,7 @@ class _ChangeFinder:
                         yield change._replace(sentence=sentence)
 
 
-def _find_cause(view: StateView, since_ms: int, height: int, target: str) -> list[AccessChange]:
+def _find_cause(view: LedgerView, since_ms: int, height: int, target: str) -> list[AccessChange]:
     """Find the record in a recent block that withdrew a dataset or decided a vote on a member.
 
     Returns:

@@ -32,7 +32,7 @@ from node.handlers.alerts import find_alerts
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.roles import READER_ROLES
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 GROUPS_MAX, OTHERS_MAX = 20, 10
 """Maximum number of departments with alerts on the page, and of secondary alerts for each."""
@@ -103,7 +103,7 @@ def _render_alerts(ctx: PageContext) -> PageResponse:
     )
 
 
-def _list_anomalies(ctx: PageContext, view: StateView, selected: AlertFilter) -> dict[str, object]:
+def _list_anomalies(ctx: PageContext, view: LedgerView, selected: AlertFilter) -> dict[str, object]:
     """Return the template variables for the anomalies that match the filter."""
     working_days = get_working_days(view)
     alerts = (
@@ -132,7 +132,7 @@ def _select_groups(groups: list[AlertGroup]) -> list[AlertGroup]:
     return select_fairly(groups, GROUPS_MAX, owner_of=lambda _: next(owners))
 
 
-def _build_group_row(ctx: PageContext, view: StateView, group: AlertGroup) -> AlertGroupRow:
+def _build_group_row(ctx: PageContext, view: LedgerView, group: AlertGroup) -> AlertGroupRow:
     others = select_fairly(group.others, OTHERS_MAX, owner_of=lambda alert: alert.grant.provider)
     return AlertGroupRow(
         [_build_alert_row(ctx, view, alert) for alert in group.main],
@@ -142,7 +142,7 @@ def _build_group_row(ctx: PageContext, view: StateView, group: AlertGroup) -> Al
     )
 
 
-def _build_alert_row(ctx: PageContext, view: StateView, alert: Alert) -> AlertRow:
+def _build_alert_row(ctx: PageContext, view: LedgerView, alert: Alert) -> AlertRow:
     grant = alert.grant
     title = dataset_title(view, grant.dataset, ctx.translator) if grant.dataset else ""
     return AlertRow(alert, title, build_alert_url(alert, get_working_days(view)))

@@ -25,7 +25,7 @@ from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.consortium import MemberView, ProposalView, VoteBody
 from node.handlers.submit import WriteOptions
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 CLOSED_MAX = 10
 """Maximum number of closed proposals shown, newest first."""
@@ -192,7 +192,7 @@ def _build_members_table(
     return Table("members", _("Members"), columns, rows, shown_max=len(rows))
 
 
-def _closed_proposals(view: StateView, now_ms: int) -> Iterator[Proposal]:
+def _closed_proposals(view: LedgerView, now_ms: int) -> Iterator[Proposal]:
     """Yield the proposals that no longer accept ballots, newest first."""
     for proposal_id in reversed(view.list_items(PROPOSALS_LIST)):
         proposal = get_proposal(view, proposal_id)

@@ -12,12 +12,12 @@ from node.handlers.grant_descriptions import get_grant_dataset
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.processing_activities import get_processing_record
 from node.handlers.processing_record import build_processing_record
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 ROLES = ("steward", "dpo")
 
 
-def _list_grants(ctx: PageContext, view: StateView) -> list[Grant]:
+def _list_grants(ctx: PageContext, view: LedgerView) -> list[Grant]:
     now_ms = ctx.department.node.ledger_clock.now_ms()
     return list(ctx.open_grants.involving(view, ctx.department.name, now_ms=now_ms))
 

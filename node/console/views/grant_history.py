@@ -21,8 +21,7 @@ from node.console.page_context import PageContext
 from node.console.tables import Table, is_download, time_cell
 from node.handlers.record_descriptions import RecordDescriber
 from node.handlers.schemas.sharing import RecordView
-from node.storage.ledger_view import StoredRecord
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView, StoredRecord
 
 DOWNLOADED_MAX = 1_000
 """Maximum number of history entries in a download."""
@@ -40,7 +39,7 @@ class HistoryEntry(NamedTuple):
 
 
 def describe_history(
-    ctx: PageContext, view: StateView, grant: Grant, count: int
+    ctx: PageContext, view: LedgerView, grant: Grant, count: int
 ) -> list[HistoryEntry]:
     """Describe up to `count` of the latest actions on a grant, newest first."""
     describer = RecordDescriber(view, ctx.token, ctx.department.name, ctx.translator)
@@ -50,12 +49,12 @@ def describe_history(
     ]
 
 
-def recent_history(view: StateView, grant: Grant, count: int) -> Iterator[StoredRecord]:
+def recent_history(view: LedgerView, grant: Grant, count: int) -> Iterator[StoredRecord]:
     """Yield up to `count` of the latest records that changed a grant, newest first."""
     return view.listed_records(grant_events_list(grant.grant_id)).latest(count)
 
 
-def find_last_message(view: StateView, grant: Grant) -> StoredRecord | None:
+def find_last_message(view: LedgerView, grant: Grant) -> StoredRecord | None:
     """Return the latest question or answer about a grant's pending version, or None."""
     for record in recent_history(view, grant, DIALOGUE_SEARCHED_MAX):
         if grant.pending is None or record.header.kind == "grant.amend":
@@ -75,7 +74,7 @@ def get_comment(record: StoredRecord) -> str:
     return getattr(record.body, "reason", "") or getattr(record.body, "findings", "")
 
 
-def build_history_table(ctx: PageContext, view: StateView, grant: Grant) -> Table:
+def build_history_table(ctx: PageContext, view: LedgerView, grant: Grant) -> Table:
     """Return a grant's history for download, newest first. It is read only for a download."""
     _, cells = ctx.translator, CellBuilder(ctx, view)
     records = list(recent_history(view, grant, DOWNLOADED_MAX)) if is_download(ctx) else []
@@ -109,12 +108,12 @@ def get_terms(body: object) -> GrantRequest | PartialApproval | None:
     return None
 
 
-def grant_title(view: StateView, grant: Grant, translator: Translator) -> str:
+def grant_title(view: LedgerView, grant: Grant, translator: Translator) -> str:
     """Return the title of a grant's dataset, or its name if the dataset is unknown."""
     return dataset_title(view, grant.request.dataset_name, translator)
 
 
-def grant_purpose(view: StateView, translator: Translator, grant_id: str) -> str:
+def grant_purpose(view: LedgerView, translator: Translator, grant_id: str) -> str:
     """Return the purpose of a grant, given its id in hexadecimal, or "" if it is unknown."""
     grant = get_grant(view, bytes.fromhex(grant_id))
     if grant is None:
@@ -123,7 +122,7 @@ def grant_purpose(view: StateView, translator: Translator, grant_id: str) -> str
     return translator.format_term(request.purpose, get_current_terms(view), request.description)
 
 
-def dataset_title(view: StateView, dataset_id: str, translator: Translator) -> str:
+def dataset_title(view: LedgerView, dataset_id: str, translator: Translator) -> str:
     """Return the title of the dataset `publisher/name`, or its name if the dataset is unknown."""
     publisher, _, name = dataset_id.partition("/")
     published = get_dataset(view, publisher, name) if name else None

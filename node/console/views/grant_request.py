@@ -46,7 +46,7 @@ from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.serializers import retention_view
 from node.policies.auto_approval import ACTOR as POLICY_ENGINE
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 SYSTEM_ACTORS = (POLICY_ENGINE, GATEWAY)
 """Actor names that denote a node's automated components instead of users."""
@@ -186,14 +186,16 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
 
 
 def _list_active_grants(
-    ctx: PageContext, view: StateView, grant: Grant, now_ms: int
+    ctx: PageContext, view: LedgerView, grant: Grant, now_ms: int
 ) -> list[Grant]:
     """Return the usable grants between the two parties of a grant."""
     grants = ctx.open_grants.between(view, grant.consumer, grant.request.provider, now_ms=now_ms)
     return [g for g in grants if find_grant_usability_refusal(view, g, time_ms=now_ms) is None]
 
 
-def _build_examples(ctx: PageContext, view: StateView, grant: Grant, now_ms: int) -> dict[str, str]:
+def _build_examples(
+    ctx: PageContext, view: LedgerView, grant: Grant, now_ms: int
+) -> dict[str, str]:
     """Return example requests by access mode, if the user's department holds the grant."""
     is_held = grant.consumer == ctx.department.name and grant.status != "requested"
     if not is_held or has_ended(view, grant, time_ms=now_ms):
@@ -206,7 +208,7 @@ def _build_examples(ctx: PageContext, view: StateView, grant: Grant, now_ms: int
 
 
 def _field_rows(
-    ctx: PageContext, view: StateView, grant: Grant, active_grants: Sequence[Grant]
+    ctx: PageContext, view: LedgerView, grant: Grant, active_grants: Sequence[Grant]
 ) -> list[FieldRow]:
     """Return the dataset's fields, starting with those that are granted or requested."""
     request = get_allowed_terms(grant)
@@ -249,7 +251,9 @@ def _count_shown_rows(rows: Sequence[FieldRow]) -> int:
     return max(FIELD_ROWS_MAX, sum(not row.is_withheld for row in rows))
 
 
-def _prior_usage(department: DepartmentContext, view: StateView, grant: Grant) -> PriorUsage | None:
+def _prior_usage(
+    department: DepartmentContext, view: LedgerView, grant: Grant
+) -> PriorUsage | None:
     """Return the usage of the consumer's latest used grant on the same dataset, if any."""
     used = grant if grant.exchanges else _latest_used_grant(view, grant)
     if used is None:
@@ -261,7 +265,7 @@ def _prior_usage(department: DepartmentContext, view: StateView, grant: Grant) -
     return PriorUsage(used, unused_fields, sample_size)
 
 
-def _latest_used_grant(view: StateView, grant: Grant) -> Grant | None:
+def _latest_used_grant(view: LedgerView, grant: Grant) -> Grant | None:
     name = consumer_grants_list(grant.consumer, grant.request.provider, grant.request.dataset)
     for grant_id in view.list_items(name).latest(EARLIER_GRANTS_MAX + 1):  # + 1 for this grant
         earlier = get_grant(view, grant_id)
@@ -271,7 +275,7 @@ def _latest_used_grant(view: StateView, grant: Grant) -> Grant | None:
 
 
 def _requested_fields(
-    department: DepartmentContext, view: StateView, grant: Grant
+    department: DepartmentContext, view: LedgerView, grant: Grant
 ) -> tuple[set[str], int]:
     """Return the fields requested in a grant's latest exchanges, and the number of exchanges.
 

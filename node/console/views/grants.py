@@ -26,7 +26,7 @@ from node.handlers.pagination import PAGE_ROWS_MAX
 from node.handlers.problems import Problem
 from node.roles import READER_ROLES
 from node.statistics.reader import Selection
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 PAGE_SIZE = 50
 
@@ -56,7 +56,7 @@ VERDICTS = {"justified": N_("Ruled justified"), "unjustified": N_("Ruled unjusti
 """Labels for the verdict of an emergency's review."""
 
 
-def get_grant_status(view: StateView, grant: Grant, now_ms: int) -> str:
+def get_grant_status(view: LedgerView, grant: Grant, now_ms: int) -> str:
     """Return a key of `STATUSES`. Unlike the status on the ledger, it depends on the time."""
     if grant.status in ("revoked", "refused", "withdrawn"):
         return grant.status
@@ -125,7 +125,7 @@ def _show_grants(ctx: PageContext) -> PageResponse:
     )
 
 
-def _is_in_scope(view: StateView, grant: Grant, scope: str, department: str) -> bool:
+def _is_in_scope(view: LedgerView, grant: Grant, scope: str, department: str) -> bool:
     is_deferred = grant.request.disclosure == "deferred"  # a reviewer has to notice such a grant
     is_portal = grant.consumer == get_portal(view).department
     if is_portal and not is_deferred and serves_my_data(view, grant):
@@ -138,7 +138,7 @@ def _is_in_scope(view: StateView, grant: Grant, scope: str, department: str) -> 
 
 def _matches(
     ctx: PageContext,
-    view: StateView,
+    view: LedgerView,
     cells: CellBuilder,
     grant: Grant,
     filters: Mapping[str, str],
@@ -175,7 +175,7 @@ def _matches(
 
 
 def _build_row(
-    ctx: PageContext, view: StateView, cells: CellBuilder, grant: Grant, now_ms: int
+    ctx: PageContext, view: LedgerView, cells: CellBuilder, grant: Grant, now_ms: int
 ) -> list[Cell]:
     request, status = grant.request, get_grant_status(view, grant, now_ms)
     label, is_warning = ctx._(STATUSES[status]), status in ("suspended", "revoked")

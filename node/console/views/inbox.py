@@ -10,8 +10,7 @@ from node.console.views.access_changes import list_access_changes
 from node.console.views.grant_history import find_last_message
 from node.console.views.grants import STATUSES, get_grant_status
 from node.handlers.ledger_reads import open_snapshot
-from node.storage.ledger_view import StoredRecord
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView, StoredRecord
 
 SHOWN_MAX = 50
 """Maximum number of rows in each list."""
@@ -92,7 +91,7 @@ def _by_deadline(item: tuple[Grant, NextAction]) -> tuple[int, bytes]:
     return awaited.due_ms or 0, grant.grant_id
 
 
-def _build_item(view: StateView, grant: Grant, awaited: NextAction) -> InboxItem:
+def _build_item(view: LedgerView, grant: Grant, awaited: NextAction) -> InboxItem:
     return InboxItem(grant, awaited, find_last_message(view, grant))
 
 

@@ -55,7 +55,7 @@ from ledger.errors import Malformed, ProofMismatch
 from ledger.records import Record
 from ledger.vrf import VrfKey
 from node.replica import ports
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 PERIOD_MS = 20_000
 PERIOD, END_MS = START_MS // PERIOD_MS, START_MS + PERIOD_MS
@@ -134,7 +134,7 @@ class Registry:
         self, store: Store, until_ms: int = UNTIL_MS, period: int = PERIOD
     ) -> Iterator[ReceiptBatch]:
         """Return the receipts that the stored index does not cover yet."""
-        ledger, view = self.recorder.store, StateView(self.recorder.store)
+        ledger, view = self.recorder.store, LedgerView(self.recorder.store)
         retained = get_period(view, "health", period)
         assert retained is not None
         return iter_pending_batches(
@@ -191,7 +191,7 @@ def test_recount_finds_one_omitted_access_among_10000(
     registry.write(
         "housing", ("subjects.recount", SubjectsRecount("health", PERIOD, UNTIL_MS, *counted))
     )
-    known = get_index(StateView(registry.recorder.store), "health", PERIOD, UNTIL_MS)
+    known = get_index(LedgerView(registry.recorder.store), "health", PERIOD, UNTIL_MS)
     assert known is not None
     assert (known.confirmed, known.differing) == ((), ("housing",))
 
@@ -524,16 +524,16 @@ def test_subject_access_list_is_checked_against_indexed_grants(
         registry.answer(grant_id, range(number, number + 1), people=1, tag=tag)
     store = registry.index({})
     ledger = registry.recorder.store
-    store.update(finalize_index(ledger.get, StateView(ledger), store.get, "health", PERIOD))
-    assert finalize_index(ledger.get, StateView(ledger), store.get, "health", PERIOD) == {}, (
+    store.update(finalize_index(ledger.get, LedgerView(ledger), store.get, "health", PERIOD))
+    assert finalize_index(ledger.get, LedgerView(ledger), store.get, "health", PERIOD) == {}, (
         "nothing is new"
     )
     root, _ = get_index_summary(store.get)
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.write("health", ("subjects.index", SubjectsIndex(PERIOD, UNTIL_MS, root, 0)))
-    known = get_index(StateView(ledger), "health", PERIOD, UNTIL_MS)
+    known = get_index(LedgerView(ledger), "health", PERIOD, UNTIL_MS)
     found = tuple(prove_subject_accesses(store.get, key, each, 1, "ada") for each in grants)
-    covered, view = prove_access_list(store.get, COVERED_GRANTS_KEY), StateView(ledger)
+    covered, view = prove_access_list(store.get, COVERED_GRANTS_KEY), LedgerView(ledger)
     whole = VerifiableAccessLog(
         PERIOD, UNTIL_MS, covered, ("ada",), (found,), read_terms(store.get, found)
     )
@@ -555,7 +555,7 @@ def test_subject_access_list_is_checked_against_indexed_grants(
         with pytest.raises(ProofMismatch):
             whole.check(view, provider, ["ada"], published)
     registry.write("health", ("subjects.key", SubjectsKey(grants[1], 2, TAG_KEY)))
-    assert not less.check(StateView(ledger), "health", ["ada"], known), "its key was lost"
+    assert not less.check(LedgerView(ledger), "health", ["ada"], known), "its key was lost"
     first = found[0].access_list.accesses[0][:34]
     assert read_access(ledger.get, grants[0], first).line.grant_id == grants[0]
     for grant_id, invented in (
@@ -586,7 +586,7 @@ def test_receipt_belongs_to_the_period_of_its_block(registry: Registry) -> None:
     stores = {}
     for period, accesses, epochs in ((PERIOD, 2, [1]), (PERIOD + 1, 3, [1, 2])):
         store = stores[period] = registry.index({}, until_ms=until_ms, period=period)
-        store.update(finalize_index(ledger.get, StateView(ledger), store.get, "health", period))
+        store.update(finalize_index(ledger.get, LedgerView(ledger), store.get, "health", period))
         assert get_index_entry(store.get, grant_id + tag_of(grant_id, 0)).accesses.count == accesses
         keys = parse_tag_keys(prove_access_list(store.get, COVERED_GRANTS_KEY))
         assert [epoch for _, epoch in keys] == epochs

@@ -16,7 +16,7 @@ from node.console.periods import choose_default_period, parse_period
 from node.statistics.reader import Selection, UsageStatsReader
 from node.statistics.updater import DATABASE_FILE
 from node.statistics.writer import UsageStatsWriter
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 class Console:
@@ -30,7 +30,7 @@ class Console:
         self.ctx.department.usage_stats = UsageStatsReader(self.path)
         self.node = self.ctx.department.node
         self.node.store, self.node.peer_monitor.unreachable = self.ledger.store, {}
-        self.node.view = lambda: StateView(self.ledger.store)
+        self.node.view = lambda: LedgerView(self.ledger.store)
         self.node.ledger_clock.now_ms = lambda: self.ledger.clock.time_ms
         self.publish("patients")
 
@@ -97,7 +97,7 @@ def test_default_chart_starts_when_sharing_began(
         ledger.advance_clock(minutes * MINUTE_MS // 15)
     ctx, now_ms = Mock(token=Mock(datasets=())), ledger.recorder.clock.time_ms
     ctx.department.usage_stats = ledger.count()
-    ctx.department.node.view = lambda: StateView(ledger.recorder.store)
+    ctx.department.node.view = lambda: LedgerView(ledger.recorder.store)
     ctx.department.node.ledger_clock.now_ms = lambda: now_ms
     choice = parse_period({"period": choose_default_period(ctx)}, now_ms=now_ms, offset_ms=0)
     points = get_series(ctx, Selection(), choice).points

@@ -9,7 +9,7 @@ from support.factories import START_MS
 
 from node.exchange.openings import export_openings
 from node.exchange.vault import ProviderEntry
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 FIRST_MS = START_MS + HOUR_MS
 
@@ -29,7 +29,7 @@ def export(ledger: ExchangeLedger, **options: Any) -> tuple[list[str], int, int]
     vault, store = Mock(), Mock(wraps=ledger.branch)
     vault.get.return_value = ProviderEntry(ledger.grant, b"", b"", b"{}", (), (), bytes(32), 1)
     options = {"provider": "health", "grant_id": None, "queries": False} | options
-    openings = filter(None, export_openings(vault, StateView(store), **options))
+    openings = filter(None, export_openings(vault, LedgerView(store), **options))
     return [each.exchange_id for each in openings], vault.get.call_count, store.get.call_count
 
 

@@ -15,7 +15,7 @@ from contracts.limits import Limits
 from node.console.i18n import Translator
 from node.console.views import alert_lists
 from node.console.views.alert_lists import AlertFilter, list_emergencies
-from node.storage.leveldb import StateView
+from node.storage.ledger_view import LedgerView
 
 
 def test_declarations_do_not_hide_a_verdict(
@@ -39,6 +39,6 @@ def test_declarations_do_not_hide_a_verdict(
         ctx = Mock(translator=translator, _=translator)
         ctx.department.usage_stats = ledger.count()
         selected = AlertFilter("verdicts", "", Mock(since_ms=0, until_ms=START_MS + DAY_MS))
-        view = StateView(ledger.recorder.store)
+        view = LedgerView(ledger.recorder.store)
         rows, _table = list_emergencies(ctx, view, selected, ledger.recorder.clock.time_ms)
     assert [(row.grant.grant_id, row.verdict) for row in rows] == [(grant_id, "unjustified")]
