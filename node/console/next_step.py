@@ -8,7 +8,6 @@ from contracts.consortium import get_active_departments
 from contracts.grants import find_grant_usability_refusal, serves_my_data
 from node.console.page_context import PageContext
 from node.handlers.catalogue_search import is_internal
-from node.handlers.ledger_reads import iter_offered_datasets
 from node.storage.ledger_view import LedgerView
 
 DATASETS_READ_MAX = 500
@@ -50,7 +49,7 @@ def _find_stewards_step(ctx: PageContext, view: LedgerView, *, is_alone: bool) -
         return step
     if unpublished := list_unpublished_datasets(ctx):
         return NextStep("publish", unpublished[0])
-    datasets = islice(iter_offered_datasets(view), DATASETS_READ_MAX)
+    datasets = islice(view.iter_offered_datasets(), DATASETS_READ_MAX)
     publishers = {each.publisher for each in datasets if not is_internal(each, name)}
     if publishers - {name}:
         return NextStep("request")
