@@ -110,7 +110,7 @@ def is_path_template(path: str) -> bool:
     return (
         re.fullmatch("/[^{}?#]*", _VARIABLE.sub("x", path)) is not None
         and len(set(variables)) == len(variables)
-        and {".", ".."}.isdisjoint(path.split("/"))
+        and {".", ".."}.isdisjoint(re.sub("%2[eE]", ".", path).split("/"))  # RFC 3986 §6.2.2
     )
 
 

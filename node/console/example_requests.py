@@ -1,7 +1,8 @@
 """`curl` commands with which a developer can try a grant.
 
-The provider wrote a service's paths and names, and the consumer pastes them into a shell, so every
-argument is quoted.
+The provider wrote a service's paths and names, and the consumer pastes them into a shell, perhaps
+with a steward's token. Shells differ in their quoting, and `curl` decodes paths, so only an
+operation that consists of harmless characters is used as an example.
 """
 
 import json
@@ -13,9 +14,10 @@ from xml.sax.saxutils import quoteattr
 
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
-from contracts.services import Service
+from contracts.services import Operation, Service
 from node.protocols.soap import NAMESPACES
 
+_HARMLESS = re.compile(r"[\w .~:/#+=@,;$*(){}-]*")
 _JSON = "application/json"
 _SAMPLE_VALUES = {
     "text": "VALUE",
@@ -32,7 +34,12 @@ def build_example_requests(grant: Grant, dataset: Dataset, node_url: str) -> dic
     if dataset.offer.delivery != "nodes" or dataset.is_access_log:
         return {}
     if dataset.service is not None:
-        return {"call": _build_call(grant, dataset.service, node_url)}
+        granted = (each for each in dataset.service.operations if each.name in grant.request.fields)
+        harmless = list(filter(_is_harmless, granted))
+        if not harmless:
+            return {}
+        operation = min(harmless, key=lambda each: (each.effect == "write", each.method != "GET"))
+        return {"call": _build_call(grant, dataset.service, operation, node_url)}
 
     def post(path: str, **members: object) -> str:
         body = json.dumps({"grant_id": grant.grant_id.hex(), "case": "TEST-1", **members})
@@ -61,9 +68,14 @@ def _build_conditions(grant: Grant, dataset: Dataset) -> dict[str, dict[str, Any
     return conditions
 
 
-def _build_call(grant: Grant, service: Service, node_url: str) -> str:
-    granted = [each for each in service.operations if each.name in grant.request.fields]
-    operation = min(granted, key=lambda each: (each.effect == "write", each.method != "GET"))
+def _is_harmless(operation: Operation) -> bool:
+    texts = [operation.path, operation.soap_action, *operation.request_types]
+    if selector := operation.discriminator:
+        texts += [selector.member, *selector.values]
+    return all(map(_HARMLESS.fullmatch, texts))
+
+
+def _build_call(grant: Grant, service: Service, operation: Operation, node_url: str) -> str:
     url = f"{node_url}/v1/services/{grant.request.dataset_name}"
     options: list[tuple[str, ...]] = [("-H", f"Concordat-Grant: {grant.grant_id.hex()}")]
     if operation.effect == "write":
@@ -87,7 +99,7 @@ def _build_call(grant: Grant, service: Service, node_url: str) -> str:
         body = "{}" if media_type.endswith("json") else "VALUE"
         options += [("-H", f"Content-Type: {media_type}"), ("-d", body)]
     path = re.sub(r"\{[^}]*\}", "VALUE", operation.path)
-    return _format_curl(url + quote(path, safe="/%:@!$&'()*+,;="), options)
+    return _format_curl(url + quote(path, safe="/:@$()*+,;="), options)
 
 
 def _format_curl(url: str, options: list[tuple[str, ...]]) -> str:

@@ -6,6 +6,8 @@ import json
 import os
 import re
 from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 from msgspec.structs import replace
@@ -15,6 +17,7 @@ from support.pair_servers import add_token, serve
 from support.service_pair import ServicePair, run_service_pair
 
 from contracts.access_modes import TABLE_MODES
+from node.console.example_requests import build_example_requests
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +62,7 @@ def test_each_operation_of_a_rest_service(tmp_path: Path) -> None:
 
 
 def test_soap_call_passes_the_providers_text_through_the_shell(tmp_path: Path) -> None:
-    operation = replace(soap.SERVICE.operations[0], soap_action="urn:'$(id)'`id`")
+    operation = replace(soap.SERVICE.operations[0], soap_action="urn:$(id);id")
     description = services.describe_service(replace(soap.SERVICE, operations=(operation,)))
 
     async def step(harness: ServicePair) -> None:
@@ -69,3 +72,13 @@ def test_soap_call_passes_the_providers_text_through_the_shell(tmp_path: Path) -
         assert operation.soap_action in harness.service.received[0].headers["soapaction"]
 
     run_service_pair(tmp_path, step, fields=[operation.name], description=description)
+
+
+@pytest.mark.parametrize("text", ["a\\';id;#", "a’;id;#", "a&id", "%2f"])
+def test_operation_that_some_shell_would_interpret_is_no_example(text: str) -> None:
+    plain = soap.SERVICE.operations[0]
+    grant: Any = MagicMock(request=MagicMock(fields=[plain.name]))
+    for change in ({}, {"soap_action": text}, {"path": text}, {"request_types": (text,)}):
+        service = replace(soap.SERVICE, operations=(replace(plain, **change),))
+        dataset = MagicMock(service=service, is_access_log=False, offer=MagicMock(delivery="nodes"))
+        assert bool(build_example_requests(grant, dataset, "http://node")) == (not change)

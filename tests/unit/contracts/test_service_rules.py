@@ -100,6 +100,7 @@ def test_valid_service(described: Description) -> None:
         (varied(MOVE, discriminator=Discriminator("kind", ("move",))), "same requests"),
         (describe(SOAP, replace(SOAP, name="again"), protocol="soap"), "same requests"),
         (varied(FIND, path="/a/../b"), "must be a template"),
+        (varied(FIND, path="/a/%2e%2E/b"), "must be a template"),
         (varied(FIND, path="/a?b=1"), "must be a template"),
         (varied(FIND, headers=("X-Person",)), "lowercase"),
         (varied(GET, request_subjects=(SubjectLocator("path", "ssn"),)), "the path 'ssn'"),
