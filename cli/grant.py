@@ -35,6 +35,7 @@ from cli.output import (
     print_summary,
     print_table,
 )
+from cli.prompts import confirm_on_terminal
 from cli.terms import resolve_term
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
@@ -641,11 +642,13 @@ def emergency_declare(
 def emergency_confirm(writer: Writer, grant_id: str) -> None:
     """Confirm an emergency, as the provider.
 
-    The command prints the terms. Use --dry-run to read them first.
+    The command prints the terms and, on a terminal, asks before it signs.
     """
     if writer.output.is_table:
         details = writer.client.get(f"/v1/grants/{grant_id}", consistent=True)
         print_summary(f"emergency {details['grant_id']}", summarize_version(details))
+        if not writer.dry_run:
+            confirm_on_terminal("Confirm the emergency?")
     _submit(writer, f"/v1/emergencies/{grant_id}/confirm", None, grant_id)
 
 

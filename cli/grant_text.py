@@ -15,7 +15,7 @@ from cli.output import (
 )
 from cli.terms import summarize_rows
 from common.i18n import Language
-from common.terms.grants import GrantDescriber
+from common.terms.grants import LIMITS_RESET, GrantDescriber
 from common.terms.rows import Row
 from contracts.calendars import DAY_MS
 from contracts.grants import GrantRequest, PartialApproval, intersect_approval
@@ -93,7 +93,8 @@ def print_changes(details: dict[str, Any]) -> None:
     rows = [row for row in _list_terms(details, _get_pending_terms(details)) if row.changes]
     pending = details["pending"]
     if pending is not None and (rows or pending["version"] != details["version"]):
-        print_summary(f"version {pending['version']} is not approved yet:", summarize_rows(rows))
+        summary = summarize_rows(rows) | _summarize_effect(details, _get_pending_terms(details))
+        print_summary(f"version {pending['version']} is not approved yet:", summary)
     elif rows:
         print_summary("less than requested:", summarize_rows(rows))
 
@@ -223,8 +224,17 @@ def summarize_version(
         CommandError: The restrictions have nothing in common with the terms.
     """
     pending = _get_pending_terms(details, restrictions)
-    scope = describe_scope(msgspec.structs.asdict(pending) if pending else details)
-    return summarize_rows(_list_terms(details, pending)) | {"Scope": [scope]}
+    return summarize_rows(_list_terms(details, pending)) | _summarize_effect(details, pending)
+
+
+def _summarize_effect(
+    details: dict[str, Any], pending: GrantRequest | None
+) -> dict[str, list[str]]:
+    """Return what follows from approving the pending terms, or else from the current ones."""
+    effect = {"Scope": [describe_scope(msgspec.structs.asdict(pending) if pending else details)]}
+    if pending is not None and details["status"] != "requested":
+        effect["Usage so far"] = [LIMITS_RESET]
+    return effect
 
 
 def format_status(item: dict[str, Any]) -> str:

@@ -1,6 +1,7 @@
 """Questions that a command asks unless an option has answered them."""
 
 import shlex
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -53,3 +54,9 @@ class Prompter:
     def confirm(self, question: str, *, default: bool = True) -> bool:
         """Ask for yes or no."""
         return self.takes_defaults or click.confirm(question, default=default, err=True)
+
+
+def confirm_on_terminal(question: str) -> None:
+    """Ask before signing what was just printed, unless a script runs the command. Raises Abort."""
+    if sys.stdin.isatty() and sys.stdout.isatty():
+        click.confirm(question, abort=True, err=True)

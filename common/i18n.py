@@ -4,6 +4,8 @@ English is the source language. `make messages` extracts their messages into `lo
 """
 
 import io
+import re
+import unicodedata
 from collections.abc import Iterable, Mapping
 from functools import cache
 from gettext import NullTranslations
@@ -133,6 +135,21 @@ def load_translations(tag: str) -> NullTranslations:
     return support.Translations(compiled)
 
 
+def _escape_quotes(value: str) -> str:
+    """Escape what resembles a quotation mark, so that a value cannot pass for several conditions.
+
+    An apostrophe within a word, as in O'Brien, stays.
+    """
+
+    def escape(match: re.Match[str]) -> str:
+        name = unicodedata.name(match[0], "")
+        looks_like_quote = re.search("QUOT|APOSTROPHE|PRIME|DITTO|GERS|GERESH|MODIFIER", name)
+        is_accent = unicodedata.category(match[0]) == "Sk"
+        return f"\\u{ord(match[0]):04x}" if looks_like_quote or is_accent else match[0]
+
+    return re.sub(r"(?!(?<=\w)['’]\w).", escape, value)
+
+
 class Language:
     """Translates messages, and selects among the translations on the ledger, for one language."""
 
@@ -226,7 +243,9 @@ class Language:
         if condition.values == (None,):
             return self("%(field)s has no value", field=field)
         words = {"true": self("true"), "false": self("false")}
-        values = [words.get(v) or self.quote(v) for v in condition.values if v is not None]
+        values = [
+            words.get(v) or self.quote(_escape_quotes(v)) for v in condition.values if v is not None
+        ]
         operator = "=" if condition.operator == "in" and len(values) == 1 else condition.operator
         text = self(CONDITION_PHRASES[operator], field=field, value=self(", ").join(values))
         if None in condition.values:

@@ -486,6 +486,13 @@ class Grant(Format, frozen=True):
         return self.request.valid_until_ms
 
     @property
+    def allowed_terms(self) -> GrantRequest:
+        """The latest terms, as narrowed by the approvals so far."""
+        if self.pending is not None and self.pending.allowed is not None:
+            return self.pending.allowed
+        return self.latest_request
+
+    @property
     def deferred_until_ms(self) -> int:
         """Unix time at which the deferral ends as last decided, or 0 if there is none."""
         if self.deferral is None:

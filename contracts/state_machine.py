@@ -327,10 +327,7 @@ class BlockExecution:
         contract = get_contract(header.kind, rules=self.rules)
         if contract is None:
             return Refusal("unknown-kind", header.kind)
-        if (
-            inactive is not None
-            and self.find_author_refusal(header.kind, header.department) is not None
-        ):
+        if inactive is not None and not contract.while_suspended:
             return inactive
         assert author is not None, "its key is active"
         if author.host is not None and author.host.key == header.key:

@@ -20,6 +20,7 @@ from cli.output import (
     print_table,
     print_wrapped,
 )
+from cli.prompts import confirm_on_terminal
 from cli.terms import summarize_rows
 from cli.write_options import Writer, governance_command, write_command
 from common.click_help import SectionedGroup
@@ -386,6 +387,8 @@ def vote(writer: Writer, proposal: str, ballot: str) -> None:
         if writer.output.is_table:
             _print_proposal(writer.client, details)
         _warn_of_ended_consents(details["ends_consents_of"])
+    if writer.output.is_table and not writer.dry_run:
+        confirm_on_terminal(f"Vote {ballot}?")
     result = writer.post(f"/v1/proposals/{proposal_id}/ballot", {"approves": ballot == "yes"})
     if result is not None:
         _print_proposal_status(writer.client, proposal_id)

@@ -1,15 +1,18 @@
 """The terms of a grant, and what an amendment or a partial approval changes."""
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from hashlib import sha256
 
-from common.i18n import Language
+from common.i18n import N_, Language
 from common.terms.rows import Row, Value, compare
 from contracts.grants import GrantRequest
 from contracts.row_filters import format_row_filter
 from contracts.vocabularies import DEFAULT_TERMS, Terms
 from ledger.timestamps import format_rfc3339
+
+LIMITS_RESET = N_("Once the amendment is approved, all limits count from zero again.")
+"""Applies to every amendment, even one that changes no term."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,6 +23,7 @@ class GrantDescriber:
         situation: That of an emergency, or "".
         in_my_data: Whether My data can show the exchanges, or None if they are not about people.
         is_reported: Whether the provider's own gateway carries out the exchanges.
+        hides_filter_values: Whether to name only the row filter's fields. Values can name people.
         margin_ms: How long disclosure waits after the end of a deferral.
     """
 
@@ -28,6 +32,7 @@ class GrantDescriber:
     situation: str = ""
     in_my_data: bool | None = None
     is_reported: bool = False
+    hides_filter_values: bool = False
     margin_ms: int = 0
     vocabulary: Terms = DEFAULT_TERMS
     department_title: Callable[[str], str] = str
@@ -43,15 +48,14 @@ class GrantDescriber:
     ) -> list[Row]:
         """Return all terms, with their differences from the current and the requested ones."""
         _ = self.language
-        others = {_("Until now"): current, _("As requested"): requested}
+        others = {_("Until now"): current, _("Originally requested"): requested}
         baselines = {caption: self._describe(each) for caption, each in others.items() if each}
         return compare(_, self._describe(terms), baselines)
 
     def _describe(self, terms: GrantRequest) -> dict[str, Value]:
         _, is_service = self.language, "call" in terms.modes
-        titles = {name: name for name in terms.revealed_fields} | self._get_distinct_titles()
+        titles = {name: self._name_field(name) for name in terms.revealed_fields}
         fields = self._describe_list((titles[name] for name in terms.fields), terms.fields)
-        conditions = _.format_row_filter(terms.row_filter, titles) or _("none: all rows")
         onward = _("permitted for derived data") if terms.onward else _("not permitted")
         values = {
             _("Dataset"): Value(self.dataset_title or terms.dataset_name, terms.dataset_name),
@@ -62,9 +66,9 @@ class GrantDescriber:
             _("Legal basis"): self._describe_term(terms.legal_basis, terms.legal_reference),
             _("Operations") if is_service else _("Fields"): fields,
             _("Kinds of access"): Value(_.format_modes(terms.modes), terms.modes),
-            _("Row filter"): Value(
-                "" if is_service else conditions, format_row_filter(terms.row_filter)
-            ),
+            _("Row filter"): Value("", None)
+            if is_service
+            else self._describe_filter(terms, titles),
             _("Valid from"): self._describe_time(terms.valid_from_ms),
             _("Valid until"): self._describe_time(terms.valid_until_ms, is_end=True),
             _("Limits"): self._describe_list(_.list_limits(terms.limits), terms.limits),
@@ -76,12 +80,19 @@ class GrantDescriber:
             values[_("Deferred until")] = self._describe_time(terms.deferred_until_ms)
         return {label: value for label, value in values.items() if value.text}
 
-    def _get_distinct_titles(self) -> dict[str, str]:
-        counts = Counter(self.field_titles.values())
-        return {
-            name: title if counts[title] == 1 else f"{title} ({name})"
-            for name, title in self.field_titles.items()
-        }
+    def _name_field(self, name: str) -> str:
+        """Add the signed name to a field's title, which the provider can change at any time."""
+        title = self.field_titles.get(name, name)
+        return title if title.lower().replace(" ", "_") == name else f"{title} ({name})"
+
+    def _describe_filter(self, terms: GrantRequest, titles: Mapping[str, str]) -> Value:
+        _, exact = self.language, format_row_filter(terms.row_filter)
+        if terms.row_filter and self.hides_filter_values:
+            fields = _(", ").join(dict.fromkeys(titles[each.field] for each in terms.row_filter))
+            # A comparison spells out the exact values of rows that look alike.
+            digest = sha256(exact.encode()).hexdigest()[:8]
+            return Value(_("conditions on %(fields)s", fields=fields), digest)
+        return Value(_.format_row_filter(terms.row_filter, titles) or _("none: all rows"), exact)
 
     def _describe_list(self, texts: Iterable[str], exact: object) -> Value:
         items = tuple(texts)
@@ -112,6 +123,8 @@ class GrantDescriber:
             what = _("the number of calls, and those in which the node finds them")
         elif self.is_reported:
             what = _("the accesses that the provider reports")
+        elif terms.modes != ("lookup",):
+            what = _("each lookup of their data, and the number of searches and downloads")
         else:
             what = _("every access to their data") if self.in_my_data else _("each access")
         if terms.disclosure == "folded":

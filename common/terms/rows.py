@@ -51,14 +51,14 @@ def compare(
             if old.exact == new.exact:
                 continue
             old_text = old.text
-            if _keep_visible(old.text) == _keep_visible(new.text):
+            if _strip_invisible(old.text) == _strip_invisible(new.text):
                 text, old_text = _spell_out(new), _spell_out(old)
             changes += [caption + _(": ") + old_text, *_list_differences(_, old, new)]
         rows.append(Row(label, text, tuple(changes)))
     return rows
 
 
-def _keep_visible(text: str) -> str:
+def _strip_invisible(text: str) -> str:
     return "".join(filter(str.isprintable, text)).replace(" ", "")
 
 

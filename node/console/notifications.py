@@ -380,7 +380,7 @@ class Notifier:
     def _list_terms(self, grant: Grant) -> Iterator[str]:
         """Yield the terms that await action as indented lines. Blocks."""
         node, translator, pending = self._department.node, self._translator, grant.pending
-        terms = pending.allowed if pending and pending.allowed else grant.latest_request
+        terms = grant.allowed_terms
         now_ms = node.ledger_clock.now_ms()
         rows = list_grant_terms(
             node.view(),

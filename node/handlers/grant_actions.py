@@ -69,12 +69,12 @@ def find_action_refusals(
         terms = replace(terms, fields=fields, modes=("lookup",), onward=False)
     records["amend"] = ("grant.amend", GrantAmend(grant.grant_id, terms))
     return {
-        action: find_record_refusal(department, view, kind, body, now_ms=now_ms)
+        action: find_dry_run_refusal(department, view, kind, body, now_ms=now_ms)
         for action, (kind, body) in records.items()
     }
 
 
-def find_record_refusal(
+def find_dry_run_refusal(
     department: DepartmentContext, view: View, kind: str, body: Format, *, now_ms: int
 ) -> Refusal | None:
     """Return why a block after `view` would refuse the department's record. Signs nothing."""

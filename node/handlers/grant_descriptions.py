@@ -5,8 +5,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from common.i18n import Language
-from common.terms.grants import GrantDescriber
+from common.i18n import N_, Language
+from common.terms.grants import LIMITS_RESET, GrantDescriber
 from common.terms.rows import Row
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Field, get_dataset
@@ -131,6 +131,7 @@ def list_grant_terms(
         language=language,
         consumer=grant.consumer,
         situation=grant.emergency.situation if grant.emergency and with_free_text else "",
+        hides_filter_values=not with_free_text,
         in_my_data=is_in_my_data(view, grant, time_ms=time_ms),
         is_reported=dataset.offer.delivery == "external",
         margin_ms=grant.margin_ms,
@@ -140,8 +141,11 @@ def list_grant_terms(
         field_titles={name: name.replace("_", " ") for name, _ in dataset.fields} | titles,
     )
     is_first_version = is_pending and grant.status == "requested"
-    return describer.list_rows(
+    rows = describer.list_rows(
         prepare(terms, deferred_until_ms),
         current=None if is_first_version else prepare(grant.request),
         requested=prepare(requested, deferred_until_ms) if requested else None,
     )
+    if is_pending and not is_first_version:
+        rows.append(Row(language(N_("Usage so far")), language(LIMITS_RESET)))
+    return rows

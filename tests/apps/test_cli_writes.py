@@ -115,8 +115,13 @@ def test_row_filter_and_modes_are_requested_tightened_and_kept(node: DevConsorti
     tighter = ("--mode=search", "--where=registered=null", "--where=born>=1900-01-01")
     approved = grant("registry", "approve", grant_id, "--version=1", *tighter)
     assert "can search everybody" in approved
-    assert "search by conditions As requested: search by conditions, download in full" in approved
-    assert "born is at least “1950-01-01” and registered has no value As requested" in approved
+    assert (
+        "search by conditions Originally requested: search by conditions, download in full"
+        in approved
+    )
+    assert (
+        "born is at least “1950-01-01” and registered has no value Originally requested" in approved
+    )
     shown = json.loads(grant("service-desk", "show", grant_id, "--format=json"))
     for version, options, row_filter in ((2, (), shown["row_filter"]), (3, ("--all-rows",), [])):
         grant("service-desk", "amend", grant_id, "--days=9", *options)

@@ -364,7 +364,7 @@ def test_steward_approves_subset_of_requested_fields(consoles: Consoles) -> None
     page.get_by_role("checkbox", name="employees").uncheck()
     decide(page, "Approve selected fields")
     assert read_summary(page) == ("Service Desk: Companies In force", "district, name")
-    assert "As requested: district, employees, name" in page.locator("main").inner_text()
+    assert "Originally requested: district, employees, name" in page.locator("main").inner_text()
 
 
 def test_unmodified_approval_grants_all_of_many_fields(consoles: Consoles) -> None:
@@ -380,7 +380,7 @@ def test_unmodified_approval_grants_all_of_many_fields(consoles: Consoles) -> No
     decide(page, "Approve")
     page.get_by_role("heading", name="Status").wait_for()
     assert page.get_by_role("row", name="visible").count() == len(names)
-    assert "As requested" not in page.locator("main").inner_text()
+    assert "Originally requested" not in page.locator("main").inner_text()
 
 
 def test_steward_approves_shorter_period_and_lower_limits(consoles: Consoles) -> None:
@@ -411,7 +411,7 @@ def test_steward_approves_shorter_period_and_lower_limits(consoles: Consoles) ->
     )
     desk = consoles.person("service-desk")
     desk.goto(f"/console/requests/{grant_id}")
-    assert "As requested: no limits" in desk.locator("main").inner_text()
+    assert "Originally requested: no limits" in desk.locator("main").inner_text()
 
 
 def test_invalid_partial_approval_keeps_page_accessible(consoles: Consoles) -> None:

@@ -13,7 +13,6 @@ from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
 from common.i18n import N_
-from contracts.catalogue import get_dataset
 from contracts.grants import Grant, GrantRequest, get_next_action, intersect_approval
 from contracts.state import View
 from ledger.codec import Format
@@ -25,8 +24,9 @@ from node.console.views.partial_approval import parse_partial_approval
 from node.handlers.grant_actions import (
     build_action_records,
     find_action_refusals,
-    find_record_refusal,
+    find_dry_run_refusal,
 )
+from node.handlers.grant_descriptions import get_grant_dataset
 from node.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
@@ -52,13 +52,13 @@ class OfferedActions(NamedTuple):
         decisions: Those that respond to the step that the grant awaits from the department.
         others: All the rest.
         targets: By action, identifies the suspension, hold or question that it applies to.
-        obstacle: Why the department cannot complete the step that is awaited from it.
+        blocking_refusal: Why the department cannot complete the step that is awaited from it.
     """
 
     decisions: list[str]
     others: list[str]
     targets: dict[str, str]
-    obstacle: Problem | None
+    blocking_refusal: Problem | None
 
 
 def list_actions(ctx: PageContext, view: View, grant: Grant, now_ms: int) -> OfferedActions:
@@ -66,16 +66,18 @@ def list_actions(ctx: PageContext, view: View, grant: Grant, now_ms: int) -> Off
     refusals = find_action_refusals(ctx.department, view, grant, now_ms=now_ms)
     allowed = [action for action, refusal in refusals.items() if refusal is None]
     decisions: list[str] = []
-    obstacle = None
+    blocking_refusal = None
     if awaited := get_next_action(view, grant, time_ms=now_ms):
         responses = _RESPONSES[awaited.action]
         refusal = refusals[responses[0]]
         if refusal is None or ctx.department.name in awaited.departments:
             decisions = [action for action in allowed if action in responses]
             if refusal is not None:
-                obstacle = Problem("refused", refusal.detail, code=refusal.code)
+                blocking_refusal = Problem("refused", refusal.detail, code=refusal.code)
     others = [action for action in allowed if action not in decisions]
-    return OfferedActions(decisions, others, _get_targets(grant, ctx.department.name), obstacle)
+    return OfferedActions(
+        decisions, others, _get_targets(grant, ctx.department.name), blocking_refusal
+    )
 
 
 def _get_targets(grant: Grant, department: str) -> dict[str, str]:
@@ -85,13 +87,6 @@ def _get_targets(grant: Grant, department: str) -> dict[str, str]:
             if entry.event.department == department:
                 targets[action] = str(entry.event.height)
     return targets
-
-
-def get_allowed_terms(grant: Grant) -> GrantRequest:
-    """Return the terms that all approvals so far allow, whether or not a decision is pending."""
-    if grant.pending is None:
-        return grant.request
-    return grant.pending.allowed or grant.latest_request
 
 
 def get_write_options(ctx: PageContext) -> WriteOptions:
@@ -144,7 +139,7 @@ async def _submit(ctx: PageContext, grant: Grant) -> None:
         await _approve(ctx, grant, version)
         return
     if action not in ("accept", "ask", "answer"):  # these leave the request open
-        terms = get_allowed_terms(grant) if action in ("refuse", "retract") else grant.request
+        terms = grant.allowed_terms if action in ("refuse", "retract") else grant.request
         if action == "defer":
             terms = replace(terms, deferred_until_ms=until_ms)
         await run_sync(confirm_action, ctx, grant, action, terms)
@@ -164,10 +159,9 @@ def _parse_deferral(ctx: PageContext) -> int:
 
 
 async def _approve(ctx: PageContext, grant: Grant, version: int) -> None:
-    request, terms = get_requested_terms(grant), get_allowed_terms(grant)
+    request, terms = get_requested_terms(grant), grant.allowed_terms
     now_ms = ctx.department.node.ledger_clock.now_ms()
-    dataset = get_dataset(ctx.department.node.view(), request.provider, request.dataset)
-    assert dataset is not None, "datasets are never deleted"
+    dataset = get_grant_dataset(ctx.department.node.view(), grant)
     partial = parse_partial_approval(
         ctx.form, request, terms, ctx.translator, dataset=dataset, now_ms=now_ms
     )
@@ -186,7 +180,7 @@ def check_record(ctx: PageContext, kind: str, body: Format) -> None:
     """Raise Problem if the contracts would refuse a record, so that nobody confirms it. Blocks."""
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
-        refusal = find_record_refusal(ctx.department, view, kind, body, now_ms=now_ms)
+        refusal = find_dry_run_refusal(ctx.department, view, kind, body, now_ms=now_ms)
     if refusal is not None:
         raise Problem("refused", refusal.detail, code=refusal.code)
 
@@ -200,7 +194,7 @@ def confirm_action(ctx: PageContext, grant: Grant, decision: str, terms: GrantRe
         require_confirmation(
             ctx,
             "confirm_grant.html",
-            grant=grant,
+            grant=replace(grant, original_request=None),  # this decision did not narrow it
             decision=decision,
             terms=terms,
             what=grant_title(view, grant, ctx.translator),

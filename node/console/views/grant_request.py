@@ -28,7 +28,7 @@ from node.console.page_context import (
     WebPage,
 )
 from node.console.views.exchange_list import list_latest_exchanges
-from node.console.views.grant_actions import get_allowed_terms, list_actions, submit_action
+from node.console.views.grant_actions import list_actions, submit_action
 from node.console.views.grant_history import (
     build_history_table,
     describe_history,
@@ -139,7 +139,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         policy = get_policy(view, grant.request.provider, grant.request.dataset)
         rows = _field_rows(ctx, view, grant, active_grants)
         row_count = _count_shown_rows(rows)
-        allowed_terms = get_allowed_terms(grant)
+        allowed_terms = grant.allowed_terms
         context: dict[str, Any] = {
             "grant": grant,
             "request": grant.latest_request,
@@ -165,7 +165,6 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "examples": _build_examples(ctx, view, grant, now_ms),
             "follows_pause": grant.pending is not None and needs_steward(view, grant),
             "has_policy": policy is not None and policy.document is not None,
-            "is_provider": is_provider,
             "now_ms": now_ms,
             "rows": rows[:row_count],
             "hidden_row_count": len(rows[row_count:]),
@@ -211,7 +210,7 @@ def _field_rows(
     ctx: PageContext, view: LedgerView, grant: Grant, active_grants: Sequence[Grant]
 ) -> list[FieldRow]:
     """Return the dataset's fields, starting with those that are granted or requested."""
-    request = get_allowed_terms(grant)
+    request = grant.allowed_terms
     description = load_description(view, request.provider, request.dataset, ctx.translator)
     readable = {
         name

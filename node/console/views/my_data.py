@@ -34,7 +34,7 @@ class AccessRow(NamedTuple):
     """An access log entry, which may combine one day's accesses.
 
     Attributes:
-        number: Index in `_number_entries`.
+        number: Index in `_list_entries`.
         fields: Descriptions of the fields that were read.
         emergency: Set if the access was made under an emergency grant.
     """
@@ -72,7 +72,7 @@ def _render_access_log(
 ) -> PageResponse:
     """Render one period of the access log. Blocks."""
     access_log = stored.to_view()
-    rows = _describe_fields(ctx, _number_entries(access_log))
+    rows = _describe_fields(ctx, _list_entries(access_log))
     exchanges = [row for row in rows if row.access.kind == "exchange"]
     missing = [item for item in access_log.providers if item.missing and not item.index]
     codes = {item.missing.code for item in missing if item.missing}
@@ -113,7 +113,7 @@ def _render_access_log(
     )
 
 
-def _number_entries(access_log: AccessLogView) -> list[AccessLogEntry]:
+def _list_entries(access_log: AccessLogView) -> list[AccessLogEntry]:
     """Return all entries, in an order in which a new access changes no other's index."""
     return [*access_log.entries, *reversed(access_log.recent.entries)]
 
@@ -203,7 +203,7 @@ async def _get_access(ctx: PageContext, session: SubjectSession, number: str) ->
     """
     if match := re.fullmatch("([0-9]{1,15})-([0-9]{1,6})-([0-9]{1,15})", number):
         stored = await load_period(ctx, session, match[1])
-        entries, index = _number_entries(await run_in_thread(ctx, stored.to_view)), int(match[2])
+        entries, index = _list_entries(await run_in_thread(ctx, stored.to_view)), int(match[2])
         if index < len(entries) and entries[index].time_ms == int(match[3]):
             return entries[index]
     raise Problem("not-found", LocalizedText("the access log has no such entry"))

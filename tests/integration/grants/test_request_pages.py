@@ -131,7 +131,7 @@ def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> N
             form |= {"where": "registered = false", "withheld_mode": "export"}
             page = await visit(path, stop_at_confirmation=True, **form)
             assert '<dd class="changed">registered is false ' in page.text
-            assert "As requested: none: all rows" in page.text
+            assert "Originally requested: none: all rows" in page.text
             page = await visit(path, **form)
             assert "to search everybody whose row matches: registered is false" in page.text
             assert "The row filter uses withheld fields: <em>registered</em>" in page.text

@@ -62,7 +62,6 @@ async def read_everywhere(
         url,
         stop_at_confirmation=True,
         decision="approve",
-        seen=str(grant.events.count),
         version=str(grant.versions),
         field=list(grant.latest_request.fields),
     )
@@ -83,6 +82,7 @@ def test_amendment_of_any_field_is_shown_beside_old_value(tmp_path: Path) -> Non
                 await _submit(pair.consumer, "grant.amend", amendment, None)
                 for index, text in enumerate(await read_everywhere(pair.provider, visit, grant_id)):
                     assert text.count("Until now: ") == text.lower().count("changed") == 1, path
+                    assert "count from zero" in text
                     seen.add((index, text.rpartition("is not approved yet")[2]))
                 reply = GrantReply(grant_id, "as agreed", version)
                 await _submit(pair.consumer, "grant.retract", reply, None)
@@ -161,5 +161,21 @@ def test_change_of_dataset_shows_old_value_beside_new_one(tmp_path: Path) -> Non
         assert extract_terms(page.text) == (
             "Sharing class shared on request Changed Until now: shared subject to conditions"
         )
+
+    run(tmp_path, scenario)
+
+
+def test_later_records_hide_neither_a_suspension_nor_a_question(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        grant_id = pair.grant_id
+        terms = grant_seen_by(pair.consumer, grant_id).request
+        await _submit(pair.consumer, "grant.amend", GrantAmend(grant_id, terms), None)
+        await _submit(pair.provider, "grant.ask", GrantReply(grant_id, "Why?", 2), None)
+        await _submit(pair.provider, "grant.suspend", GrantDecision(grant_id, "misuse"), None)
+        for kind in ("retention.hold", "retention.release") * 11:
+            await _submit(pair.consumer, kind, GrantDecision(grant_id, "all is well"), None)
+        async with console_session(pair.consumer, "steward") as visit:
+            page = (await visit(f"/console/requests/{grant_id.hex()}")).text
+        assert "Suspended by Registry: “misuse”" in page and "Registry asks: “Why?”" in page
 
     run(tmp_path, scenario)

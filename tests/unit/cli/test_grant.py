@@ -49,7 +49,7 @@ def test_confirmation_shows_restrictions_of_partial_approval(writer: Any) -> Non
     restrictions = {"fields": ["person"], "limits": {"subjects_max": 7}}
     summary = summarize_version(writer.client.get(), restrictions)
     assert summary["Fields (changed)"][0] == "person"
-    assert "As requested: insured, person" in summary["Fields (changed)"]
+    assert "Originally requested: insured, person" in summary["Fields (changed)"]
     assert "at most 7 people" in summary["Limits (changed)"][0]
 
 

@@ -111,3 +111,27 @@ def test_change_of_any_field_of_dataset_is_visible(path: str, tag: str) -> None:
 def test_no_row_can_replace_another(labels: dict[str, str], tag: str) -> None:
     texts = [Language(tag)(labels[name]) for name in labels if not name.endswith("translations")]
     assert len(set(texts)) == len(texts)
+
+
+def describe_filter(*values: str, **options: Any) -> str:
+    current = build_full_request(0)
+    condition = RowCondition(current.row_filter[0].field, "in", values)
+    describer = GrantDescriber(language=Language("en"), consumer="housing", **options)
+    rows = describer.list_rows(replace(current, row_filter=(condition,)), current=current)
+    [row] = [row for row in rows if row.changes]
+    return " ".join((row.text, *row.changes))
+
+
+@pytest.mark.parametrize("mark", ["ˮ", "‟", "″", "〞", "＂", "’’", "´´", "״"])
+def test_filter_value_cannot_pass_for_another_condition(mark: str) -> None:
+    text = describe_filter("O'Brien", f"Zoe{mark} and id is {mark}1")
+    assert mark not in text and "O'Brien" in text
+
+
+def test_filter_values_can_be_hidden_without_hiding_the_change() -> None:
+    assert "Zoe" not in describe_filter("Ada", "Zoe", hides_filter_values=True)
+
+
+def test_title_never_replaces_the_signed_name_of_a_field() -> None:
+    name = build_full_request(0).row_filter[0].field
+    assert f"Bin day ({name})" in describe_filter("Ada", field_titles={name: "Bin day"})
