@@ -76,16 +76,11 @@ def ledger_log(
         raise click.UsageError("--follow prints text or JSON to standard output; redirect it")
     client = connect(url, token)
     height = client.get("/v1/status")["certified_height"]
-    listed = client.pages(
-        "/v1/records",
-        kind=kind,
-        department=department,
-        newest_first=True,
-        limit=min(max_count + 1, PAGE_RECORDS_MAX),
-    )
-    # At least one is requested, so that the node validates the filters.
-    certified = (record for record in listed if record["height"] <= height)
-    records = list(islice(certified, max_count or 1))[:max_count]
+    filters = {"kind": kind, "department": department, "newest_first": True}
+    if max_count == 0:
+        client.get("/v1/records", limit=1, **filters)  # only to validate the filters
+    listed = client.pages("/v1/records", limit=min(max_count, PAGE_RECORDS_MAX), **filters)
+    records = list(islice((each for each in listed if each["height"] <= height), max_count))
     if not follow:
         output.result(records, lambda: _print_log(records, oneline=oneline))
         if not records:

@@ -74,7 +74,7 @@ def test_the_client_and_the_node_share_no_code() -> None:
         return {str(path.relative_to(root)) for path in users}
 
     assert find_importers("concordat_client") == {"common/client.py"}, "the wheel has no such name"
-    applications = {"cli/audit/bundle_content.py", "cli/export.py"}
+    applications = {"cli/audit/bundle_content.py", "cli/export.py", "cli/python_client.py"}
     assert find_importers("common.client") == {*applications, "node/console/static_files.py"}, (
         "only these modules handle what an application receives, or serve the browser's verifier"
     )

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from hashlib import sha256
 
 from common.i18n import N_, Language
 from common.terms.rows import Row, Value, compare
@@ -13,6 +12,13 @@ from ledger.timestamps import format_rfc3339
 
 LIMITS_RESET = N_("Once the amendment is approved, all limits count from zero again.")
 """Applies to every amendment, even one that changes no term."""
+
+
+class _Hidden(str):
+    """An exact value that is compared, but not spelled out when two rows look alike."""
+
+    def __repr__(self) -> str:
+        return "…"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,9 +95,7 @@ class GrantDescriber:
         _, exact = self.language, format_row_filter(terms.row_filter)
         if terms.row_filter and self.hides_filter_values:
             fields = _(", ").join(dict.fromkeys(titles[each.field] for each in terms.row_filter))
-            # A comparison spells out the exact values of rows that look alike.
-            digest = sha256(exact.encode()).hexdigest()[:8]
-            return Value(_("conditions on %(fields)s", fields=fields), digest)
+            return Value(_("conditions on %(fields)s", fields=fields), _Hidden(exact))
         return Value(_.format_row_filter(terms.row_filter, titles) or _("none: all rows"), exact)
 
     def _describe_list(self, texts: Iterable[str], exact: object) -> Value:

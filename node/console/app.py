@@ -347,15 +347,16 @@ class Console:
         def download_url(name: str) -> str:
             return f"?{urlencode([*_page_query(ctx), (tables.QUERY_PARAMETER, name)])}"
 
+        # My data links to the verifier.
+        is_public_verifier = ctx.session is None and ctx.request.url.path == "/verify"
+        is_for_residents = is_my_data_request(ctx.request) or is_public_verifier
         ledger_ms = local_node.ledger_clock.now_ms()
         department_title = partial(get_department_title, view, language=ctx.translator)
         return {
             "ctx": ctx,
-            "home_url": MY_DATA_HOME if is_my_data_request(ctx.request) else "/console",
+            "home_url": MY_DATA_HOME if is_for_residents else "/console",
             "is_my_data": is_my_data_request(ctx.request),
-            # My data links to the verifier.
-            "is_for_residents": is_my_data_request(ctx.request)
-            or (ctx.session is None and ctx.request.url.path == "/verify"),
+            "is_for_residents": is_for_residents,
             "portal_url": next(iter(local_node.config.console.return_origin_list), ""),
             "session": ctx.session,
             "form": ctx.form,

@@ -46,8 +46,8 @@ SESSIONS_MAX = 5_000
 SESSIONS_BYTES_MAX = 256 * 1024 * 1024
 """Limits on the sessions in memory and on the total size of their access logs."""
 
-REFRESH_AFTER_MS = 30_000
-"""Age at which the main page fetches its period again. A session stays within the rate limit."""
+REFRESH_AFTER_MS = 40_000
+"""Age at which the main page fetches its period again. It leaves quota for a new sign-in."""
 
 HISTORY_BUILDS_MAX = 2
 """Maximum number of whole histories that are built at once. Further ones wait."""

@@ -1,7 +1,8 @@
 """Lists and searches the ledger's records, for the Ledger page and `concordat ledger`.
 
 The store has no index by kind, author or exchange ID. Each request therefore scans a bounded range
-of leaves, and a list continues from the position at which its previous page ended.
+of leaves, and a list continues from the position at which its previous page ended. A node serves
+these requests only once it has all blocks (`node.http.availability`).
 """
 
 import re
@@ -17,7 +18,7 @@ from node.errors import LocalizedText
 from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.handlers.context import DepartmentContext
 from node.handlers.id_resolution import RESTRICTED_PREFIX_LENGTH_MIN, check_departments
-from node.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import PAGE_ROWS_MAX
 from node.handlers.problems import Problem
 from node.handlers.record_descriptions import RecordDescriber
@@ -70,7 +71,7 @@ def list_records(
     The scan is bounded, so a page may be short or even empty and still have a cursor.
 
     Raises:
-        Problem: The query is invalid, or the page starts in blocks that are not backfilled yet.
+        Problem: The query is invalid.
     """
     check_kind(query.kind)
     check_departments(view, query.author)
@@ -78,12 +79,9 @@ def list_records(
     if not remaining:
         return [], None
     if query.newest_first:
-        check_leaf_backfilled(department, view, remaining[-1])
-        start = max(remaining[-SCAN_LEAVES_MAX:].start, view.available_leaves().start)
-        leaves = range(start, remaining.stop)
+        leaves = remaining[-SCAN_LEAVES_MAX:]
         following = leaves.start - 1
     else:
-        check_leaf_backfilled(department, view, remaining[0])
         leaves = remaining[:SCAN_LEAVES_MAX]
         following = leaves.stop
 
@@ -101,7 +99,7 @@ def list_records(
 
 def _select_leaves(department: DepartmentContext, view: LedgerView, query: RecordQuery) -> range:
     """Return the leaves of this page and of all following ones."""
-    leaves = range(view.available_leaves().stop)
+    leaves = view.available_leaves()
     if query.height is not None:
         leaves = get_block(department, view, query.height).record_leaves
     if query.cursor is None:
@@ -119,8 +117,6 @@ def get_block(department: DepartmentContext, view: LedgerView, height: int) -> S
     if block is not None:
         return block
     latest = department.node.tip().height
-    if 0 < height <= latest:
-        check_leaf_backfilled(department, view, 0)
     detail = LocalizedText("this node has the blocks 1 to %(latest)s", latest=latest)
     raise Problem("not-found", detail)
 
@@ -153,7 +149,7 @@ def search_ledger(department: DepartmentContext, token: Token, text: str) -> Sea
     prefix = normalize_id(text)
     length_min = RESTRICTED_PREFIX_LENGTH_MIN if token.is_restricted else PREFIX_LENGTH_MIN
     is_id = re.fullmatch(f"[0-9a-f]{{{length_min},64}}", prefix) is not None
-    number = text.strip().removeprefix("#").replace(",", "")
+    number = re.sub(r"(?i)block|[第区块#,\s]", "", text)  # as the pages print it
     with open_snapshot(department) as view:
         # A long number is an ID without letters, unless there is such a block.
         if re.fullmatch("[0-9]{1,15}", number) and (not is_id or view.find_block(int(number))):
@@ -171,7 +167,6 @@ def search_ledger(department: DepartmentContext, token: Token, text: str) -> Sea
             raise Problem("invalid-request", detail)
         if results:
             return results[0]
-        check_leaf_backfilled(department, view, 0)
     detail = LocalizedText(
         "this node found no record, grant or exchange of your department with this ID; an older "
         "exchange is found only if it has a receipt, at the node that handled it, and until its "

@@ -483,6 +483,7 @@ def _select_recent(
     view, now_ms = department.node.view(), department.node.clock.now_ms()
     cutoff_ms = 0 if response.log is None else response.log.until_ms
     selected = []
+    is_whole = response.recent.is_whole
     for each in dict.fromkeys(response.recent.accesses):
         grant = get_grant(view, each.grant_id)
         if grant is None or grant.request.provider != provider or not is_disclosed(grant, now_ms):
@@ -490,7 +491,10 @@ def _select_recent(
         is_covered = each.time_ms < cutoff_ms and is_disclosed(grant, cutoff_ms)
         if period.start_ms <= each.time_ms < period.end_ms and not is_covered:
             selected.append(each)
-    return replace(response.recent, accesses=tuple(selected))
+            # No proof would reveal that an access was skipped, for example because this node lags.
+            access = IndexedAccess(each.access, each.time_ms, each.terms)
+            is_whole = is_whole and any(_iter_accesses(view, each.grant_id, [access], None))
+    return replace(response.recent, accesses=tuple(selected), is_whole=is_whole)
 
 
 def _find_unopened(

@@ -1,7 +1,7 @@
 """Describes records: as one plain sentence for people, and as JSON for the API.
 
-A sentence says what its author signed, and no more. A receipt, for example, does not show that data
-was released, and one approval need not put a grant into effect.
+A sentence claims no more than its record. A receipt, for example, does not show that data was
+released. Departments and datasets appear under their current titles, which are not signed.
 """
 
 from collections.abc import Callable
@@ -48,9 +48,15 @@ SENTENCES = {
     "grant.ask": N_("%(by)s asked a question about the request by %(who)s for %(what)s."),
     "grant.answer": N_("%(by)s replied to a question about its request for %(what)s."),
     "grant.approve": N_("%(by)s approved the request by %(who)s for %(what)s."),
+    "grant.approve/amendment": N_("%(by)s approved an amendment by %(who)s for %(what)s."),
     "grant.approve/part": N_("%(by)s approved part of the request by %(who)s for %(what)s."),
+    "grant.approve/part-amendment": N_(
+        "%(by)s approved part of an amendment by %(who)s for %(what)s."
+    ),
     "grant.refuse": N_("%(by)s refused the request by %(who)s for %(what)s."),
+    "grant.refuse/amendment": N_("%(by)s refused an amendment by %(who)s for %(what)s."),
     "grant.retract": N_("%(by)s withdrew its request for %(what)s."),
+    "grant.retract/amendment": N_("%(by)s withdrew its amendment for %(what)s."),
     "grant.suspend": N_("%(by)s suspended the grant to %(who)s for %(what)s."),
     "grant.resume": N_("%(by)s resumed the grant to %(who)s for %(what)s."),
     "grant.revoke": N_("%(by)s revoked the grant to %(who)s for %(what)s."),
@@ -59,7 +65,9 @@ SENTENCES = {
         "%(by)s changed the date of disclosure for the grant to %(who)s for %(what)s."
     ),
     "grant.permit": N_("%(by)s’s policy approved the request by %(who)s for %(what)s."),
+    "grant.permit/amendment": N_("%(by)s’s policy approved an amendment by %(who)s for %(what)s."),
     "grant.forbid": N_("%(by)s’s policy refused the request by %(who)s for %(what)s."),
+    "grant.forbid/amendment": N_("%(by)s’s policy refused an amendment by %(who)s for %(what)s."),
     "consent.give": N_("%(by)s recorded a person’s consent to lookups by %(who)s in %(what)s."),
     "consent.withdraw": N_("%(by)s recorded the withdrawal of a consent."),
     "policy.publish": N_("%(by)s published an approval policy for %(what)s."),
@@ -85,7 +93,7 @@ SENTENCES = {
     ),
     "exchange.receipts": N_("%(by)s issued receipts for %(requests)s %(grants)s."),
     "exchange.acknowledgements": N_("%(by)s acknowledged %(requests)s %(grants)s."),
-    "exchange.denials": N_("%(by)s denied %(requests)s %(grants)s."),
+    "exchange.denials": N_("%(by)s denied or could not serve %(requests)s %(grants)s."),
     "exchange.voids": N_("%(by)s reported a failed delivery for %(requests)s %(grants)s."),
     "write.request": N_("%(by)s recorded a write request by %(who)s to %(what)s."),
     "write.outcome": N_("%(by)s does not know the outcome of a write by %(who)s to %(what)s."),
@@ -98,11 +106,22 @@ Placeholders: `by` is the author, `who` the grant's consumer, `what` the dataset
 department that the body names. A batch has its number of `requests`, and its `grants`.
 """
 
+
+def _classify_decision(body: Any) -> str:
+    is_partial = getattr(body, "part", None) is not None
+    if body.version > 1:
+        return "part-amendment" if is_partial else "amendment"
+    return "part" if is_partial else ""
+
+
 VARIANTS: dict[str, Callable[[Any], str]] = {
     "consortium.ballot": lambda body: "" if body.approves else "against",
     "node.admin-event": lambda body: body.act,
     "document.publish": lambda body: body.kind,
-    "grant.approve": lambda body: "" if body.part is None else "part",
+    **dict.fromkeys(
+        ("grant.approve", "grant.refuse", "grant.retract", "grant.permit", "grant.forbid"),
+        _classify_decision,
+    ),
     "emergency.review": lambda body: body.verdict,
     "write.outcome": lambda body: body.outcome,
 }

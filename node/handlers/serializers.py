@@ -1,4 +1,4 @@
-"""Converts datasets, grants and records from their ledger types to response schemas."""
+"""Converts datasets and grants from their ledger types to response schemas."""
 
 from typing import Any
 

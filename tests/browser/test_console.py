@@ -138,7 +138,7 @@ def test_verdict_on_an_emergency_is_shown_with_the_grant(
         assert page.locator("h1 .tag").all_inner_texts() == [status, verdict]
         assert "Tax Office: “The river was measured.”" in page.locator(".head").inner_text()
         latest = page.locator(".uses li").first.inner_text()
-        assert f"Tax Office ruled the emergency {verdict.split()[1]}" in latest
+        assert f"emergency access by Service Desk to “Companies” {verdict.split()[1]}" in latest
         assert other not in page.locator("main").inner_text()
     assert find_accessibility_violations(desk) == []
     history = desk.request.get(f"/console/requests/{grant_id}?download=history").text()
@@ -164,7 +164,7 @@ def test_verdict_on_an_emergency_is_shown_with_the_grant(
         ("operator", "node"),
     ],
 )
-def test_role_reaches_all_its_pages_from_at_most_six_sections(
+def test_role_reaches_all_its_pages_from_at_most_seven_sections(
     consoles: Consoles, role: str, landing_page: str
 ) -> None:
     page = consoles.person("tax-office", role)
@@ -178,7 +178,7 @@ def test_role_reaches_all_its_pages_from_at_most_six_sections(
         page.goto(path)
         linked.update(page.locator("nav.tabs a").evaluate_all(read_paths))
     names = ["inbox", "overview", "grants", "catalogue", "alerts", "access-log"]
-    names += ["exchange", "consortium", "node", "data-protection"]
+    names += ["exchange", "exchanges", "ledger", "consortium", "node", "data-protection"]
     names += ["data-protection/processing", "data-protection/retention"]
     paths = [f"/console/{name}" for name in names]
     assert linked == {path for path in paths if page.request.get(path).status != 403}
@@ -235,7 +235,8 @@ def test_second_steward_sees_decision_of_first(consoles: Consoles) -> None:
     alert = second.get_by_role("alert").inner_text()
     assert "has changed since the page was opened" in alert
     assert read_summary(second) == ("Service Desk: Companies In force", "name")
-    assert "Tax Office approved (developer-steward)" in second.locator("main").inner_text()
+    approval = "Tax Office approved the request by Service Desk for “Companies”."
+    assert f"{approval} (developer-steward)" in second.locator("main").inner_text()
     assert second.get_by_label("Your unsent text").input_value() == "no legal basis"
     assert find_accessibility_violations(second) == []
 

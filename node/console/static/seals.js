@@ -74,7 +74,7 @@ const inView = new IntersectionObserver((entries) => {
 function showResult(seal) {
   if (openSeal === seal) showPopover(seal);
   for (const text of seal.closest("[data-verification]")?.querySelectorAll("[data-result]") ?? []) {
-    text.hidden = text.dataset.result !== seal.dataset.state;
+    text.hidden = text.dataset.result !== (seal.dataset.state ?? "pending");
   }
 }
 
@@ -113,6 +113,7 @@ export function watch(root) {
   for (const seal of root.querySelectorAll("button.seal")) {
     seal.addEventListener("click", () => showPopover(seal));
     if (seal.dataset.proof) inView.observe(seal);
+    showResult(seal);
   }
 }
 

@@ -1,6 +1,7 @@
 """Reads a grant's history and its dataset's title for display."""
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import NamedTuple
 
 from contracts.catalogue import get_dataset
@@ -26,8 +27,8 @@ from node.storage.ledger_view import LedgerView, StoredRecord
 DOWNLOADED_MAX = 1_000
 """Maximum number of history entries in a download."""
 
-DIALOGUE_SEARCHED_MAX = 100
-"""Number of a grant's latest records that are searched for a question or its answer."""
+SEARCHED_MAX = 100
+"""Number of a grant's latest records that are searched for a request or a message."""
 
 
 class HistoryEntry(NamedTuple):
@@ -44,7 +45,7 @@ def describe_history(
     """Describe up to `count` of the latest actions on a grant, newest first."""
     describer = RecordDescriber(view, ctx.token, ctx.department.name, ctx.translator)
     return [
-        HistoryEntry(describer.serialize(record), get_comment(record), get_terms(record.body))
+        HistoryEntry(describer.serialize(record), get_comment(record), extract_terms(record.body))
         for record in recent_history(view, grant, count)
     ]
 
@@ -56,11 +57,22 @@ def recent_history(view: LedgerView, grant: Grant, count: int) -> Iterator[Store
 
 def find_last_message(view: LedgerView, grant: Grant) -> StoredRecord | None:
     """Return the latest question or answer about a grant's pending version, or None."""
-    for record in recent_history(view, grant, DIALOGUE_SEARCHED_MAX):
+    for record in recent_history(view, grant, SEARCHED_MAX):
         if grant.pending is None or record.header.kind == "grant.amend":
             break
         if record.header.kind in ("grant.ask", "grant.answer"):
             return record
+    return None
+
+
+def find_requested_terms(
+    view: LedgerView, grant: Grant, record: StoredRecord
+) -> GrantRequest | None:
+    """Return the terms that a record requests, or else those last requested before it."""
+    history = recent_history(view, grant, SEARCHED_MAX)
+    for each in chain([record], (each for each in history if each.leaf_index < record.leaf_index)):
+        if isinstance(terms := extract_terms(each.body), GrantRequest):
+            return terms
     return None
 
 
@@ -96,7 +108,7 @@ def build_history_table(ctx: PageContext, view: LedgerView, grant: Grant) -> Tab
     )
 
 
-def get_terms(body: object) -> GrantRequest | PartialApproval | None:
+def extract_terms(body: object) -> GrantRequest | PartialApproval | None:
     """Return what a record's body requests or partially approves, if it states that."""
     match body:
         case GrantRequest():

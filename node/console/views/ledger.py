@@ -12,11 +12,11 @@ from common.terms.proposals import list_action_rows
 from common.terms.rows import Row
 from contracts.exchanges import Item
 from contracts.governance import Propose
-from contracts.grants import Grant, GrantRequest
+from contracts.grants import Grant, GrantRequest, intersect_approval
 from contracts.state import grant_events_list
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.consortium import DepartmentTitles
-from node.console.views.grant_history import get_comment, get_terms
+from node.console.views.grant_history import find_requested_terms, get_comment
 from node.handlers.consortium import action_to_json, get_consortium
 from node.handlers.grant_descriptions import list_grant_terms
 from node.handlers.id_resolution import resolve_id
@@ -38,7 +38,7 @@ ITEMS_MAX = 25
 
 KIND_LABELS = {
     "grant": N_("Grants"),
-    "exchange": N_("Exchanges"),
+    "exchange": N_("Data exchanges"),
     "exchange.receipts": N_("Exchanges: receipts"),
     "exchange.denials": N_("Exchanges: denials"),
     "write": N_("Writes to services"),
@@ -53,7 +53,13 @@ KIND_LABELS = {
     "key": N_("Signing keys"),
     "node": N_("Sign-ins and administration"),
 }
-"""The options of the filter by kind: every group of kinds, and the most sought kinds."""
+"""The options of the filter by kind: every group of kinds, and the most needed kinds."""
+
+TERMS_HEADINGS = {
+    **dict.fromkeys(("grant.request", "grant.amend", "emergency.start"), N_("Requested terms")),
+    **dict.fromkeys(("grant.approve", "grant.permit", "emergency.confirm"), N_("Approved terms")),
+}
+"""The record kinds whose page shows a grant's terms."""
 
 
 class ExchangeRow(NamedTuple):
@@ -129,14 +135,14 @@ def _show_block(ctx: PageContext) -> PageResponse:
 def _show_record(ctx: PageContext) -> PageResponse:
     department, token = ctx.department, ctx.token
     record_id = resolve_id(department, ctx.path_params["record_id"], what="record", token=token)
-    sought = ctx.query.get("exchange", "")
+    searched_id = ctx.query.get("exchange", "")
     with open_snapshot(department) as view:
         record = get_visible_record(department, view, token, record_id)
         describer = RecordDescriber(view, token, department.name, ctx.translator)
         serialized = describer.serialize(record)
         grants = {each: describer.find_grant(record, each) for each in record.grant_ids}
         exchanges = _list_exchanges(view, record, grants)
-        exchanges.sort(key=lambda row: row.item.exchange_id.hex() != sought)
+        exchanges.sort(key=lambda row: row.item.exchange_id.hex() != searched_id)
         # The list is empty unless this record created a grant.
         history = view.listed_records(grant_events_list(record.record_id)).latest(RECORDS_MAX)
         return ctx.render(
@@ -145,26 +151,31 @@ def _show_record(ctx: PageContext) -> PageResponse:
             content=json.dumps(serialized.body, ensure_ascii=False, indent=2),
             comment=get_comment(record),
             terms=_list_terms(ctx, view, record),
+            terms_heading=TERMS_HEADINGS.get(record.header.kind, N_("Details")),
             grants=list(filter(None, grants.values())),
             exchanges=exchanges[:ITEMS_MAX],
             hidden_count=len(exchanges[ITEMS_MAX:]),
-            sought=sought,
+            searched_id=searched_id,
             history=list(map(describer.serialize, history)),
         )
 
 
 def _list_terms(ctx: PageContext, view: LedgerView, record: StoredRecord) -> list[Row]:
-    """Describe what a record requests or proposes, as it was signed."""
+    """Describe what a record requests, approves or proposes, as it was signed."""
     if isinstance(record.body, Propose):
         action = action_to_json(record.body.action)
         titles = DepartmentTitles(get_consortium(ctx.department).departments, ctx.translator)
         summary = Row(ctx._("Proposal"), titles.describe_action(action))
         return [summary, *list_action_rows(ctx.translator, action, None)]
-    terms = get_terms(record.body)
-    if not isinstance(terms, GrantRequest):
+    if record.header.kind not in TERMS_HEADINGS:
         return []
     grant = get_visible_grant(ctx.department, ctx.token, record.grant_ids[0].hex())
-    as_signed = replace(grant, request=terms, original_request=None, deferral=None)
+    requested = find_requested_terms(view, grant, record)
+    part = getattr(record.body, "part", None)
+    terms = intersect_approval(requested, part) if requested and part else requested
+    if not isinstance(terms, GrantRequest):
+        return []
+    as_signed = replace(grant, request=terms, original_request=requested, deferral=None)
     time_ms = ctx.department.node.ledger_clock.now_ms()
     return list_grant_terms(
         view, ctx.translator, as_signed, terms, time_ms=time_ms, is_pending=False

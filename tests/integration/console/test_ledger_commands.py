@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from click.testing import CliRunner, Result
 from concordat_client import Client
-from support.cluster import build_command
 from support.dev_consortium import ADA, PURPOSE, DevConsortium, run_dev_consortium
+from support.runbook_commands import page_command, page_line
 
 from cli.main import main
 
@@ -30,7 +30,9 @@ def look_up(node: DevConsortium) -> tuple[str, str]:
 
 def invoke(node: DevConsortium, command: str, *, exit_code: int = 0) -> Result:
     environment = {"CONCORDAT_URL": node.url, "CONCORDAT_TOKEN": node.token}
-    result = CliRunner().invoke(main, command, env=environment, catch_exceptions=False)
+    result = CliRunner().invoke(
+        main, command.removeprefix("concordat "), env=environment, catch_exceptions=False
+    )
     assert result.exit_code == exit_code, result.output
     return result
 
@@ -42,7 +44,8 @@ def test_log_lists_the_newest_record_first(node: DevConsortium) -> None:
 
 
 def test_log_filters_by_author_and_group_of_kinds(node: DevConsortium) -> None:
-    text = invoke(node, "ledger log --kind grant --department service-desk --oneline").stdout
+    line = page_line("concordat ledger log --kind", guide="console.md")
+    text = invoke(node, f"{line} --department service-desk --oneline").stdout
     assert node.grant_id[:16] in text
     assert all("requested access to" in line for line in text.splitlines())
 
@@ -52,6 +55,9 @@ def test_show_accepts_every_kind_of_id(node: DevConsortium) -> None:
     record = json.loads(invoke(node, f"ledger show {record_id[:16]} --format json").stdout)
     assert record["signature"] in invoke(node, f"ledger show {exchange_id}").stdout
     assert f"record {record_id}" in invoke(node, f"ledger show {record['height']}").stdout
+    assert (
+        "Previous:" in invoke(node, page_line("concordat ledger show", guide="console.md")).stdout
+    )
     assert PURPOSE in invoke(node, f"ledger show {node.grant_id}").stdout
 
 
@@ -72,8 +78,10 @@ def test_invalid_input_is_an_error(node: DevConsortium, command: str) -> None:
 
 def test_follow_prints_each_new_record_once_into_a_pipe(node: DevConsortium) -> None:
     _, record_id = look_up(node)
-    options = f"-f -n 1 --kind exchange.receipts --oneline --url {node.url} --token {node.token}"
-    command = build_command("concordat", "ledger", "log", *options.split())
+    options = f"-n 1 --kind exchange.receipts --url {node.url} --token {node.token}"
+    command = (
+        page_command("concordat ledger log --oneline", {}, guide="console.md") + options.split()
+    )
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         try:

@@ -9,12 +9,15 @@ import httpx2
 import pytest
 from support.api_caller import Caller
 from support.console_client import ConsoleClient, console_session
+from support.grants import grant_seen_by
 from support.node_pair import Pair, catch_up, run
 
+from contracts.grants import GrantAmend
+from node.admin.dev import _submit
 from node.console.views import ledger
 from node.handlers import ledger_search
+from node.http.availability import NEEDS_BACKFILL, SERVED_DURING_BACKFILL
 from node.roles import READER_ROLES, ROLES
-from node.storage.ledger_view import LedgerView
 
 pytestmark = pytest.mark.slow
 
@@ -101,7 +104,7 @@ def test_search_finds_heights_records_grants_and_own_exchanges(
             await look_up(pair)
         grant_id = pair.grant_id.hex()
         expected = {
-            " 2 ": "blocks/2",
+            " Block 2 ": "blocks/2",
             grant_id: f"records/{grant_id}",
             f"{record_id[:16].upper()}…": f"records/{record_id}",
             exchange_id: f"records/{record_id}?exchange={exchange_id}",
@@ -169,18 +172,21 @@ def test_scoped_token_sees_nothing_about_other_datasets(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_list_does_not_end_silently_at_blocks_that_are_not_backfilled(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pages_are_not_served_with_older_blocks_missing() -> None:
+    for path in ("/v1/records", "/v1/ledger/search", *(page.path for page in ledger.PAGES)):
+        assert NEEDS_BACKFILL.fullmatch(path) and not SERVED_DURING_BACKFILL.fullmatch(path)
+
+
+def test_record_of_a_partial_approval_shows_what_was_approved(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
-        start = pair.provider.node.view().available_leaves().stop
-        _, record_id = await look_up(pair)
-        available = LedgerView.available_leaves
-        monkeypatch.setattr(LedgerView, "available_leaves", lambda view: available(view)[start:])
-        api = Caller(pair.provider, "auditor")
-        page = await api.get("/v1/records?newest_first=true")
-        assert record_id in [each["record_id"] for each in page["items"]]
-        older = await api.send("GET", f"/v1/records?newest_first=true&cursor={page['next']}")
-        assert older.json()["type"].endswith("blocks-missing")
+        terms = grant_seen_by(pair.consumer, pair.grant_id).request
+        await _submit(pair.consumer, "grant.amend", GrantAmend(pair.grant_id, terms), None)
+        await catch_up(pair)
+        async with console_session(pair.provider, "steward") as visit:
+            url = f"/console/requests/{pair.grant_id.hex()}"
+            page = await visit(url, decision="approve", version="2", field="name")
+            text = (await visit(f"/console/ledger/records/{list_ids(page)[0]}")).text
+        assert "approved part of an amendment" in text
+        assert re.search('Fields</dt><dd class="changed">name .*Originally requested', text)
 
     run(tmp_path, scenario)

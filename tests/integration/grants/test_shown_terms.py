@@ -129,8 +129,9 @@ def test_my_data_is_promised_only_while_portal_can_read_access_log(tmp_path: Pat
                 hold = await visit(url, stop_at_confirmation=True, decision="hold", hold="a case")
                 form = await visit_consumer("/console/catalogue/registry/residents")
                 return {
-                    "every access" in (await visit(url)).text,
-                    "every access" in await run_grant_show(pair.provider, pair.grant_id),
+                    "subjects see each lookup" in extract_terms((await visit(url)).text),
+                    "subjects see: each lookup"
+                    in await run_grant_show(pair.provider, pair.grant_id),
                     "will see the hold" in hold.text,
                     "reported to everybody in My data" in form.text,
                     "My data" in (await visit("/console/publish/residents")).text,

@@ -51,7 +51,7 @@ def test_texts_that_look_alike_are_spelled_out(text: str) -> None:
 def test_fields_with_equal_titles_have_their_names() -> None:
     titles = {"age": "Number", "children": "Number", "id_number": "ID"}
     describer = GrantDescriber(language=ENGLISH, consumer="housing", field_titles=titles)
-    assert Row("Fields", "Number (age), ID") in describer.list_rows(REQUEST)
+    assert Row("Fields", "Number (age), ID (id_number)") in describer.list_rows(REQUEST)
 
 
 def test_long_list_is_complete_and_its_differences_are_named() -> None:

@@ -21,7 +21,9 @@ WORKS_UNDER_SUB_PATH = re.compile(
     r"|\{\{ url \}\}/(verify|my-data)\""  # another department's console
 )
 
-QUERY_ONLY = {"grants.html": ("{{ first_url }}", "{{ next_url }}")}
+QUERY_ONLY = dict.fromkeys(
+    ("grants.html", "ledger_macros.html"), ("{{ first_url }}", "{{ next_url }}")
+)
 
 
 def test_urls_in_templates_begin_with_the_root_path() -> None:

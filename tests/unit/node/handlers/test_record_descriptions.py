@@ -48,8 +48,8 @@ def test_sentences_differ_and_variants_have_the_placeholders_of_their_kind(langu
 
 def test_denial_under_an_unknown_grant_says_so(ledger: Any) -> None:
     known, unknown = summarize(ledger, "exchange.denials")
-    assert " denied 2 data requests by " in known
-    assert unknown.endswith(" denied 1 data request under an unknown grant.")
+    assert " not serve 2 data requests by " in known
+    assert unknown.endswith(" not serve 1 data request under an unknown grant.")
 
 
 def test_filter_offers_every_group_and_selects_no_other_kind() -> None:
