@@ -33,6 +33,9 @@ SCAN_LEAVES_MAX = 10_000
 SCAN_BYTES_MAX = 16 * 1024 * 1024
 """Maximum bytes of attachments that are searched for an exchange ID."""
 
+EXCHANGE_PREFIX_LENGTH_MIN = 16
+"""The search takes the first match. IDs start with a time, so shorter prefixes often collide."""
+
 KIND_GROUPS = tuple(dict.fromkeys(kind.partition(".")[0] for kind in CONTRACTS))
 """The first parts of the record kinds, such as "grant", each of which selects all its kinds."""
 
@@ -160,7 +163,7 @@ def search_ledger(department: DepartmentContext, token: Token, text: str) -> Sea
             )
             raise Problem("invalid-request", detail)
         results = list(_search_records(department, view, token, prefix))
-        if not results:
+        if not results and len(prefix) >= EXCHANGE_PREFIX_LENGTH_MIN:
             results = list(islice(_search_exchanges(department, view, token, prefix), 1))
         if len(results) > 1:
             detail = LocalizedText("several IDs start like this; enter more characters")
@@ -168,9 +171,9 @@ def search_ledger(department: DepartmentContext, token: Token, text: str) -> Sea
         if results:
             return results[0]
     detail = LocalizedText(
-        "this node found no record, grant or exchange of your department with this ID; an older "
-        "exchange is found only if it has a receipt, at the node that handled it, and until its "
-        "retention ends"
+        "this node found no record, grant or exchange of your department with this ID; for an "
+        "exchange, enter at least 16 characters; an older one is found only if it has a receipt, "
+        "at the node that handled it, and until its retention ends"
     )
     raise Problem("not-found", detail)
 

@@ -305,6 +305,7 @@ def _wait_until_verified(page: "Page") -> None:
 
 
 MAIN_PAGES = (
+    PageState("ledger", "/console/ledger"),
     PageState("my-data", "/my-data", "", then=_sign_in),
     PageState("consent", "/my-data/consents/new?grant={consent}", ""),
     PageState("waiting", "/console/inbox"),
@@ -315,7 +316,6 @@ MAIN_PAGES = (
     PageState("access-log", "/console/access-log"),
     PageState("exchange", "/console/exchange", "steward", then=fill_and_submit("search", CASE)),
     PageState("overview", "/console/overview"),
-    PageState("ledger", "/console/ledger"),
     PageState("ledger-block", "/console/ledger/records/{active}", then=_open_block),
     PageState("ledger-record", "/console/ledger/records/{active}", then=_wait_until_verified),
     PageState("consortium", "/console/consortium", "delegate"),

@@ -108,7 +108,7 @@ def test_search_finds_heights_records_grants_and_own_exchanges(
             grant_id: f"records/{grant_id}",
             f"{record_id[:16].upper()}…": f"records/{record_id}",
             exchange_id: f"records/{record_id}?exchange={exchange_id}",
-            exchange_id[:9]: f"records/{record_id}?exchange={exchange_id}",
+            exchange_id[:17]: f"records/{record_id}?exchange={exchange_id}",
         }
         for department in (pair.provider, pair.consumer):
             async with console_session(department, "steward") as visit:
