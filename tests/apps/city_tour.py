@@ -77,7 +77,12 @@ def create_crawler(town: Town) -> Crawler:
 
     # The tour publishes this service, but no operator connects it, so its file cannot be read.
     unconnected = f"/console/catalogue/{PROVIDER}/{SERVICE}/description"
-    return Crawler(get_route, names=town.departments.keys(), excluded_paths={unconnected})
+    return Crawler(
+        get_route,
+        names=town.departments.keys(),
+        excluded_paths={unconnected},
+        sampled_routes={path for path in console if path.startswith("/console/ledger/")},
+    )
 
 
 def tour_portal(town: Town, crawler: Crawler) -> None:
@@ -105,7 +110,7 @@ def tour_consoles(town: Town, crawler: Crawler) -> None:
         "classification": "personal",
         "sharing": "conditional",
         "identifier": "traveller",
-        "q": "name",
+        "q": "1",  # also a block's number
         "search": "H-1",
         "identifiers": VISITOR,
         "reference": "Registration Act §17",

@@ -159,7 +159,7 @@ def test_downloaded_access_log_verifies_at_another_department(
 ) -> None:
     page = site.open()
     wait_until_indexed(site.cluster, PORTAL)
-    sign_in(page, site.person)
+    sign_in_until_complete(page, lambda: sign_in(page, site.person))
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
     name = download.value.suggested_filename

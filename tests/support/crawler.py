@@ -73,6 +73,7 @@ class Crawler:
         get_route: Returns the path template that serves a URL.
         names: Words that identify a subject, like an ID, instead of selecting a behaviour.
         excluded_paths: Links that are not followed.
+        sampled_routes: Routes with endless pages. One is opened for each last digit of the path.
         tls: Verifies the site's certificate.
         faults: Server errors and broken links.
         reached: The method and route of each request that succeeded.
@@ -85,6 +86,7 @@ class Crawler:
     get_route: Callable[[httpx2.URL], str]
     names: Collection[str]
     excluded_paths: Collection[str] = ()
+    sampled_routes: Collection[str] = ()
     tls: ssl.SSLContext = _TLS
     faults: list[str] = field(default_factory=list)
     reached: set[tuple[str, str]] = field(default_factory=set)
@@ -160,8 +162,11 @@ class _Visit:
         crawler, route = self._crawler, self._crawler.get_route(url)
         # What a user may do with a record depends on who she is, so each user opens each record.
         own = {route, url.path} if _mask_ids(url.path) != url.path else {route}
+        path = crawler.mask_names(url.path)
+        if route in crawler.sampled_routes:
+            own, path = {route}, route + path[-1]
         parameters = sorted(set(url.params) - {_LANGUAGE})
-        shared = {crawler.mask_names(url.path), f"{route}?{parameters}"} | {
+        shared = {path, f"{route}?{parameters}"} | {
             f"{route}?{name}={value if crawler.is_keyword(value) else ''}"
             for name, value in url.params.multi_items()
         }

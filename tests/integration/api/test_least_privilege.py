@@ -199,7 +199,7 @@ async def check_applications_change_by_amendment(harness: Harness, grants: Grant
             page = await visit(f"/console/requests/{grants.parking}")
         harness.provider.tokens.revoke("ann")
         assert f"the application {expected[0]}," in page.text
-        assert ("adds applications: permits" in page.text) == bool(change)
+        assert ("Until now: the application parking," in page.text) == bool(change)
         approval = GrantApprove(bytes.fromhex(grants.parking), version)
         await harness.write(harness.provider, "grant.approve", approval)
         assert (await steward.get(f"{path}?consistent=true"))["applications"] == expected
