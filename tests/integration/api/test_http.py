@@ -584,7 +584,7 @@ def test_disclosure_date_of_deferred_grant_can_be_changed(cluster: Cluster) -> N
     ) as browser:
         browser.post(page, data={"secret": provider.tokens["steward"]})
         shown = browser.get(page).text
-    assert "then each access" in shown
+    assert "then each lookup of their data" in shown
     assert "changed the date of disclosure for the grant" in shown
     assert later["reason"] in shown
 
