@@ -29,7 +29,6 @@ from contracts.registry import decode_body
 from contracts.services import CALL_MEDIA_TYPE
 from contracts.state import dataset_key
 from ledger.codec import encode
-from ledger.records import Record
 from ledger.timestamps import format_time
 from ledger.tree import leaf_hash, matches_head
 
@@ -120,10 +119,6 @@ def _require(belongs: bool) -> None:
         raise InvalidProof("bundle", "one of its parts does not belong to its receipt")
 
 
-def _decode_body(record: Record) -> Any:
-    return decode_body(record.header)
-
-
 def _verify_outcome(
     statement: BundleStatement,
     certified: CertifiedView,
@@ -135,7 +130,7 @@ def _verify_outcome(
         return None
     record = certified.verify_record(statement.outcome)
     _require(record.header.kind == "write.outcome")
-    write = _decode_body(record)
+    write = decode_body(record.header)
     _require((write.request.grant_id, write.request.exchange_id) == ids)
     # A provider can record further outcomes for any exchange id, even that of a read.
     _require(acknowledgement is None or acknowledgement.outcome_record == record.record_id)
@@ -152,9 +147,9 @@ def _verify_terms(
     events = [certified.verify_record(part) for part in statement.events]
     _require(matches_head(grant.events, [event.record_id for event in events]))
     amendments = [
-        _decode_body(each).request for each in events if each.header.kind == "grant.amend"
+        decode_body(each.header).request for each in events if each.header.kind == "grant.amend"
     ]
-    versions: list[GrantRequest] = [_decode_body(events[0]), *amendments]
+    versions: list[GrantRequest] = [decode_body(events[0].header), *amendments]
     return versions[version - 1]
 
 

@@ -3,7 +3,7 @@
 from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
-from contracts.catalogue import Dataset, get_dataset
+from contracts.catalogue import Dataset
 from contracts.grants import Grant, GrantAmend
 from contracts.limits import Limits
 from node.console.field_labels import load_description
@@ -18,6 +18,7 @@ from node.console.views.terms_form import TermsForm
 from node.errors import LocalizedText
 from node.handlers.catch_up import resolve_grant_id
 from node.handlers.grant_actions import find_action_refusals
+from node.handlers.grant_descriptions import get_grant_dataset
 from node.handlers.grants import get_amendment_start_ms
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
@@ -29,8 +30,7 @@ async def _handle_amendment(ctx: PageContext) -> PageResponse:
     prefix, is_read = ctx.path_params["grant_id"], not ctx.submitted
     grant_id = await resolve_grant_id(ctx.department, ctx.token, prefix, is_read=is_read)
     grant = get_visible_grant(ctx.department, ctx.token, grant_id)
-    dataset = get_dataset(ctx.department.node.view(), grant.request.provider, grant.request.dataset)
-    assert dataset is not None, "datasets are never deleted"
+    dataset = get_grant_dataset(ctx.department.node.view(), grant)
     problem = None
     if ctx.submitted:
         try:

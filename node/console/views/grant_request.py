@@ -42,6 +42,7 @@ from node.console.views.partial_approval import (
 from node.exchange.batcher import ACTOR as GATEWAY
 from node.handlers.catch_up import resolve_grant_id
 from node.handlers.context import DepartmentContext
+from node.handlers.grant_descriptions import get_grant_dataset
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.serializers import retention_view
@@ -199,8 +200,7 @@ def _build_examples(
     is_held = grant.consumer == ctx.department.name and grant.status != "requested"
     if not is_held or has_ended(view, grant, time_ms=now_ms):
         return {}
-    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
-    assert dataset is not None, "datasets are never deleted"
+    dataset = get_grant_dataset(view, grant)
     url = ctx.request.url
     public_url = ctx.department.node.config.console.public_url.rstrip("/")
     return build_example_requests(grant, dataset, public_url or f"{url.scheme}://{url.netloc}")
