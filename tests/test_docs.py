@@ -14,6 +14,7 @@ import pytest
 from support import runbook_commands
 
 from audit import cedar
+from common.error_codes import FAILURES, REPORT_REFUSALS
 from contracts.consortium import SETTINGS
 from contracts.membership import ACTIONS
 from contracts.refusals import REFUSALS
@@ -22,7 +23,6 @@ from ledger.checkpoints import signatures_needed
 from ledger.evidence import Evidence
 from node.config import SECTIONS
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.error_codes import FAILURES, REPORT_REFUSALS
 from node.exchange.subject_tags import TagKeyUnavailable
 from node.handlers.problems import PROBLEMS
 from node.health import lateness

@@ -27,10 +27,10 @@ from audit.reports.reconciliation import DISCREPANCIES
 from audit.reports.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
 from common.click_help import CommandWithLists
+from common.error_codes import FAILURES, REPORT_REFUSALS
 from contracts.refusals import REFUSALS, Explanation
 from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
-from node.exchange.error_codes import FAILURES, REPORT_REFUSALS
 from node.handlers.problems import PROBLEMS
 from node.http.authorization import require_role
 from node.peers.frames import PEER_ERRORS

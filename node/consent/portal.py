@@ -34,7 +34,7 @@ class ConsentPortal:
     """Collects and withdraws the consents that people give at the portal.
 
     Its operations raise `ExchangeRefused` with a code from `contracts.refusals` or
-    `node.exchange.error_codes`.
+    `common.error_codes`.
     """
 
     def __init__(

@@ -9,11 +9,11 @@ from datetime import UTC, datetime, time, timedelta, tzinfo
 from babel.dates import format_date, format_datetime, format_time, format_timedelta
 from markupsafe import Markup
 
+from common.error_codes import FAILURES
 from common.i18n import N_, Language
 from contracts.refusals import REFUSALS
 from ledger.timestamps import LATEST_MS, to_datetime
 from node.errors import LocalizedText
-from node.exchange.error_codes import FAILURES
 
 LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
 """Native name of each supported language, by BCP 47 tag."""

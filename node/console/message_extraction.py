@@ -9,13 +9,13 @@ from babel.messages.extract import extract_from_file
 from babel.messages.pofile import write_po
 
 from audit.reports.anomalies import RULES
+from common.error_codes import FAILURES
 from common.i18n import LOCALE_DIR, load_catalogue
 from contracts.consortium import SETTINGS
 from contracts.refusals import REFUSALS
 from contracts.row_filters import ROW_FILTER_ERRORS
 from contracts.vocabularies import DEFAULT_TERMS, term_title
 from node.console.i18n import LANGUAGES
-from node.exchange.error_codes import FAILURES
 from node.handlers.problems import PROBLEMS
 from node.replica.alarms import ALARMS
 from node.roles import ROLES

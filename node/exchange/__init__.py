@@ -28,5 +28,5 @@ The three subpackages do not import each other. The docstring of each lists its 
 | buffering content                | `spool`                                                |
 | secrets and their use in audits  | `vault`, `subject_tags`, `openings`                    |
 | receipts and acknowledgements    | `batcher`, `receipt_lookup`, `report_receipts`         |
-| errors, tracing, background work | `errors`, `error_codes`, `span_attributes`, `task_set` |
+| errors, tracing, background work | `errors`, `span_attributes`, `task_set` |
 """

@@ -8,7 +8,7 @@ class ExchangeRefused(Exception):
     """An exchange was refused or failed.
 
     Attributes:
-        code: An error code from `contracts.refusals` or `node.exchange.error_codes`.
+        code: An error code from `contracts.refusals` or `common.error_codes`.
         detail: A human-readable explanation.
     """
 
@@ -35,7 +35,7 @@ class SignInRefused(Exception):
     """A data subject's sign-in was not accepted.
 
     Attributes:
-        code: An error code from `node.exchange.error_codes`.
+        code: An error code from `common.error_codes`.
         detail: A human-readable explanation.
     """
 

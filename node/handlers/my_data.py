@@ -23,6 +23,7 @@ from audit.usage_index import (
     iter_providers,
     read_access,
 )
+from common.error_codes import FAILURES
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member, get_setting
@@ -52,7 +53,6 @@ from node.access_logs.recent_accesses import RecentAccesses
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
 from node.exchange.consumer.client import DataRequest, DataResponse
-from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused, SignInRefused
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import open_snapshot

@@ -6,9 +6,9 @@ from typing import Any
 
 from starlette.responses import JSONResponse
 
+from common.error_codes import FAILURES, REPORT_REFUSALS
 from contracts.refusals import REFUSALS
 from contracts.writes import WriteState
-from node.exchange.error_codes import FAILURES, REPORT_REFUSALS
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated
 from node.handlers.schemas.sharing import ExchangeFailure
 

@@ -12,7 +12,7 @@ class CallRefused(Exception):
     """A request must not reach the service.
 
     Attributes:
-        code: An error code from `node.exchange.error_codes` or `contracts.refusals`.
+        code: An error code from `common.error_codes` or `contracts.refusals`.
         detail: What is wrong and what to do. It quotes no value from the request.
     """
 

@@ -17,8 +17,8 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExportResult
 from opentelemetry.trace import SpanContext, Status
 
+from common.error_codes import FAILURES
 from contracts.refusals import REFUSALS
-from node.exchange.error_codes import FAILURES
 
 SPAN_NAMES = frozenset(
     {

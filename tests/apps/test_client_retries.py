@@ -9,7 +9,7 @@ import httpx2
 import pytest
 from concordat_client import Client, ConcordatError, NodeUnreachable, Problem, retries, synchronous
 
-from node.exchange.error_codes import FAILURES
+from common.error_codes import FAILURES
 from node.handlers.problems import PROBLEMS
 
 Reply = Callable[[], httpx2.Response]
