@@ -163,7 +163,7 @@ class FileSourcePlan(SourcePlan):
         try:
             client.get(f"/v1/sources/{self.name}")
         except CommandError as error:
-            if error.code not in ("no-source", "source-failed"):
+            if error.code not in ("source-not-configured", "source-failed"):
                 raise
             raise CommandError(
                 f"the node cannot read the file: {error.message}",

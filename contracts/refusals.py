@@ -2,20 +2,16 @@
 
 Every node refuses the same record with the same code, and a refused record never enters the ledger.
 Codes are for programs. The messages are for humans and may change.
+
+Each code has the class that applies when it ends an exchange. A receipt that is malformed or dated
+wrongly is a failure of the provider's node, and not a denial of the request.
 """
 
 import unicodedata
 from dataclasses import dataclass
 
 from contracts.catalogue import QueryRefused
-
-
-@dataclass(frozen=True, slots=True)
-class Explanation:
-    """The meaning of an error code, and how to resolve it."""
-
-    meaning: str
-    remedy: str
+from contracts.error_classes import Denied, ErrorCode, Failure, InvalidRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,473 +54,470 @@ def escape_control_characters(text: str, *, preserve: str = "") -> str:
 
 _RESEND = "Rebuild the record and sign it again."
 
-REFUSALS: dict[str, Explanation] = {
-    "malformed-record": Explanation("The record is malformed or not canonically encoded.", _RESEND),
-    "wrong-ledger": Explanation(
+REFUSALS: dict[str, ErrorCode] = {
+    "malformed-record": Failure("The record is malformed or not canonically encoded.", _RESEND),
+    "wrong-ledger": Failure(
         "The record is for a different ledger.", "Check which genesis file the signer uses."
     ),
-    "unknown-department": Explanation(
+    "unknown-department": InvalidRequest(
         "The department is not a member of the consortium.", "Check the department's short name."
     ),
-    "department-suspended": Explanation(
+    "department-suspended": Denied(
         "The department is suspended. It may still end grants and settle earlier exchanges, but "
         "may not request or provide data.",
         "Ask the other departments to resume it: `concordat consortium status`.",
     ),
-    "department-retired": Explanation(
+    "department-retired": Denied(
         "The department has left the consortium permanently.",
         "Rejoin under a different name. If the department was a co-approver, ask the publisher "
         "to choose another one.",
     ),
-    "unknown-key": Explanation(
+    "unknown-key": Failure(
         "The key is not an active record key of the department.",
         "Sign with an enrolled record key.",
     ),
-    "not-yet-valid": Explanation(
+    "not-yet-valid": Failure(
         "The record's creation time is ahead of the ledger's time.",
         "Correct the signer's clock, then sign again.",
     ),
-    "expired": Explanation(
+    "expired": Failure(
         "The record's validity window has passed.",
         "Correct the signer's clock. Then rebuild the record with a time no earlier than the "
         "latest block, and sign it.",
     ),
-    "window-too-long": Explanation(
+    "window-too-long": Failure(
         "The record's validity window is empty or longer than the consortium allows.",
         "Choose valid_until within the setting record-window-ms.",
     ),
-    "replayed": Explanation(
+    "replayed": Failure(
         "A record with this key and nonce is already on the ledger.",
         "No action is needed: the first record was accepted. Use a new nonce for a new record.",
     ),
-    "bad-signature": Explanation("The signature does not match the key and the header.", _RESEND),
-    "attachment-mismatch": Explanation(
+    "bad-signature": Failure("The signature does not match the key and the header.", _RESEND),
+    "attachment-mismatch": Failure(
         "The attachment is missing, unexpected, or does not match the header.", _RESEND
     ),
-    "unknown-kind": Explanation(
+    "unknown-kind": Failure(
         "The record kind does not exist in the current rules version.",
         "See docs/reference/format-fields.md for the kinds.",
     ),
-    "malformed-body": Explanation(
+    "malformed-body": Failure(
         "The body is not a canonical encoding for this record kind.", _RESEND
     ),
-    "quota-exceeded": Explanation(
+    "quota-exceeded": Failure(
         "The department has exceeded its quota of records for this block.", "Try again shortly."
     ),
-    "internal-error": Explanation(
+    "internal-error": Failure(
         "A contract failed on this record.", "Report the record to the Concordat maintainers."
     ),
-    "department-exists": Explanation(
+    "department-exists": InvalidRequest(
         "A current or former member already has this name.",
         "To add a node to a member, propose `replace-node` or `admit-node` with the same file. "
         "For a new department, choose a different short name.",
     ),
-    "last-department": Explanation(
+    "last-department": InvalidRequest(
         "This is the only active department.", "Resume or admit another department first."
     ),
-    "invalid-enrolment": Explanation(
+    "invalid-enrolment": InvalidRequest(
         "The enrolment is for a different ledger or purpose, or is not signed by all its keys.",
         "Use the file from the new node's directory, and verify its fingerprint by telephone. A "
         "new department creates it with `concordat-node init` and `--join`.",
     ),
-    "key-in-use": Explanation(
+    "key-in-use": InvalidRequest(
         "A key has already been enrolled.",
         "If `concordat consortium status` lists it for your department, it is valid and you can "
         "continue. Otherwise generate a new key.",
     ),
-    "last-key": Explanation(
+    "last-key": InvalidRequest(
         "This is the department's only active record key.", "Add another record key first."
     ),
-    "host-key-not-allowed": Explanation(
+    "host-key-not-allowed": Denied(
         "This key is held by the department's host. It cannot cast ballots or change keys or "
         "nodes, and is valid only while the host is active.",
         "Sign with a record key that the department holds itself. That key can also appoint a "
         "different host.",
     ),
-    "unknown-node": Explanation(
+    "unknown-node": InvalidRequest(
         "The node does not exist or is retired.", "List the nodes: `concordat consortium status`."
     ),
-    "not-a-voter": Explanation(
+    "not-a-voter": InvalidRequest(
         "The node is not one of the target voters.",
         "List the voters: `concordat consortium status`.",
     ),
-    "invalid-voters": Explanation(
+    "invalid-voters": InvalidRequest(
         "There would be too few or too many voters, or they are not sorted.",
         "Make the new node a voter (--votes), choose other voters, or first change voters-min or "
         "voters-max.",
     ),
-    "voter-change-in-progress": Explanation(
+    "voter-change-in-progress": InvalidRequest(
         "A change of voters is in progress.", "Try again shortly, when it has finished."
     ),
-    "invalid-setting": Explanation(
+    "invalid-setting": InvalidRequest(
         "The setting does not exist, is fixed by genesis, or cannot have this value.",
         "See docs/reference/format-fields.md for the settings and their bounds.",
     ),
-    "limit-reached": Explanation(
+    "limit-reached": Denied(
         "The consortium or department already has the maximum number of these.",
         "Retire or revoke one first.",
     ),
-    "recovery-superseded": Explanation(
+    "recovery-superseded": InvalidRequest(
         "This key recovery, or a more recent one, has already been applied.",
         "No action is needed if that is intended. Otherwise sign a new recovery with "
         "`concordat-node record-key new` and --recover.",
     ),
-    "nothing-to-change": Explanation(
+    "nothing-to-change": InvalidRequest(
         "The requested change is already in effect.", "No action is needed."
     ),
-    "unknown-proposal": Explanation(
+    "unknown-proposal": InvalidRequest(
         "There is no such proposal.", "Check the proposal's id: `concordat consortium status`."
     ),
-    "proposal-closed": Explanation(
+    "proposal-closed": InvalidRequest(
         "The proposal no longer accepts ballots.",
         "Check its outcome, and propose it again if it is still needed.",
     ),
-    "already-voted": Explanation(
+    "already-voted": InvalidRequest(
         "The department has already cast this ballot or a later one.",
         "No action is needed: the latest ballot counts.",
     ),
-    "not-the-proposer": Explanation(
+    "not-the-proposer": Denied(
         "Only the proposing department may withdraw a proposal.", "Vote against it instead."
     ),
-    "too-many-proposals": Explanation(
+    "too-many-proposals": Denied(
         "The department has reached its limit of open proposals.",
         "Withdraw one, or wait until one is decided.",
     ),
-    "dataset-exists": Explanation(
+    "dataset-exists": InvalidRequest(
         "The department has already published a dataset with this name.",
         "Change the dataset, or choose another name.",
     ),
-    "invalid-document": Explanation(
+    "invalid-document": InvalidRequest(
         "The document is inconsistent or of the wrong kind.",
         "Correct the problem described in the detail.",
     ),
-    "unknown-document": Explanation(
+    "unknown-document": InvalidRequest(
         "The department has not published this document, or has replaced it.",
         "Publish it again, or propose the newer one.",
     ),
-    "invalid-issuer": Explanation(
+    "invalid-issuer": InvalidRequest(
         "The description of the sign-in issuer is inconsistent.",
         "Give both or neither of the claims for representatives.",
     ),
-    "portal-exists": Explanation(
+    "portal-exists": InvalidRequest(
         "A consortium has one portal, and another department runs it with other issuers.",
         "Name that department. To move the portal, remove its other issuers first.",
     ),
-    "unknown-issuer": Explanation(
+    "unknown-issuer": InvalidRequest(
         "No trusted sign-in issuer has this URL or registration.",
         "Compare it with `issuers` in GET /v1/consortium.",
     ),
-    "unknown-dataset": Explanation(
+    "unknown-dataset": InvalidRequest(
         "There is no such dataset.", "List the catalogue: `concordat dataset list`."
     ),
-    "dataset-withdrawn": Explanation(
+    "dataset-withdrawn": Denied(
         "The publisher withdrew the dataset.", "Ask the publisher what replaces it."
     ),
-    "invalid-dataset": Explanation(
+    "invalid-dataset": InvalidRequest(
         "The description is inconsistent or violates the catalogue's rules.",
         "Correct the problem described in the detail.",
     ),
-    "incompatible-change": Explanation(
+    "incompatible-change": InvalidRequest(
         "The change would remove or alter something that grants or access logs rely on.",
         "Leave that part as it is, or withdraw the dataset and publish another one.",
     ),
-    "onward-not-allowed": Explanation(
+    "onward-not-allowed": Denied(
         "The grant under which the data was received does not allow onward sharing.",
         "Ask its provider for a version of the grant that does.",
     ),
-    "co-approver-required": Explanation(
+    "co-approver-required": Denied(
         "A publisher cannot remove a co-approver from its dataset.",
         "Keep the co-approver in the list. To remove it, run `concordat consortium propose "
         "remove-co-approver`; the co-approver's own ballot, or enough others, decide that.",
     ),
-    "not-shared": Explanation(
+    "not-shared": Denied(
         "The dataset's sharing class allows no grants.", "Ask the publisher to change the class."
     ),
-    "own-dataset": Explanation(
+    "own-dataset": InvalidRequest(
         "A department needs no grant for its own data.", "Read it directly."
     ),
-    "self-approval": Explanation(
+    "self-approval": Denied(
         "A department cannot approve or review access for itself, its host, a department that it "
         "hosts, or a department with the same host.",
         "Have another department review it, or ask the publisher to choose another co-approver.",
     ),
-    "unknown-purpose": Explanation(
+    "unknown-purpose": InvalidRequest(
         "The purpose is not in the current vocabulary.",
         "Choose a term: GET /v1/vocabulary lists them.",
     ),
-    "unknown-legal-basis": Explanation(
+    "unknown-legal-basis": InvalidRequest(
         "The legal basis is not in the current vocabulary.",
         "Choose a term: GET /v1/vocabulary lists them.",
     ),
-    "invalid-modes": Explanation(
+    "invalid-modes": InvalidRequest(
         "The access modes are malformed or contradict the limits or the dataset.",
         "List at least one of export, lookup and search. Drop either export or subjects_max. For a "
         "service, leave out the modes.",
     ),
-    "consent-not-applicable": Explanation(
+    "consent-not-applicable": Denied(
         "Consent covers only lookups in a table, through the nodes, of fields about the person who "
         "gave it, without onward sharing, deferred disclosure or an emergency.",
         "Request a table without what `detail` names, or use a legal basis that a law provides, "
         "such as dpv:LegalObligation.",
     ),
-    "consent-exists": Explanation(
+    "consent-exists": InvalidRequest(
         "The consent id was already used.", "Request new terms, and have the person sign in again."
     ),
-    "unknown-consent": Explanation(
+    "unknown-consent": Denied(
         "There is no such consent.", "List the person's consents, and use one of their ids."
     ),
-    "consent-withdrawn": Explanation(
+    "consent-withdrawn": Denied(
         "The consent was already withdrawn, or its portal or issuer was deregistered.",
         "To consent again, start with new terms.",
     ),
-    "not-the-portal": Explanation(
+    "not-the-portal": Denied(
         "Only the portal records a consent, and only that portal or the provider withdraws it.",
         "Use the department that is the `portal` in GET /v1/consortium.",
     ),
-    "invalid-applications": Explanation(
+    "invalid-applications": InvalidRequest(
         "The applications of a grant are not sorted, or one is listed twice.",
         "Sort them, and list each one once.",
     ),
-    "invalid-limits": Explanation(
+    "invalid-limits": InvalidRequest(
         "The limits are inconsistent or do not apply to this dataset.",
         "Correct the limit described in the detail.",
     ),
-    "unknown-field": Explanation(
+    "unknown-field": InvalidRequest(
         "A field is not in the dataset, or is listed twice.",
         "See the dataset's fields: `concordat dataset show`.",
     ),
-    "invalid-row-filter": Explanation(
+    "invalid-row-filter": Denied(
         "The row filter does not fit the dataset, can match no row, or is too large.",
         "Use fields of a table that do not identify people, with values of their types: `concordat "
         "dataset show` lists them.",
     ),
-    "exceeds-request": Explanation(
+    "exceeds-request": InvalidRequest(
         "The approval allows more than the consumer requested.",
         "Approve fewer fields or tighter limits. `concordat grant show` displays the request.",
     ),
-    "approvals-disjoint": Explanation(
+    "approvals-disjoint": InvalidRequest(
         "The approvals have nothing in common.",
         "Approve more of the request, or refuse it. `concordat grant show` displays what the "
         "other departments approved.",
     ),
-    "invalid-validity": Explanation(
+    "invalid-validity": InvalidRequest(
         "The validity period ends before it starts, has passed, or is too long, or a renewal "
         "starts in the future.",
         "Request it again with different times. By default it starts now and lasts 365 days. A "
         "renewal starts when it is approved.",
     ),
-    "unknown-grant": Explanation(
+    "unknown-grant": Denied(
         "There is no such grant.", "Check the grant's id: `concordat grant list`."
     ),
-    "not-the-provider": Explanation(
-        "Only the dataset's publisher or one of its co-approvers may do this.",
-        "Ask the provider.",
+    "not-the-provider": Denied(
+        "Only the dataset's publisher or one of its co-approvers may do this.", "Ask the provider."
     ),
-    "not-the-consumer": Explanation("Only the grant's consumer may do this.", "Ask the consumer."),
-    "already-decided": Explanation(
+    "not-the-consumer": Denied("Only the grant's consumer may do this.", "Ask the consumer."),
+    "already-decided": InvalidRequest(
         "The grant's current status does not allow this action.",
         "Check its status: `concordat grant show`.",
     ),
-    "version-mismatch": Explanation(
+    "version-mismatch": Denied(
         "The specified version is not the grant's current or pending version.",
         "Check its versions: `concordat grant show`.",
     ),
-    "already-pending": Explanation(
+    "already-pending": InvalidRequest(
         "A version of the grant is already awaiting a decision.",
         "Wait for the decision, or retract that version first.",
     ),
-    "dataset-mismatch": Explanation(
+    "dataset-mismatch": InvalidRequest(
         "An amendment cannot change the grant's dataset.",
         "Request a separate grant for the other dataset.",
     ),
-    "disclosure-mismatch": Explanation(
+    "disclosure-mismatch": InvalidRequest(
         "An amendment cannot change the grant's disclosure mode.",
         "Keep the grant's disclosure mode, or request a new grant. Approvers can change the end "
         "of a deferral.",
     ),
-    "invalid-disclosure": Explanation(
+    "invalid-disclosure": InvalidRequest(
         "The dataset has no subject field, or the deferral ends too early or too late.",
         "Choose an end time within the setting deferral-max-ms.",
     ),
-    "not-deferred": Explanation(
+    "not-deferred": InvalidRequest(
         "The grant's exchanges are already visible to data subjects.",
         "No action is possible: exchanges cannot be hidden once they have been disclosed.",
     ),
-    "policy-mismatch": Explanation(
+    "policy-mismatch": InvalidRequest(
         "The cited policy is not the dataset's current policy, or the dataset has none.",
         "No action is needed: a steward or the current policy will decide the request.",
     ),
-    "steward-required": Explanation(
+    "steward-required": Denied(
         "A policy cannot approve the request, because a grant of this consumer on the dataset was "
         "revoked or suspended.",
         "No action is needed: a steward will decide the request.",
     ),
-    "not-the-suspender": Explanation(
+    "not-the-suspender": Denied(
         "The grant was suspended by other departments, not by this one.",
         "Ask each of them to resume it.",
     ),
-    "not-an-emergency": Explanation(
+    "not-an-emergency": InvalidRequest(
         "The grant is not an emergency grant.", "Use the actions for ordinary grants."
     ),
-    "emergency-too-broad": Explanation(
+    "emergency-too-broad": Denied(
         "The request exceeds the scope or duration allowed for an emergency grant.",
         "Narrow the request as described in the detail, or request an ordinary grant.",
     ),
-    "emergency-expired": Explanation(
+    "emergency-expired": Denied(
         "The emergency was not confirmed in time.", "Declare it again if it is ongoing."
     ),
-    "emergency-not-ended": Explanation(
+    "emergency-not-ended": InvalidRequest(
         "An emergency can be ruled justified only after it has ended.",
         "Wait until its grant expires, or have it withdrawn or revoked first.",
     ),
-    "review-missing": Explanation(
+    "review-missing": Denied(
         "An emergency was not reviewed in time.",
         "Ask any other department to review it: `concordat emergency review`.",
     ),
-    "invalid-write": Explanation(
+    "invalid-write": Failure(
         "The write's operation, node or status does not match the service, the provider or the "
         "outcome.",
         "Compare the record with the service's description in the catalogue.",
     ),
-    "write-exists": Explanation(
+    "write-exists": Denied(
         "A write with this id was already requested, and it is not safe to repeat.",
         "Get its outcome from `GET /v1/writes/{key}`. Use a new `Idempotency-Key` for a new write.",
     ),
-    "write-not-open": Explanation(
+    "write-not-open": Failure(
         "The write has no such request, or it already has an outcome.", "No action is needed."
     ),
-    "grant-not-active": Explanation(
-        "The grant is not approved.", "Wait for the provider's decision."
-    ),
-    "grant-suspended": Explanation(
+    "grant-not-active": Denied("The grant is not approved.", "Wait for the provider's decision."),
+    "grant-suspended": Denied(
         "The grant is suspended.", "Contact each department that suspended it."
     ),
-    "grant-revoked": Explanation("The grant was revoked.", "Request another grant."),
-    "grant-withdrawn": Explanation("The consumer withdrew the grant.", "Request another grant."),
-    "grant-not-started": Explanation(
+    "grant-revoked": Denied("The grant was revoked.", "Request another grant."),
+    "grant-withdrawn": Denied("The consumer withdrew the grant.", "Request another grant."),
+    "grant-not-started": Denied(
         "The grant's validity period has not started.", "Try again once it has started."
     ),
-    "grant-expired": Explanation(
-        "The grant has expired.",
-        "Ask for a renewal of the grant: `concordat grant amend`.",
+    "grant-expired": Denied(
+        "The grant has expired.", "Ask for a renewal of the grant: `concordat grant amend`."
     ),
-    "outside-hours": Explanation(
+    "outside-hours": Denied(
         "The grant does not allow exchanges at this time of day.",
         "Try again during the grant's hours.",
     ),
-    "origin-grant-invalid": Explanation(
+    "origin-grant-invalid": Denied(
         "The data was derived under a grant that is no longer valid.",
         "Ask the publisher to renew the grant from which the dataset is derived.",
     ),
-    "legal-basis-mismatch": Explanation(
+    "legal-basis-mismatch": Denied(
         "The legal basis is not that of the grant, which no amendment can change.",
         "Use the grant's legal basis, or request a new grant on the other legal basis.",
     ),
-    "purpose-mismatch": Explanation(
+    "purpose-mismatch": Denied(
         "The purpose is not that of the grant, which no amendment can change.",
         "Use the grant's purpose, or request a new grant for the other purpose.",
     ),
-    "exchanges-exhausted": Explanation(
+    "exchanges-exhausted": Denied(
         "The grant's quota of exchanges is used up.",
         "Ask for a renewal of the grant: `concordat grant amend`.",
     ),
-    "rows-exhausted": Explanation(
+    "rows-exhausted": Denied(
         "The grant's row quota would be exceeded.",
         "Narrow the query, or ask for a version with a higher limit.",
     ),
-    "bytes-exhausted": Explanation(
+    "bytes-exhausted": Denied(
         "The grant's byte quota would be exceeded.",
         "Narrow the query, or ask for a version with a higher limit.",
     ),
-    "rate-exceeded": Explanation(
+    "rate-exceeded": Denied(
         "The grant's rate limit has been reached.", "Try again in the next window."
     ),
-    "invalid-lines": Explanation(
+    "invalid-lines": Failure(
         "The lines list a grant twice, or their counts do not match the attachment.", _RESEND
     ),
-    "exceeds-receipts": Explanation(
+    "exceeds-receipts": Failure(
         "The record acknowledges or voids more exchanges than there are receipts.",
         "Compare with the receipts of the grant: GET /v1/grants/{grant_id}/receipts.",
     ),
-    "no-subjects-key": Explanation(
+    "no-subjects-key": Failure(
         "The dataset has a subject field, but the provider has not recorded a subject tag key.",
         "Let the provider's node create the receipts: it records the key before the first one.",
     ),
-    "epoch-mismatch": Explanation(
+    "epoch-mismatch": Failure(
         "The specified epoch does not match the grant's current subject tag key.",
         "Retry the request: the provider's node will use the latest key.",
+        ejects=None,
     ),
-    "epochs-exhausted": Explanation(
+    "epochs-exhausted": Failure(
         "The grant's subject tag key has been replaced too many times.",
         "Request a new grant, and investigate why the provider's nodes keep losing their vaults.",
     ),
-    "invalid-key": Explanation(
+    "invalid-key": Failure(
         "The subject tag key is not a valid curve point.",
         "Use the key that the provider's node generates.",
     ),
-    "not-a-party": Explanation(
+    "not-a-party": Denied(
         "Only the provider and the consumer of a grant decide about its retention.",
         "Ask one of these departments.",
     ),
-    "legal-hold": Explanation(
+    "legal-hold": Denied(
         "The grant is under a legal hold, so nothing expires.",
         "Wait until each department has released its hold.",
     ),
-    "retention-not-due": Explanation(
+    "retention-not-due": InvalidRequest(
         "The retention of this period has not ended.",
         "No action is needed: the nodes expire each period when it is due.",
     ),
-    "invalid-index": Explanation(
+    "invalid-index": InvalidRequest(
         "The usage index's cutoff is not a multiple of index-interval-ms in local time, is in "
         "the future, is too old, or is not after the previous cutoff or the latest expiry. Or its "
         "period has no unexpired receipts, or needs no new index.",
         "No action is needed: the provider's node will publish the next index on schedule.",
     ),
-    "unknown-index": Explanation(
+    "unknown-index": InvalidRequest(
         "The provider has no usage index with this period and cutoff time.",
         "Specify the period and cutoff of an index that is on the ledger.",
     ),
-    "self-recount": Explanation(
+    "self-recount": Denied(
         "A usage index cannot be recounted by its provider or by a department with the same host.",
         "Have another department recount it.",
     ),
-    "no-own-node": Explanation(
+    "no-own-node": InvalidRequest(
         "The department has no node of its own to recount a usage index.",
         "Have a department with its own node recount it.",
     ),
-    "already-recounted": Explanation(
+    "already-recounted": InvalidRequest(
         "The department has already recounted this usage index.",
         "No action is needed: the first recount is final.",
     ),
-    "mode-not-granted": Explanation(
+    "mode-not-granted": Denied(
         "The grant does not allow this kind of query: a lookup names its data subjects, a search "
         "has other conditions, and an export has none.",
         "Name the data subjects with = or in on a subject field, or request the mode in an "
         "amendment.",
     ),
-    "application-not-granted": Explanation(
+    "application-not-granted": Denied(
         "The grant does not name the application that requested the exchange.",
         "Use a grant that names it, or have a steward add it: "
         "concordat grant amend ID --add-application NAME.",
     ),
-    "field-not-granted": Explanation(
+    "field-not-granted": Denied(
         "The exchange requests a field that the grant does not include.",
         "Request only granted fields and operations, or have the grant amended.",
     ),
-    "consent-required": Explanation(
+    "consent-required": Denied(
         "A person whom the request names has not consented to the grant's current fields and "
         "purpose, or her consent was withdrawn or has ended.",
         "Send the person to `consent_url`, then send a new request.",
     ),
-    "delivered-externally": Explanation(
+    "delivered-externally": Denied(
         "The publisher delivers this dataset through its own system, not through the nodes.",
         "Request the data from that system. The publisher reports the exchanges.",
     ),
-    "subjects-exhausted": Explanation(
+    "subjects-exhausted": Denied(
         "The grant's quota of distinct data subjects would be exceeded.",
         "Ask for a version of the grant with a higher limit.",
     ),
-    "query-refused": Explanation(
+    "query-refused": InvalidRequest(
         "The query has an unknown field or operator or a wrong type, requests a field twice, is "
         "longer than 65,536 bytes, or matches more rows or bytes than the provider serves at "
         "once.",

@@ -14,7 +14,11 @@ import pytest
 from support import runbook_commands
 
 from audit import cedar
-from common.error_codes import FAILURES, REPORT_REFUSALS
+from audit.reports.request_counter import INTERRUPTIONS
+from common.error_codes import (
+    EXCHANGE_ERRORS,
+    REPORT_REFUSALS,
+)
 from contracts.consortium import SETTINGS
 from contracts.membership import ACTIONS
 from contracts.refusals import REFUSALS
@@ -22,10 +26,11 @@ from docs.generate import pages as generator
 from ledger.checkpoints import signatures_needed
 from ledger.evidence import Evidence
 from node.config import SECTIONS
-from node.errors import Unavailable, describe_unavailable
+from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.exchange.subject_tags import TagKeyUnavailable
 from node.handlers.problems import PROBLEMS
 from node.health import lateness
+from node.oidc.id_token import IssuerKeysUnavailable
 from node.peers.frames import PEER_ERRORS
 from node.replica.alarms import ALARMS
 from node.replica.rollback_guard import ReplicaStatus
@@ -98,9 +103,10 @@ def exchange_codes() -> set[str]:
         "Rejected",
         "Refusal",
     )
-    elsewhere = codes_in("node", "RpcError", "SignInRefused", "CallRefused")
-    storage_code, _ = describe_unavailable(Unavailable("the disk is full"))
-    return codes_in("node/exchange", *names) | elsewhere | {storage_code, TagKeyUnavailable().code}
+    raised = codes_in("node", *names, "SignInRefused", "CallRefused")
+    storage = {describe_unavailable(error(""))[0] for error in (Unavailable, SigningUnavailable)}
+    fixed = {TagKeyUnavailable().code, IssuerKeysUnavailable("").code}
+    return raised | storage | fixed | set(INTERRUPTIONS)
 
 
 def peer_codes() -> set[str]:
@@ -114,8 +120,8 @@ def alarm_codes() -> set[str]:
 
 
 def test_documented_codes_match_raised_codes() -> None:
-    general = {"busy", "no-leader", "source-failed"}  # These are problem types.
-    assert exchange_codes() - {*REFUSALS, *REPORT_REFUSALS} - general == set(FAILURES)
+    general = {"source-failed"}  # a problem type, for a service's description file
+    assert exchange_codes() - {*REFUSALS, *REPORT_REFUSALS} - general == set(EXCHANGE_ERRORS)
     assert peer_codes() == set(PEER_ERRORS)
     assert alarm_codes() == set(ALARMS)
 

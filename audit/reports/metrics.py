@@ -21,7 +21,7 @@ class Totals:
 
     Attributes:
         served: Requests with a receipt that was not voided, except writes that did not complete.
-        denied: Requests that were correctly refused or need consent (`audit.reports.denial_codes`),
+        denied: Requests that were correctly refused or need consent (`common.error_codes`),
             and writes that the service rejected.
         failed: Requests that the provider reported it could not serve or deliver.
     """

@@ -4,10 +4,13 @@
 
 from dataclasses import dataclass
 
-from audit.reports.denial_codes import DENIED_CODES
 from audit.reports.derived_tables import IN_PERIOD, NEAR_PERIOD, PERIOD_OUTCOMES
 from audit.reports.request_counter import INTERRUPTIONS
 from audit.reports.usage_stats import NUMBER_MAX
+from common.error_codes import (
+    ERROR_CODES,
+    is_failure,
+)
 from contracts.limits import ROWS_MIN
 
 
@@ -49,7 +52,7 @@ _WHY = """v.purpose_title AS purpose, v.description, v.legal_basis_title AS lega
           v.legal_reference"""
 """The purpose and the law of the grant or grant version `v`, in words."""
 
-_DENIED_CODES = tuple(sorted(DENIED_CODES))
+_DENIED_CODES = tuple(sorted(code for code in ERROR_CODES if not is_failure(code)))
 
 _EVIDENCE = """CASE WHEN opened IS NULL THEN 'no openings' WHEN verified THEN 'receipts'
                     ELSE 'provider''s statement' END AS evidence"""

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from audit.ledger_reader import ITEM_TYPES, GrantTracker, ItemLocation, get_lines
+from contracts.error_classes import Explanation
 from contracts.exchanges import (
     Acknowledgement,
     Receipt,
@@ -34,7 +35,6 @@ from contracts.exchanges import (
     parse_item,
 )
 from contracts.limits import Limits, round_up_count
-from contracts.refusals import Explanation
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
 from ledger.errors import Malformed

@@ -17,9 +17,12 @@ from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
-from audit.reports.denial_codes import DENIED_CODES
 from audit.reports.metrics import Totals
 from audit.reports.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
+from common.error_codes import (
+    is_failure,
+    is_provider_fault,
+)
 from contracts.calendars import MINUTE_MS
 from contracts.exchanges import Acknowledgement, Denial, Item, Receipt, ReceiptLine, Void
 from contracts.writes import WriteOutcome
@@ -35,18 +38,6 @@ INTERRUPTIONS = (
 )
 """The reasons for a void that has no denial beside it. Nor has any void after the first byte."""
 
-PROVIDER_FAULTS = (
-    "disk-unavailable",
-    "no-source",
-    "source-error",
-    "source-interrupted",
-    "source-invalid-data",
-    "source-timeout",
-    "source-unavailable",
-    "tag-key-unavailable",
-)
-"""The denial codes which mean that a service is failing, and not that a request was wrong."""
-
 UNKNOWN_APPLICATION = "*"
 """Stands for the application of a denial, which the ledger does not name."""
 
@@ -58,9 +49,9 @@ def classify_unserved(cause: Denial | Void | WriteOutcome) -> Unserved | None:
     """Return how a request that was not served counts, or None if another record counts it."""
     match cause:
         case Denial():
-            is_denied = cause.code in DENIED_CODES
+            is_denied = not is_failure(cause.code)
         case Void() if cause.reason in INTERRUPTIONS or cause.delivered_bytes:
-            is_denied = cause.reason in DENIED_CODES
+            is_denied = not is_failure(cause.reason)
         case WriteOutcome() if cause.response is not None:
             is_denied = cause.outcome == "rejected"
         case _:
@@ -81,7 +72,7 @@ class HealthEvent(NamedTuple):
 
     Attributes:
         time_ms: The block time of the fault or the receipt.
-        fault: One of `PROVIDER_FAULTS`, or None for receipts.
+        fault: The code of a fault (`is_provider_fault`), or None for receipts.
         receipts: The number of new receipts, or -1 if one was voided. A request for consent has a
             receipt too, but does not show that the source works.
         is_acknowledged: Whether the consumer has confirmed that the receipt's data arrived.
@@ -164,7 +155,7 @@ class RequestCounter:
                 case "exchange.denials", Denial() if record.header.department == names.provider:
                     key = RequestKey(time_ms // MINUTE_MS, line.grant_id, UNKNOWN_APPLICATION)
                     self._count_unserved(key, item, min(item.count, NUMBER_MAX))
-                    if item.code in PROVIDER_FAULTS:
+                    if is_provider_fault(item.code):
                         self.counts.health.append(HealthEvent(names.dataset, time_ms, item.code))
                 case "exchange.voids", Void():
                     self._settle(time_ms, line.grant_id, names.dataset, item)

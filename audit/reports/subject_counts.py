@@ -42,10 +42,10 @@ from contracts.catalogue import (
     parse_query,
     source_fields,
 )
+from contracts.error_classes import Explanation
 from contracts.exchanges import Receipt, ReceiptLine, Void, commitment, list_tags
 from contracts.grants import GrantRequest
 from contracts.limits import round_up_count
-from contracts.refusals import Explanation
 from contracts.registry import decode_body
 from contracts.reports import classify_report, list_subjects, parse_report
 from contracts.services import parse_call

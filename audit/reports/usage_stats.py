@@ -28,7 +28,10 @@ from typing import Any, NamedTuple
 from cachetools import LRUCache
 
 from audit.ledger_reader import read_item
-from audit.reports.denial_codes import CONSENT_REQUIRED, DENIED_CODES
+from common.error_codes import (
+    CONSENT_REQUIRED,
+    is_failure,
+)
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.exchanges import (
     Acknowledgement,
@@ -320,7 +323,7 @@ class UsageCounter:
         for code, number in denials:
             number = min(number, NUMBER_MAX)
             usage = self._get_bucket(block.time_ms, names)
-            if code in DENIED_CODES and code != CONSENT_REQUIRED:
+            if not is_failure(code) and code != CONSENT_REQUIRED:
                 usage.violations += number
             key = (block.time_ms // MINUTE_MS, names, code)
             self._pending.codes[key] = self._pending.codes.get(key, 0) + number

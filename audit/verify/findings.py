@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from contracts.refusals import Explanation
+from contracts.error_classes import Explanation
 
 _KEEP_AS_EVIDENCE = "Keep this copy as evidence, and compare it with another node's ledger."
 

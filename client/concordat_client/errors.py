@@ -59,7 +59,15 @@ class ConcordatError(Exception):
         message: What happened, without the remedy.
         code: A machine-readable error code.
         remedy: What to do next. Defaults to the entry in `CODES`.
+        error_class: "denial", "invalid-request" or "failure", as the node states it. The client's
+            own errors are failures.
+        is_transient: Whether the error usually ends within seconds, so that the client retries.
+        may_have_run: False if the last attempt has certainly not reached a source or service.
     """
+
+    error_class = "failure"
+    is_transient = False
+    may_have_run = True
 
     def __init__(self, message: str, *, code: str, remedy: str = "") -> None:
         remedy = remedy or CODES[code][1]
@@ -119,6 +127,8 @@ class NodeBehind(ConcordatError):
 class NodeUnreachable(ConcordatError):
     """The node did not respond, and all retries are exhausted."""
 
+    is_transient = True
+
     def __init__(self, reason: str) -> None:
         super().__init__(
             f"The node did not respond: {reason}.",
@@ -128,6 +138,8 @@ class NodeUnreachable(ConcordatError):
 
 class ResponseMismatch(ConcordatError):
     """A response belongs to another request, and was discarded."""
+
+    is_transient = True
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"The response was discarded: {reason}.", code="response-mismatch")

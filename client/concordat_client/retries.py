@@ -4,10 +4,11 @@
    attempt of a read is a new exchange.
 2. Delays grow exponentially. They are random, so that clients do not all return at the same time,
    and never shorter than `Retry-After`.
-3. A node that is unavailable gets the whole retry period, because it may be restarting.
-4. An exchange that the provider has shed or failed is retried only `EXCHANGE_RETRIES_MAX` times.
-   More would multiply the load on its source, and each attempt may add a receipt.
-5. Nothing else is retried. In particular, a read that timed out may still be running.
+3. The node states the class of each error. A transient one gets the whole retry period, because a
+   node may be restarting. So does a node that does not respond.
+4. Any other failure is retried only if it did not reach the source, and `EXCHANGE_RETRIES_MAX`
+   times. If it did, the node has already tried the provider's other node.
+5. Nothing else is retried.
 """
 
 from random import SystemRandom
@@ -23,48 +24,6 @@ DELAY_S_MAX = 5.0
 """The first and the longest delay. Jitter shortens each by up to half."""
 
 EXCHANGE_RETRIES_MAX = 2
-
-UNAVAILABLE_CODES = frozenset(
-    {
-        "busy",
-        "cancelled",
-        "no-leader",
-        "not-ready",
-        "provider-unavailable",
-        "response-mismatch",
-        "too-many-requests",
-        "unknown-outcome",
-        "unreachable",
-        "write-in-progress",
-    }
-)
-"""Error codes that are retried throughout the retry period."""
-
-FAILED_EXCHANGE_CODES = frozenset(
-    {
-        "not-certified",
-        "receipt-missing",
-        "release-interrupted",
-        "signing-unavailable",
-        "source-interrupted",
-        "source-overloaded",
-        "source-unavailable",
-        "tag-key-unavailable",
-        "unknown-exchange",
-    }
-)
-"""Error codes that are retried up to `EXCHANGE_RETRIES_MAX` times."""
-
-NOT_EXECUTED_CODES = frozenset(
-    {
-        "not-ready",
-        "source-overloaded",
-        "source-unavailable",
-        "tag-key-unavailable",
-        "too-many-requests",
-    }
-)
-"""Error codes which guarantee that a service has not received the call."""
 
 _RANDOM = SystemRandom()
 
@@ -94,10 +53,11 @@ class Backoff:
             ConcordatError: `error` itself, if it is not retried or no retry is left.
         """
         self.failures += 1
-        if error.code in FAILED_EXCHANGE_CODES and self._failed_exchanges < EXCHANGE_RETRIES_MAX:
+        if not error.is_transient:
             self._failed_exchanges += 1
-        elif error.code not in UNAVAILABLE_CODES:
-            raise error
+            is_harmless = error.error_class == "failure" and not error.may_have_run
+            if not is_harmless or self._failed_exchanges > EXCHANGE_RETRIES_MAX:
+                raise error
         now_s = monotonic()
         if self._deadline_s is None:
             self._deadline_s = now_s + self._period_s

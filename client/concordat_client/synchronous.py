@@ -56,7 +56,7 @@ from .models import (
 )
 from .proofs import VerifiedProof, check_proof
 from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
-from .retries import NOT_EXECUTED_CODES, RETRY_PERIOD_S, Backoff
+from .retries import RETRY_PERIOD_S, Backoff
 from .trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
 
 Result = TypeVar("Result")
@@ -929,7 +929,7 @@ class Client:
                 error = _parse_problem(response)
                 if error.kind == "call-not-repeated":
                     raise uncertain or error
-                may_have_run = error.code not in NOT_EXECUTED_CODES
+                may_have_run = error.may_have_run
             try:
                 delay_s = backoff.next_delay_s(error)
             except ConcordatError:
@@ -1025,6 +1025,16 @@ def _is_from_service(response: httpx2.Response) -> bool:
 
 
 def _parse_problem(response: httpx2.Response) -> Problem:
+    """Return the error of a response, with the class that the node has stated."""
+    problem = _parse_problem_details(response)
+    stated = response.headers.get("Concordat-Error-Class", "failure")
+    problem.error_class, *flags = (each.strip() for each in stated.split(";"))
+    problem.is_transient = "transient" in flags or problem.kind == "unreachable"
+    problem.may_have_run = "not-executed" not in flags
+    return problem
+
+
+def _parse_problem_details(response: httpx2.Response) -> Problem:
     """Parse an RFC 9457 problem, or synthesize one if the response is not from a node."""
     status = response.status_code
     try:
@@ -1034,7 +1044,10 @@ def _parse_problem(response: httpx2.Response) -> Problem:
     except (KeyError, TypeError, ValueError):
         content, kind, remedy = {}, "no-node", "Check the URL."
         detail = f"the response with status {status} is not from a Concordat node"
-        if status in GATEWAY_STATUSES:
+        if code := response.headers.get("Concordat-Error"):  # after HEAD, or a SOAP fault
+            kind, remedy = code, "See this code in the reference of errors."
+            detail = f"the node responded with status {status}"
+        elif status in GATEWAY_STATUSES:
             kind, remedy = "unreachable", CODES["unreachable"][1]
             detail = f"a proxy received no response from the node (status {status})"
     if content.get("code", kind) == "consent-required":

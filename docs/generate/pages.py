@@ -27,11 +27,15 @@ from audit.reports.reconciliation import DISCREPANCIES
 from audit.reports.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
 from common.click_help import CommandWithLists
-from common.error_codes import FAILURES, REPORT_REFUSALS
-from contracts.refusals import REFUSALS, Explanation
+from common.error_codes import (
+    EXCHANGE_ERRORS,
+    REPORT_REFUSALS,
+)
+from contracts.error_classes import ErrorCode, Explanation
+from contracts.refusals import REFUSALS
 from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
-from node.handlers.problems import PROBLEMS
+from node.handlers.problems import PROBLEMS, format_error_class
 from node.http.authorization import require_role
 from node.peers.frames import PEER_ERRORS
 from node.replica.alarms import ALARMS
@@ -51,13 +55,13 @@ def codes_table(codes: Mapping[str, Explanation]) -> str:
     return table(("Code", "Meaning", "Remedy"), rows)
 
 
-def problems_table() -> str:
-    """Return the table of HTTP problem types with their status codes."""
-    rows = (
-        (code(name), problem.status, problem.meaning, problem.remedy)
-        for name, problem in PROBLEMS.items()
-    )
-    return table(("Type", "Status", "Meaning", "Remedy"), rows)
+def errors_table(errors: Mapping[str, ErrorCode]) -> str:
+    """Return a table of error codes or problem types, with their classes and HTTP statuses."""
+    rows = []
+    for name, error in errors.items():
+        error_class = format_error_class(error.error_class, error)
+        rows.append((code(name), f"{error.status} {error_class}", error.meaning, error.remedy))
+    return table(("Code", "Status and class", "Meaning", "Remedy"), rows)
 
 
 def client_codes_table() -> str:
@@ -271,10 +275,10 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "pitfalls of signatures": partial(pitfalls_table, "A"),
     "concordat": partial(describe_program, "concordat"),
     "concordat-node": partial(describe_program, "concordat-node"),
-    "refusals": partial(codes_table, REFUSALS),
-    "problems": problems_table,
-    "exchanges": partial(codes_table, FAILURES),
-    "reported exchanges": partial(codes_table, REPORT_REFUSALS),
+    "refusals": partial(errors_table, REFUSALS),
+    "problems": partial(errors_table, PROBLEMS),
+    "exchanges": partial(errors_table, EXCHANGE_ERRORS),
+    "reported exchanges": partial(errors_table, REPORT_REFUSALS),
     "findings": partial(codes_table, FINDINGS),
     "discrepancies": partial(codes_table, DISCREPANCIES),
     "subject violations": partial(codes_table, SUBJECT_VIOLATIONS),

@@ -9,9 +9,10 @@ from datetime import UTC, datetime, time, timedelta, tzinfo
 from babel.dates import format_date, format_datetime, format_time, format_timedelta
 from markupsafe import Markup
 
-from common.error_codes import FAILURES
-from common.i18n import N_, Language
-from contracts.refusals import REFUSALS
+from common.error_codes import (
+    ERROR_CODES,
+)
+from common.i18n import Language
 from ledger.timestamps import LATEST_MS, to_datetime
 from node.errors import LocalizedText
 
@@ -71,10 +72,7 @@ class Translator(Language):
 
     def format_failure(self, code: str) -> str:
         """Describe why an exchange failed. Unknown codes are untrusted, and therefore quoted."""
-        entry = REFUSALS.get(code) or FAILURES.get(code)
-        if entry is not None:
-            return self(entry.meaning)
-        return self(VOID_REASONS[code]) if code in VOID_REASONS else self.quote(code)
+        return self(ERROR_CODES[code].meaning) if code in ERROR_CODES else self.quote(code)
 
     def format_date(self, time_ms: int) -> str:
         """Format a date, omitting the year if it is the current one."""
@@ -176,7 +174,3 @@ def negotiate_language(preferred: str | None, accept_language: str) -> str:
             if tag.split("-")[0] == supported.split("-")[0]:
                 return supported
     return "en"
-
-
-VOID_REASONS = {"provider-restarted": N_("the provider's node restarted")}
-"""Descriptions of the void reasons that are not also error codes."""

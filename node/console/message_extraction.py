@@ -9,10 +9,11 @@ from babel.messages.extract import extract_from_file
 from babel.messages.pofile import write_po
 
 from audit.reports.anomalies import RULES
-from common.error_codes import FAILURES
+from common.error_codes import (
+    ERROR_CODES,
+)
 from common.i18n import LOCALE_DIR, load_catalogue
 from contracts.consortium import SETTINGS
-from contracts.refusals import REFUSALS
 from contracts.row_filters import ROW_FILTER_ERRORS
 from contracts.vocabularies import DEFAULT_TERMS, term_title
 from node.console.i18n import LANGUAGES
@@ -54,7 +55,7 @@ def extract_messages() -> Catalog:
     for rule in RULES.values():
         catalogue.add(rule.condition)
         catalogue.add(rule.rationale)
-    for table in (PROBLEMS, REFUSALS, FAILURES, ALARMS):
+    for table in (PROBLEMS, ERROR_CODES, ALARMS):
         for entry in table.values():
             catalogue.add(entry.meaning)
             catalogue.add(entry.remedy)

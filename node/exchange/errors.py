@@ -8,7 +8,7 @@ class ExchangeRefused(Exception):
     """An exchange was refused or failed.
 
     Attributes:
-        code: An error code from `contracts.refusals` or `common.error_codes`.
+        code: An error code from `common.error_codes`.
         detail: A human-readable explanation.
     """
 

@@ -43,7 +43,7 @@ async def draft_dataset(department: DepartmentContext, token: Token, name: str) 
     source = sources.for_dataset(name)
     if source is None:
         configured = ", ".join(sources.datasets) or "none"
-        raise Problem("no-source", f"{name}; datasets with a source: {configured}")
+        raise Problem("source-not-configured", f"{name}; datasets with a source: {configured}")
     tables = department.config.sources.values()
     columns = next(table.get("columns", {}) for table in tables if table["dataset"] == name)
     try:

@@ -23,14 +23,16 @@ from audit.usage_index import (
     iter_providers,
     read_access,
 )
-from common.error_codes import FAILURES
+from common.error_codes import (
+    get_error_code,
+    is_failure,
+)
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member, get_setting
 from contracts.exchanges import Receipt
 from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_tag_key
 from contracts.periods import Period, get_provider_periods, period_end_ms, period_of
-from contracts.refusals import REFUSALS
 from contracts.retention import get_holds
 from contracts.state import View
 from contracts.usage_index import get_index, get_latest_index, is_disclosed
@@ -243,7 +245,8 @@ async def authenticate_person(department: DepartmentContext, id_token: str) -> V
             now_ms=now_ms,
         )
     except SignInRefused as error:
-        raise Problem("sign-in-refused", error.detail, code=error.code) from None
+        kind = "identity-provider-failed" if is_failure(error.code) else "sign-in-refused"
+        raise Problem(kind, error.detail, code=error.code) from None
 
 
 def _check_rate_limit(
@@ -542,8 +545,7 @@ def _find_gap(
 
 
 def _failed_result(provider: str, code: str, detail: str) -> _ProviderResult:
-    explanation = FAILURES.get(code) or REFUSALS.get(code)
-    remedy = "Try again later." if explanation is None else explanation.remedy
+    remedy = get_error_code(code).remedy
     return _ProviderResult(provider, missing=MissingView(code=code, detail=detail, remedy=remedy))
 
 

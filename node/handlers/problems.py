@@ -1,13 +1,16 @@
 """The errors of the API and the console, as RFC 9457 problem details."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from starlette.responses import JSONResponse
 
-from common.error_codes import FAILURES, REPORT_REFUSALS
-from contracts.refusals import REFUSALS
+from common.error_codes import (
+    ERROR_CODES,
+    UNKNOWN_ERROR,
+    get_error_code,
+)
+from contracts.error_classes import Denied, ErrorCode, Failure, InvalidRequest
 from contracts.writes import WriteState
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated
 from node.handlers.schemas.sharing import ExchangeFailure
@@ -15,282 +18,223 @@ from node.handlers.schemas.sharing import ExchangeFailure
 MEDIA_TYPE = "application/problem+json"
 
 
-@dataclass(frozen=True, slots=True)
-class ProblemType:
-    """A problem type: its HTTP status, its meaning and its remedy."""
-
-    status: int
-    meaning: str
-    remedy: str
-
-
-def _describe_failure(status: int, code: str) -> ProblemType:
-    return ProblemType(status, FAILURES[code].meaning, FAILURES[code].remedy)
-
-
-PROBLEMS: dict[str, ProblemType] = {
-    "no-token": ProblemType(
-        401, "The request has no bearer token.", "Send `Authorization: Bearer <token>`."
+PROBLEMS: dict[str, ErrorCode] = {
+    "no-token": Denied(
+        "The request has no bearer token.", "Send `Authorization: Bearer <token>`.", status=401
     ),
-    "unknown-token": ProblemType(
-        401, "This node does not know the token.", "Ask the node's operator for a token."
+    "unknown-token": Denied(
+        "This node does not know the token.", "Ask the node's operator for a token.", status=401
     ),
-    "expired-token": ProblemType(
-        401, "The token has expired.", "Ask the node's operator for a new one."
+    "expired-token": Denied(
+        "The token has expired.", "Ask the node's operator for a new one.", status=401
     ),
-    "sign-in-failed": ProblemType(
-        403,
+    "sign-in-failed": Denied(
         "The department's identity provider did not confirm your identity.",
         "Open the page again, and sign in within 15 minutes.",
     ),
-    "sign-in-refused": ProblemType(
-        403,
+    "sign-in-refused": Denied(
         "The person's ID token is not accepted here.",
         "Have the person sign in to this portal again.",
     ),
-    "lookup-rate-limited": ProblemType(
-        429,
+    "lookup-rate-limited": Denied(
         "The same person has requested the access log 30 times within an hour.",
         "Try again one hour after the first request.",
+        status=429,
     ),
-    "citizen-sign-in-failed": ProblemType(
-        401,
+    "citizen-sign-in-failed": Denied(
         "Your sign-in failed.",
         "This attempt has not given or withdrawn any consent. Sign in again. If the problem "
         "persists, contact the department that runs this page.",
+        status=401,
     ),
-    "department-unavailable": ProblemType(
-        502, "The department is not responding.", "Nothing was sent. Try again later."
+    "department-unavailable": Failure(
+        "The department is not responding.", "Nothing was sent. Try again later."
     ),
-    "identity-provider-failed": ProblemType(
-        502,
+    "identity-provider-failed": Failure(
         "The department's identity provider is not working.",
         "Sign in with a token, or ask the node's operator: the settings are under [console].",
     ),
-    "wrong-role": ProblemType(
-        403,
+    "wrong-role": Denied(
         "The token's role does not allow this operation.",
         "Use a token with one of the listed roles. `concordat-node token add` creates one.",
     ),
-    "outside-scope": ProblemType(
-        403,
+    "outside-scope": Denied(
         "The token is limited to other datasets.",
         "Ask for a token whose scope includes this dataset.",
     ),
-    "not-found": ProblemType(404, "The requested resource does not exist.", "Check the URL or ID."),
-    "no-openings": ProblemType(
-        404,
+    "not-found": InvalidRequest(
+        "The requested resource does not exist.", "Check the URL or ID.", status=404
+    ),
+    "no-openings": InvalidRequest(
         "This node has no openings for this exchange.",
         "Check the ID, and ask the node that sent the request. If the openings are lost, an "
         "auditor can still prove the receipt with `concordat audit prove`.",
+        status=404,
     ),
-    "retention-ended": ProblemType(
-        410,
+    "retention-ended": InvalidRequest(
         "The retention period has ended, and the openings were destroyed.",
         "The receipt remains on the ledger, but can no longer be opened.",
+        status=410,
     ),
-    "no-source": ProblemType(
-        404,
+    "source-not-configured": InvalidRequest(
         "No source is configured for this dataset.",
         "Add it to node.toml under [sources], then run `systemctl reload concordat`.",
+        status=404,
     ),
-    "source-check-failed": ProblemType(
-        409,
+    "source-check-failed": InvalidRequest(
         "Nothing was published, because the check of the source failed.",
         "Correct the source or the description, and try again. To publish anyway, skip the check "
         "(`skip_source_check=true` in the API).",
+        status=409,
     ),
-    "source-failed": ProblemType(
-        502,
+    "source-failed": Failure(
         "The dataset's source cannot be read.",
         "Ask the node's operator. `concordat-node doctor` shows the cause.",
     ),
-    "method-not-allowed": ProblemType(
-        405, "The URL does not support this method.", "See /v1/openapi.json."
+    "method-not-allowed": InvalidRequest(
+        "The URL does not support this method.", "See /v1/openapi.json.", status=405
     ),
-    "invalid-request": ProblemType(
-        422,
-        "A value in the request is missing or invalid.",
-        "Correct the listed values.",
+    "invalid-request": InvalidRequest(
+        "A value in the request is missing or invalid.", "Correct the listed values."
     ),
-    "invalid-call": ProblemType(
-        400,
-        "The call is malformed, ambiguous or not as declared, and did not reach the service.",
-        "Correct the error described in `detail`.",
-    ),
-    "unknown-operation": ProblemType(
-        404,
-        "The service has published no such operation.",
-        "Compare the request with the operations in `concordat dataset show`. The provider's "
-        "steward can publish others with `concordat dataset add-service`, after adding them to the "
-        "description file if it lacks them.",
-    ),
-    "body-too-large": ProblemType(
-        413, "The request body exceeds this node's limit.", "Send less data per request."
-    ),
-    "edit-conflict": ProblemType(
-        409,
+    "edit-conflict": InvalidRequest(
         "This has changed since the page was opened.",
         "Review the changes before you decide.",
+        status=409,
     ),
-    "too-many-requests": ProblemType(
-        429,
+    "too-many-requests": Denied(
         "This token has reached its limit of concurrent requests.",
         "Wait for pending responses, and retry after the time in Retry-After.",
+        status=429,
+        may_have_run=False,
+        is_transient=True,
     ),
-    "key-in-use": ProblemType(
-        409,
+    "key-in-use": InvalidRequest(
         "This node uses the key to sign the department's records.",
         "Revoke the old key instead; `concordat-node public-keys` shows the one in use. If that "
         "one was stolen, replace it with `concordat-node record-key new` and --recover.",
+        status=409,
     ),
-    "idempotency-key-reused": ProblemType(
-        409,
+    "idempotency-key-reused": InvalidRequest(
         "The Idempotency-Key was already used for a different request.",
         "Use a new key for each new request. Reuse a key only to retry.",
+        status=409,
     ),
-    "call-not-repeated": ProblemType(
-        409,
+    "call-not-repeated": InvalidRequest(
         "The retry was not sent, because the service may have executed an earlier attempt.",
         "If a second execution is harmless, send the request without Concordat-Retry.",
+        status=409,
     ),
-    "write-key-reused": ProblemType(
-        422,
+    "write-key-reused": InvalidRequest(
         "The Idempotency-Key was already used for a different write.",
         "Use a new key for each new write. To retry, send exactly the same request.",
     ),
-    "write-in-progress": ProblemType(
-        409,
+    "write-in-progress": InvalidRequest(
         "The write with this Idempotency-Key has no outcome yet.",
         "Retry with the same key, or poll `GET /v1/writes/{key}`. Do not use a new key.",
+        status=409,
+        is_transient=True,
     ),
-    "write-completed": ProblemType(
-        410,
+    "write-completed": InvalidRequest(
         "The service has completed this write, but its response is not available.",
         "Do not send it again. `GET /v1/filings/{key}` returns the proof of filing.",
+        status=410,
     ),
-    "write-rejected": ProblemType(
-        410,
+    "write-rejected": InvalidRequest(
         "The service has rejected this write, and its response is not available.",
         "See `service_status`. Correct the request, and send it with a new key.",
+        status=410,
     ),
-    "write-unknown": ProblemType(
-        502,
+    "write-unknown": Failure(
         "The service may or may not have executed this write.",
         "If `may_repeat` is true, retry with the same key. Otherwise ask the provider, quoting "
         "`exchange_id`, before you send it with a new key.",
     ),
-    "refused": ProblemType(
-        422, "The contracts refused the record.", "Correct the error described in `detail`."
+    "refused": InvalidRequest(
+        "The contracts refused the record.", "Correct the error described in `detail`."
     ),
-    "denied": ProblemType(
-        403, "The provider denied the exchange.", "Correct the error described in `detail`."
+    "denied": Denied(
+        "The provider denied the exchange.", "Correct the error described in `detail`."
     ),
-    "exchange-failed": ProblemType(
-        502,
-        "The exchange failed, and no data was delivered.",
-        "Try again. If the problem persists, contact the provider's operator.",
-    ),
-    "source-timeout": _describe_failure(504, "source-timeout"),
-    "deadline-exceeded": _describe_failure(504, "deadline-exceeded"),
-    "source-overloaded": _describe_failure(503, "source-overloaded"),
-    "not-ready": _describe_failure(503, "not-ready"),
-    "unknown-export": ProblemType(
-        404,
+    "exchange-failed": UNKNOWN_ERROR,
+    "unknown-export": InvalidRequest(
         "This node has no such export job for the caller.",
         "Start the export again. A job exists only on the node that started it, until an hour "
         "after it has ended or until that node restarts.",
+        status=404,
     ),
-    "export-not-ready": ProblemType(
-        409,
-        "The export has no file yet.",
-        "Poll the job until its state is `ready`.",
+    "export-not-ready": InvalidRequest(
+        "The export has no file yet.", "Poll the job until its state is `ready`.", status=409
     ),
-    "range-not-satisfiable": ProblemType(
-        416, "The requested range is outside the file.", "Correct the Range header, or omit it."
+    "range-not-satisfiable": InvalidRequest(
+        "The requested range is outside the file.",
+        "Correct the Range header, or omit it.",
+        status=416,
     ),
-    "unknown-outcome": ProblemType(
-        504,
-        "The record was submitted, but the request timed out before its outcome was known.",
-        "Retry with the same Idempotency-Key, or look up the record by its ID.",
-    ),
-    "access-not-logged": ProblemType(
-        503,
+    "access-not-logged": Failure(
         "No data is shown, because the ledger has not certified the audit record of this access.",
         "Try again. If the problem persists, GET /readyz shows what is blocking the ledger.",
+        status=503,
     ),
-    "busy": ProblemType(
-        503,
-        "The node is overloaded or shutting down.",
-        "Retry after the time in Retry-After.",
-    ),
-    "no-leader": ProblemType(
-        503,
-        "This node could not confirm with a majority of the voters that it is up to date.",
-        "Try again. If the error persists, GET /readyz on this node gives the cause.",
-    ),
-    "out-of-service": ProblemType(
-        503,
+    "out-of-service": Failure(
         "This node is out of service: its key is disabled, or its version is too old for the "
         "ledger's rules.",
         "Use another node of the department. GET /readyz shows what the operator has to do: "
         "install a newer version, enrol a new node with `concordat-node replace-identity`, or, "
         "if this node is retired, run `concordat-node init` and `--join` in a new directory.",
+        status=503,
     ),
-    "clock-unconfirmed": ProblemType(
-        503,
+    "clock-unconfirmed": Failure(
         "This node is on hold because it cannot tell whether its clock is right. The request had "
         "no effect.",
         "Try again later. The node's operator must correct the clock or, if it is right, run "
         "`concordat-node confirm-time`.",
+        status=503,
     ),
-    "blocks-missing": ProblemType(
-        503,
+    "blocks-missing": Failure(
         "This node is new, and is still backfilling the older blocks that this request needs.",
         "Use another node of the consortium, or retry when `blocks_missing` in GET /v1/status "
         "reaches 0.",
+        status=503,
     ),
-    "statistics-not-ready": ProblemType(
-        503,
+    "statistics-not-ready": Failure(
         "This node's usage statistics are not ready yet, or are disabled.",
         "Try again in a minute. If the problem persists, ask the node's operator: statistics "
         "require `console.enabled = true`.",
+        status=503,
     ),
-    "disk-unavailable": ProblemType(
-        503,
+    "disk-unavailable": Failure(
         "The node cannot read from or write to its disk. The request had no effect.",
         "Ask the node's operator. `alarms` in GET /v1/status and the node's log identify the disk.",
+        status=503,
     ),
-    "signing-unavailable": ProblemType(
-        503,
-        "A node that must sign for this request cannot use its hardware security module.",
-        "Retry after the time in Retry-After. If the problem persists, ask the node's operator.",
-    ),
-    "internal-error": ProblemType(
-        500,
+    "internal-error": Failure(
         "The node failed to process this request.",
         "Report the error, with the time of the request.",
+        status=500,
     ),
 }
 """Problem types by name. The name is the last part of the `type` URN."""
 
+_CLASS_PROBLEMS = {Denied: "denied", InvalidRequest: "invalid-request", Failure: "exchange-failed"}
+
+
+def _get_problem_kind(code: str) -> str:
+    """Return the problem type of a code's class, or the code if it has a status of its own."""
+    error = get_error_code(code)
+    kind = _CLASS_PROBLEMS[type(error)]
+    return kind if error.status == PROBLEMS[kind].status else code
+
+
+PROBLEMS |= {code: error for code, error in ERROR_CODES.items() if _get_problem_kind(code) == code}
 
 ERROR_HEADER = "Concordat-Error"
 """Header with a problem's code or type. It distinguishes the node's errors from a service's."""
 
+CLASS_HEADER = "Concordat-Error-Class"
+"""Header with a problem's class, and the flags `transient` and `not-executed` (RFC 9651 §3.3)."""
+
 TYPE_PREFIX = "urn:concordat:problem:"
-
-_DENIALS = REFUSALS | REPORT_REFUSALS
-
-_CODES_WITH_OWN_TYPE = (
-    "body-too-large",
-    "deadline-exceeded",
-    "invalid-call",
-    "not-ready",
-    "source-overloaded",
-    "source-timeout",
-    "unknown-operation",
-)
 
 RETRY_AFTER_MS_DEFAULTS = {429: 60_000, 503: 1_000}
 """`Retry-After` by status, for problems that have no better estimate."""
@@ -325,25 +269,22 @@ class Problem(Exception):
         self.headers = headers or {}
         self.extra = extra
 
+    @property
+    def definition(self) -> ErrorCode:
+        """The definition of the code if it is known, and otherwise that of the problem type."""
+        return ERROR_CODES.get(self.code or "", PROBLEMS[self.kind])
+
     def content(self) -> dict[str, Any]:
         """Return the response body."""
-        problem_type = PROBLEMS[self.kind]
         content: dict[str, Any] = {
             "type": TYPE_PREFIX + self.kind,
-            "title": problem_type.meaning,
-            "status": problem_type.status,
+            "title": self.definition.meaning,
+            "status": PROBLEMS[self.kind].status,
             "detail": self.detail,
-            "remedy": problem_type.remedy,
+            "remedy": self.definition.remedy,
         }
         if self.code is not None:
             content["code"] = self.code
-            if self.code in _DENIALS:
-                content["title"] = _DENIALS[self.code].meaning
-                content["remedy"] = _DENIALS[self.code].remedy
-            elif self.code in FAILURES:
-                content["remedy"] = FAILURES[self.code].remedy
-                if self.code in ("source-error", "source-interrupted", "source-unavailable"):
-                    content["title"] = FAILURES[self.code].meaning
         return content | self.extra
 
     def get_headers(self) -> dict[str, str]:
@@ -358,12 +299,19 @@ class Problem(Exception):
     def response(self) -> JSONResponse:
         """Build the HTTP response."""
         problem_type = PROBLEMS[self.kind]
-        is_known = self.code in _DENIALS or self.code in FAILURES  # A provider may send any code.
+        is_known = self.code in ERROR_CODES  # A provider may send any code.
         headers = self.get_headers()
         headers[ERROR_HEADER] = self.code if self.code and is_known else self.kind
+        headers[CLASS_HEADER] = format_error_class(problem_type.error_class, self.definition)
         if problem_type.status == 401:
             headers["WWW-Authenticate"] = 'Bearer realm="concordat"'
         return JSONResponse(self.content(), problem_type.status, headers, MEDIA_TYPE)
+
+
+def format_error_class(error_class: str, error: ErrorCode) -> str:
+    """Return the value of `CLASS_HEADER`: a class, and the flags of `error`."""
+    flags = {"transient": error.is_transient, "not-executed": not error.may_have_run}
+    return "; ".join([error_class, *(name for name, is_set in flags.items() if is_set)])
 
 
 def blocks_missing(count: int) -> Problem:
@@ -379,15 +327,7 @@ def refusal_problem(error: ExchangeRefused) -> Problem:
         retry_after_ms = 1_000 if error.code == "write-in-progress" else None
         facts = {} if error.write is None else _describe_write(error.write)
         return Problem(error.code, error.detail, retry_after_ms=retry_after_ms, **facts)
-    if error.code in ("busy", "no-leader"):
-        return Problem(error.code, error.detail, retry_after_ms=1_000)
-    if error.code == "signing-unavailable":
-        return Problem(error.code, error.detail, retry_after_ms=10_000)
-    if error.code in _CODES_WITH_OWN_TYPE:
-        return Problem(error.code, error.detail, code=error.code)
-    if error.code in _DENIALS or error.code == "xroad-client-not-allowed":
-        return Problem("denied", error.detail, code=error.code)
-    return Problem("exchange-failed", error.detail, code=error.code)
+    return Problem(_get_problem_kind(error.code), error.detail, code=error.code)
 
 
 def _describe_write(write: WriteState) -> dict[str, Any]:
@@ -401,6 +341,4 @@ def _describe_write(write: WriteState) -> dict[str, Any]:
 
 def explain_failure(code: str, detail: str) -> ExchangeFailure:
     """Return the error of a past exchange, with the remedy for its code."""
-    explanation = REFUSALS.get(code) or FAILURES.get(code)
-    remedy = "Try again." if explanation is None else explanation.remedy
-    return ExchangeFailure(code=code, detail=detail, remedy=remedy)
+    return ExchangeFailure(code=code, detail=detail, remedy=get_error_code(code).remedy)

@@ -16,6 +16,7 @@ from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from node.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
 from node.credentials.tokens import Token, principal_key
 from node.errors import Unavailable
+from node.exchange.batcher import TRANSIENT_REJECTIONS
 from node.handlers.catch_up import read_caught_up
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
@@ -104,7 +105,14 @@ async def _build_and_submit(
     except (Malformed, ValueError) as error:
         raise Problem("invalid-request", str(error)) from None
     await read_caught_up(department, lambda: check_write_scope(department, token, record))
-    return await submit(department, record, draft.actor, wait=options.wait, dry_run=options.dry_run)
+    try:
+        return await submit(
+            department, record, draft.actor, wait=options.wait, dry_run=options.dry_run
+        )
+    except Problem as problem:
+        if problem.code in TRANSIENT_REJECTIONS:  # this node dated and signed it, not the caller
+            problem.kind = "internal-error"
+        raise
 
 
 async def submit_signed(

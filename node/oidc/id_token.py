@@ -50,7 +50,7 @@ class IssuerKeysUnavailable(SignInRefused):
     """A token may be valid, but its issuer's keys cannot be fetched at the moment."""
 
     def __init__(self, issuer: str) -> None:
-        super().__init__("sign-in-refused", f"this node cannot get the current keys of {issuer}")
+        super().__init__("issuer-unavailable", f"this node cannot get the current keys of {issuer}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from contracts.refusals import Explanation
+from contracts.error_classes import Explanation
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.genesis import Address

@@ -1,6 +1,6 @@
 """The alarms that a node raises for its operator, each with its meaning and remedy."""
 
-from contracts.refusals import Explanation
+from contracts.error_classes import Explanation
 
 _SHOW_EVIDENCE = "Copy this node's store and show both signatures to the consortium."
 _REPLACE_IDENTITY = "Create a new node identity with `concordat-node replace-identity`."

@@ -454,10 +454,14 @@ class Replica:
         """Return the next certified blocks for a member that is behind, or None."""
         return self._block_server.respond(peer, request, self._effects.durable)
 
-    def fallback_blocks_request(self) -> BlocksRequest | None:
-        """Return a block request for any node while no voter responds to this one, or None."""
+    def fallback_blocks_request(self, *, is_cut_off: bool = False) -> BlocksRequest | None:
+        """Return a block request for any node while no leader responds to this one, or None.
+
+        Args:
+            is_cut_off: Whether the runtime cannot reach the leader, which may still be heard.
+        """
         is_isolated = self.status is ReplicaStatus.CHECKING or self._block_sync.is_leaderless
-        if not is_isolated or self.status.is_final or self.is_syncing_blocks:
+        if not (is_isolated or is_cut_off) or self.status.is_final or self.is_syncing_blocks:
             return None
         return self._block_sync.build_request()
 

@@ -7,6 +7,8 @@ A node is *cut off* from the ledger:
    loses its quorum steps down, so this covers leaders too;
 3. while it is far behind the leader, or lacks a block that was committed a while ago. That includes
    a process that was suspended.
+
+A node that is cut off can submit no record, but may still get certified blocks from other members.
 """
 
 import math
@@ -44,6 +46,7 @@ class LagMonitor:
         # be that of `_target`. Under load, a healthy node may never have the very latest block.
         self._caught_up_s = -math.inf
         self._target: tuple[int, float] | None = None
+        self._level_with_peer_s = -math.inf
 
     def observe(self, *, height: int, leader_height: int | None) -> None:
         """Record this node's height and its leader's, which is None without contact."""
@@ -60,6 +63,16 @@ class LagMonitor:
             self._target = leader_height, now_s
         elif height >= self._target[0]:
             self._caught_up_s, self._target = self._target[1], (leader_height, now_s)
+
+    def observe_level_with_peer(self) -> None:
+        """Record that this node has fetched all certified blocks of some member."""
+        self._level_with_peer_s = self._clock()
+
+    @property
+    def follows_peer(self) -> bool:
+        """True if this node has recently had all certified blocks of some member."""
+        limit_s = LAG_TIMEOUTS_MAX * self._election_timeout_s
+        return self._clock() - self._level_with_peer_s <= limit_s
 
     @property
     def has_lost_contact(self) -> bool:

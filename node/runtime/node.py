@@ -165,7 +165,7 @@ class Node:
         self.elections = ElectionMonitor(
             self.metrics.leader_changes, self.get_department, term=self.replica.raft.term
         )
-        self._lag = LagMonitor(election_timeout_s=election_s)
+        self.lag = LagMonitor(election_timeout_s=election_s)
         writer = StoreWriter(self.store, self._watermark, self.syncs)
         self._driver: ReplicaDriver = ReplicaDriver(
             self.replica,
@@ -375,21 +375,26 @@ class Node:
 
     @property
     def cut_off_reason(self) -> str | None:
-        """Why this node cannot follow the ledger, or None if it can (`node.runtime.lag_monitor`).
+        """Why this node cannot follow the leader, or None if it can (`node.runtime.lag_monitor`).
 
         An ordinary election is no reason. The sentence contains no addresses, so other members may
         see it. This is cheap enough to read for each request, on the event loop.
         """
-        if self._lag.has_lost_contact:
+        if self.lag.has_lost_contact:
             return self._describe_lost_contact()
-        if not self._lag.is_behind:
+        if not self.lag.is_behind:
             return None
-        if not self._lag.blocks_behind:
+        if not self.lag.blocks_behind:
             return LocalizedText("this node has not heard from the ledger's leader recently")
         return LocalizedText(
             "this node is catching up with the ledger; blocks missing: at least %(count)s",
-            count=self._lag.blocks_behind,
+            count=self.lag.blocks_behind,
         )
+
+    @property
+    def follows_ledger(self) -> bool:
+        """True if new certified blocks reach this node, from the leader or from another member."""
+        return self.lag.follows_peer or self.cut_off_reason is None
 
     def _describe_lost_contact(self) -> str:
         network = self.network
@@ -412,7 +417,7 @@ class Node:
         has_contact = self.replica.is_leader or (
             network is not None and leader is not None and network.is_connected(leader)
         )
-        self._lag.observe(
+        self.lag.observe(
             height=self.replica.durable_height,
             leader_height=self.replica.leader_height if has_contact else None,
         )
@@ -502,7 +507,7 @@ class Node:
         return self.events.certified_height >= height
 
     def on_blocks_fetched(self, blocks: CertifiedBlocks) -> bool:
-        """Pass blocks from a non-member node to the replica. Return True if they are valid."""
+        """Pass blocks that were fetched by RPC to the replica. Return True if they are valid."""
         accepted = False
 
         def deliver() -> None:

@@ -17,8 +17,9 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExportResult
 from opentelemetry.trace import SpanContext, Status
 
-from common.error_codes import FAILURES
-from contracts.refusals import REFUSALS
+from common.error_codes import (
+    ERROR_CODES,
+)
 
 SPAN_NAMES = frozenset(
     {
@@ -45,7 +46,7 @@ ATTRIBUTES: dict[str, Callable[[str], object]] = {
     "http.route": lambda value: value.startswith("/"),  # the template, without its values
     "error.type": _NAME,  # a class name or an HTTP status code
     # A peer can send any text as an error code.
-    "concordat.error.code": lambda value: value in FAILURES or value in REFUSALS,
+    "concordat.error.code": lambda value: value in ERROR_CODES,
     # These come from a grant on the ledger, never from a request.
     "concordat.consumer": _NAME,
     "concordat.provider": _NAME,

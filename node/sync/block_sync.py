@@ -1,4 +1,7 @@
-"""Fallback block sync over RPC, for a node that knows none of the current voters.
+"""Fallback block sync over RPC, for a node that no leader replicates to.
+
+A node that has lost only its link to the leader polls the other members for certified blocks. So it
+learns of new grants and revocations, and can verify the receipts of its applications' requests.
 
 A node that has been offline or partitioned for a long time knows only the voters of that time. If
 all of them have been replaced, none responds, and the node accepts no connections from nodes that
@@ -10,6 +13,7 @@ lead it to the current voters, with which normal replication resumes.
 """
 
 import asyncio
+import secrets
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
@@ -17,11 +21,14 @@ import msgspec
 import structlog
 
 from contracts import consortium
+from ledger.checkpoints import parse_certificate
 from ledger.codec import encode
 from ledger.errors import Malformed
 from node.config import Config
 from node.errors import Unavailable
 from node.peers import PeerUnavailable, RpcError
+from node.peers.frames import FRAME_BYTES_MAX
+from node.peers.rpc import read_response
 from node.peers.single_request import split_response
 from node.replica.messages import PEER_MESSAGE, BlocksRequest, CertifiedBlocks
 from node.runtime.node import Node
@@ -35,6 +42,12 @@ BLOCKS_METHOD = "blocks"
 
 POLL_INTERVAL_S = 5.0
 """Seconds between two polls of all addresses, and before the first."""
+
+MEMBER_POLL_INTERVAL_S = 0.1
+"""Seconds between two polls of a member. This adds to each lookup while the leader is away."""
+
+MEMBER_TIMEOUT_S = 3.0
+"""Seconds after which another member is polled."""
 
 REQUEST_TIMEOUT_S = 30.0
 """Seconds without progress after which a request fails."""
@@ -64,7 +77,7 @@ def load_known_addresses(config: Config) -> dict[str, str]:
 
 
 class BlockFetcher:
-    """Serves blocks to lagging members, and fetches them while no known voter responds."""
+    """Serves blocks to lagging members, and fetches them while no leader responds."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -131,6 +144,31 @@ class BlockFetcher:
                 await self._save_members()
             raise
 
+    async def follow_members(self) -> None:
+        """Poll the other members for blocks whenever this node has no contact with the leader."""
+        await run_periodically(
+            self._poll_member, interval_s=MEMBER_POLL_INTERVAL_S, delay_s=POLL_INTERVAL_S
+        )
+
+    async def _poll_member(self) -> None:
+        """Fetch the next blocks from a member. It is random, because any one may lag or lie."""
+        node, network = self._node, self._node.network
+        if network is None or not node.lag.has_lost_contact:
+            return
+        members = [each for each in network.connected if network.is_responsive(each)]
+        request = node.replica.fallback_blocks_request(is_cut_off=True)
+        if request is None or not members:
+            return
+        chunks = network.call(
+            secrets.choice(members), BLOCKS_METHOD, encode(request), timeout_s=MEMBER_TIMEOUT_S
+        )
+        with suppress(PeerUnavailable, RpcError, Malformed, TimeoutError):
+            data = await asyncio.wait_for(read_response(chunks, FRAME_BYTES_MAX), MEMBER_TIMEOUT_S)
+            response = await self._execute(data)
+            height = parse_certificate(response.certificate).height if response.blocks else 0
+            if node.replica.chain.tip.height >= height:
+                node.lag.observe_level_with_peer()
+
     async def _save_members_shielded(self) -> None:
         self._save_task = asyncio.create_task(self._save_members())
         await asyncio.shield(self._save_task)
@@ -150,16 +188,19 @@ class BlockFetcher:
         request = node.replica.fallback_blocks_request()
         if request is None or node.network is None:
             return False
-        response = PEER_MESSAGE.decode(
-            await node.network.call_address(
-                address, BLOCKS_METHOD, encode(request), timeout_s=REQUEST_TIMEOUT_S
-            )
+        data = await node.network.call_address(
+            address, BLOCKS_METHOD, encode(request), timeout_s=REQUEST_TIMEOUT_S
         )
+        height_before = node.replica.chain.tip.height
+        await self._execute(data)
+        return node.replica.chain.tip.height > height_before
+
+    async def _execute(self, data: bytes) -> CertifiedBlocks:
+        """Decode a response, and execute its blocks if they are valid. Raises `Malformed`."""
+        response = PEER_MESSAGE.decode(data)
         if not isinstance(response, CertifiedBlocks):
             raise Malformed("certified blocks", "unexpected message type")
-        height_before = node.replica.chain.tip.height
-        if not node.on_blocks_fetched(response):
-            return False
-        while node.replica.is_syncing_blocks:
-            await asyncio.sleep(EXECUTION_POLL_INTERVAL_S)
-        return node.replica.chain.tip.height > height_before
+        if self._node.on_blocks_fetched(response):
+            while self._node.replica.is_syncing_blocks:
+                await asyncio.sleep(EXECUTION_POLL_INTERVAL_S)
+        return response

@@ -20,6 +20,7 @@ def set_up_sync(lifecycle: Lifecycle, signer: RecordSigner) -> None:
     block_fetcher = BlockFetcher(node)
     lifecycle.add_rpc_handlers({BLOCKS_METHOD: block_fetcher.serve})
     lifecycle.add_worker(block_fetcher.run, needs_trusted_clock=False)
+    lifecycle.add_worker(block_fetcher.follow_members)
 
     snapshot_server = SnapshotServer(node)
     lifecycle.add_rpc_handlers(snapshot_server.handlers)

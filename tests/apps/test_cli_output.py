@@ -220,7 +220,7 @@ def test_file_is_published_by_one_command_or_not_at_all(
         patch.setattr("cli.dataset_add._check_offer", dry_runs)
         assert run(*add, answers=f"{answers}y\n").exit_code == 130
     assert config.read_bytes() == original
-    assert "no-source" in run("propose", "visits").output
+    assert "source-not-configured" in run("propose", "visits").output
     assert run("show", "registry/visits").exit_code == 3
 
     done = run(*add, answers=f"{answers}y\n")

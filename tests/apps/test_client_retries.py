@@ -9,8 +9,10 @@ import httpx2
 import pytest
 from concordat_client import Client, ConcordatError, NodeUnreachable, Problem, retries, synchronous
 
-from common.error_codes import FAILURES
-from node.handlers.problems import PROBLEMS
+from common.error_codes import ERROR_CODES
+from contracts.error_classes import Failure
+from node.exchange.errors import ExchangeRefused
+from node.handlers.problems import refusal_problem
 
 Reply = Callable[[], httpx2.Response]
 
@@ -70,8 +72,12 @@ def fail_at_proxy() -> httpx2.Response:
 
 
 def problem(code: str, retry_after: str = "") -> Reply:
-    content = {"type": "urn:exchange-failed", "code": code, "detail": "failed", "remedy": "Wait."}
-    return lambda: httpx2.Response(503, json=content, headers={"Retry-After": retry_after})
+    """Reply as a node does when an exchange ends with this code."""
+    response = refusal_problem(ExchangeRefused(code, "failed")).response()
+    headers = {**response.headers, "retry-after": retry_after}
+    return lambda: httpx2.Response(
+        response.status_code, content=bytes(response.body), headers=headers
+    )
 
 
 @pytest.mark.parametrize(
@@ -141,7 +147,6 @@ def test_other_errors_are_raised_at_once(fake: FakeNode, reply: Reply) -> None:
         (problem("source-overloaded"), False),
         (lose_response, True),
         (problem("provider-unavailable"), True),
-        (problem("source-interrupted"), True),
     ],
 )
 def test_retry_is_marked_if_the_service_may_have_run(
@@ -184,10 +189,27 @@ def test_stream_with_heartbeats_does_not_count_as_failed(fake: FakeNode, lasting
                 next(iter(client.stream_events()))
 
 
-def test_retried_codes_exist() -> None:
-    own_codes = {"unreachable", "response-mismatch"}
-    retried = retries.UNAVAILABLE_CODES | retries.FAILED_EXCHANGE_CODES
-    assert retries.NOT_EXECUTED_CODES <= retried <= {*PROBLEMS, *FAILURES, *own_codes}
+@pytest.mark.parametrize("code", ERROR_CODES)
+def test_class_of_an_error_decides_the_retries(fake: FakeNode, code: str) -> None:
+    with pytest.raises(Problem) as caught:
+        fake.look_up(repeat(problem(code)))
+    error = ERROR_CODES[code]
+    assert (caught.value.code, caught.value.error_class) == (code, error.error_class)
+    if error.is_transient:
+        assert isinstance(error, Failure) and "source" not in code
+        assert sum(fake.pauses_s) > retries.RETRY_PERIOD_S - retries.DELAY_S_MAX
+    elif isinstance(error, Failure) and not error.may_have_run:
+        assert len(fake.requests) == 3
+    else:
+        assert len(fake.requests) == 1
+
+
+def test_error_without_problem_details_keeps_its_class(fake: FakeNode) -> None:
+    response = problem("source-rate-limited")()
+    replies = repeat(lambda: httpx2.Response(503, headers=response.headers))
+    with fake.connect(replies) as client, pytest.raises(Problem, match="source-rate-limited"):
+        client.call("registry/persons", method="HEAD")
+    assert len(fake.requests) == 1
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"])

@@ -259,7 +259,7 @@ def _describe_settings(part: str, prefix: str, table: Any) -> Iterator[Entry]:
 def _codes() -> Iterator[Entry]:
     tables: dict[str, Mapping[str, Any]] = {
         "refusals": pages.REFUSALS,
-        "exchanges": pages.FAILURES,
+        "exchanges": pages.EXCHANGE_ERRORS,
         "reported exchanges": pages.REPORT_REFUSALS,
         "findings": pages.FINDINGS,
         "discrepancies": pages.DISCREPANCIES,

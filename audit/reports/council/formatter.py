@@ -5,10 +5,12 @@ from datetime import datetime, tzinfo
 
 from audit.mirror import Mirror
 from audit.reports.council.content import BULK_LOOKUP_ROWS, Access, Emergency
-from audit.reports.request_counter import PROVIDER_FAULTS
 from audit.reports.time_zones import to_local
+from common.error_codes import (
+    ERROR_CODES,
+)
 from common.i18n import N_, Language
-from contracts.refusals import REFUSALS, escape_control_characters
+from contracts.refusals import escape_control_characters
 from contracts.vocabularies import term_title
 from ledger.translations import Translations
 
@@ -111,10 +113,8 @@ class Formatter:
     def reason(self, reason: str | None) -> str | None:
         """Return the meaning of an error code, or any other reason as it was written."""
         _ = self._translate
-        if reason in REFUSALS:
-            return _(REFUSALS[reason].meaning)
-        if reason in PROVIDER_FAULTS:
-            return _("A fault in the provider's systems (%(code)s).", code=reason)
+        if reason in ERROR_CODES:
+            return _(ERROR_CODES[reason].meaning)
         return self.text(reason)
 
     def voided(self, count: int) -> str | None:

@@ -1,19 +1,16 @@
 """Chooses among a provider's nodes: load balancing, outlier ejection and failover.
 
 Nodes are ranked by health, and then by rendezvous hash (Thaler and Ravishankar, 1998), so that a
-node's absence moves only its own share of the requests. What follows an error depends on its code:
+node's absence moves only its own share of the requests. The class of an error decides what follows
+(`contracts.error_classes`):
 
-| error                            | the next node gets    | the failed node is ejected |
-|----------------------------------|-----------------------|----------------------------|
-| not reached, or not ready        | any request           | for all datasets           |
-| cannot use the dataset's source  | any request           | for that dataset           |
-| the source is overloaded         | any request           | no                         |
-| the node failed meanwhile        | a read, and only once | for all datasets           |
-| the source failed meanwhile      | a read, and only once | for that dataset           |
-| any other, such as a denial      | nothing               | no                         |
-
-The first three guarantee that no service executed the request. An ejected node is only ranked
-lower, so it still serves when the others fail.
+1. A denial or an invalid request is final.
+2. After a failure that guarantees that nothing was executed, any request moves to the next node.
+   After any other failure, only a read does, and only once.
+3. A failure ejects the node as its code says. A caller's short deadline ejects nobody.
+4. A service's response is final. `SERVICE_ERRORS_MAX` errors in a row eject the node for that
+   dataset, because its own credentials or route may be broken.
+5. An ejected node is only ranked lower, and the last node is never ejected.
 """
 
 import asyncio
@@ -24,7 +21,12 @@ from typing import NamedTuple
 
 from cachetools import LRUCache
 
+from common.error_codes import (
+    get_error_code,
+    is_failure,
+)
 from contracts.consortium import list_serving_nodes
+from contracts.error_classes import Failure
 from contracts.grants import Grant
 from ledger.types import NodeId
 from node.exchange.errors import ExchangeRefused
@@ -38,36 +40,11 @@ EJECTIONS_MAX = 4_096
 READY_POLL_S = 0.3
 """Mean delay before nodes that were not ready are asked again."""
 
-NOT_EXECUTED = (
-    "no-source",
-    "not-ready",
-    "source-overloaded",
-    "source-unavailable",
-    "tag-key-unavailable",
-    "unknown-method",
-)
-"""Codes with which a provider's node guarantees that its service did not get the request."""
+SERVICE_ERRORS_MAX = 3
+"""Consecutive responses with status 5xx, 401 or 403 that eject a node."""
 
-NODE_FAILURES = (
-    "clock-unconfirmed",
-    "disk-unavailable",
-    "epoch-mismatch",  # a sibling has replaced the tag key meanwhile
-    "key-disabled",
-    "not-certified",
-    "not-ready",
-    "out-of-service",
-    "provider-unavailable",
-    "release-interrupted",
-    "release-window-expired",
-    "signing-unavailable",
-    "unknown-exchange",
-    "unknown-method",
-)
-
-SOURCE_FAILURES = ("no-source", "source-interrupted", "source-timeout", "source-unavailable")
-
-_ERROR_PRECEDENCE = ("not-ready", "provider-unavailable", "no-source", "unknown-method")
-"""If nodes fail differently, any other error is reported before these, and these in this order."""
+_Key = tuple[NodeId, str, str | None]
+"""A node, its provider, and a dataset or None for all of them."""
 
 
 class Ejection(NamedTuple):
@@ -75,7 +52,7 @@ class Ejection(NamedTuple):
 
     Attributes:
         dataset: The dataset whose source failed, or None if the node itself failed.
-        code: The error that caused the ejection.
+        code: The error code that caused the ejection, or a service's status, like "HTTP 500".
     """
 
     node_id: NodeId
@@ -89,8 +66,9 @@ class LoadBalancer:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._ejected: LRUCache[tuple[NodeId, str, str | None], tuple[str, float]]
+        self._ejected: LRUCache[_Key, tuple[str, float]]
         self._ejected = LRUCache(EJECTIONS_MAX)  # the error code, and when the ejection ends
+        self._service_errors: LRUCache[_Key, int] = LRUCache(EJECTIONS_MAX)
 
     def list_ejections(self) -> list[Ejection]:
         """Return the current ejections."""
@@ -122,25 +100,39 @@ class LoadBalancer:
         """Extend a node's ejection, so that only one request at a time tests it."""
         for key in _list_keys(node_id, grant):
             if (ejection := self._ejected.get(key)) is not None:
-                self.eject(node_id, grant, code=ejection[0])
+                self._eject(key, grant, code=ejection[0])
 
-    def record_refusal(self, node_id: NodeId, grant: Grant) -> None:
-        """Let the next request test a node, because a denial or a shed request proves nothing."""
-        for key in _list_keys(node_id, grant):
+    def record_response(self, node_id: NodeId, grant: Grant, status: int | None = None) -> None:
+        """End a node's ejection, unless its service keeps responding with errors (rule 4).
+
+        Args:
+            status: The HTTP status of a service's response, or None for a table's.
+        """
+        node_key, dataset_key = _list_keys(node_id, grant)
+        self._ejected.pop(node_key, None)
+        errors = self._service_errors.pop(dataset_key, 0)
+        if status is None or (status < 500 and status not in (401, 403)):
+            self._ejected.pop(dataset_key, None)
+            return
+        self._service_errors[dataset_key] = errors + 1
+        if errors + 1 >= SERVICE_ERRORS_MAX:
+            self._eject(dataset_key, grant, f"HTTP {status}")
+
+    def record_error(self, node_id: NodeId, grant: Grant, code: str) -> None:
+        """Eject a node, or only its source of the grant's dataset, if the error code says so."""
+        error = get_error_code(code)
+        node_key, dataset_key = keys = _list_keys(node_id, grant)
+        if isinstance(error, Failure) and error.ejects is not None:
+            self._eject(node_key if error.ejects == "node" else dataset_key, grant, code)
+            return
+        # A denial or a shed request proves nothing, so the next request may test the node.
+        for key in keys:
             if (ejection := self._ejected.get(key)) is not None:
                 self._ejected[key] = ejection[0], self._now_s()
 
-    def record_success(self, node_id: NodeId, grant: Grant) -> None:
-        """End a node's ejection."""
-        for key in _list_keys(node_id, grant):
-            self._ejected.pop(key, None)
-
-    def eject(self, node_id: NodeId, grant: Grant, code: str) -> None:
-        """Avoid a node, or only its source of the grant's dataset, unless it is the last one."""
-        others = [other for other in self._list_nodes(grant) if other != node_id]
+    def _eject(self, key: _Key, grant: Grant, code: str) -> None:
+        others = [other for other in self._list_nodes(grant) if other != key[0]]
         if not all(self._is_ejected(other, grant) for other in others):
-            node_key, dataset_key = _list_keys(node_id, grant)
-            key = node_key if code in NODE_FAILURES else dataset_key
             self._ejected[key] = code, self._now_s() + EJECTION_S
 
     def _list_nodes(self, grant: Grant) -> Sequence[NodeId]:
@@ -154,12 +146,12 @@ class LoadBalancer:
         return asyncio.get_running_loop().time()
 
 
-def _list_keys(node_id: NodeId, grant: Grant) -> list[tuple[NodeId, str, str | None]]:
+def _list_keys(node_id: NodeId, grant: Grant) -> list[_Key]:
     return [(node_id, grant.request.provider, name) for name in (None, grant.request.dataset)]
 
 
 class Failover:
-    """The retry policy of one request. It follows the table in this module's docstring.
+    """The retry policy of one request. It follows the rules in this module's docstring.
 
     Args:
         key: The rendezvous key (`LoadBalancer.rank`).
@@ -182,7 +174,7 @@ class Failover:
         self._grant = grant
         self._key = key
         self._is_repeatable = is_repeatable
-        self._repeated_after: str | None = None  # the error of an attempt that may have run
+        self._repeated_after: ExchangeRefused | None = None  # of an attempt that may have run
         self._has_short_deadline = has_short_deadline
         self._deadline_s = deadline_s
         self._untried: list[NodeId] = []
@@ -197,6 +189,11 @@ class Failover:
     def can_repeat(self) -> bool:
         """True if another node could take the request in any case."""
         return self._is_repeatable and self._repeated_after is None and self.has_other_node
+
+    @property
+    def error(self) -> ExchangeRefused:
+        """The error to report. It never hides that an attempt may have been executed."""
+        return self._repeated_after or min(self._refusals, key=_get_precedence)
 
     async def choose_node(self) -> NodeId:
         """Return the node for the next attempt.
@@ -222,18 +219,17 @@ class Failover:
         Args:
             is_sent: False if the node was not reached.
         """
-        has_failed = refusal.code in NODE_FAILURES or refusal.code in SOURCE_FAILURES
-        if has_failed or (refusal.code == "deadline-exceeded" and not self._has_short_deadline):
-            self._balancer.eject(node_id, self._grant, refusal.code)
+        if refusal.code != "deadline-exceeded" or not self._has_short_deadline:
+            self._balancer.record_error(node_id, self._grant, refusal.code)
         if refusal.code == "deadline-exceeded":
             # If a source used up the time at another node, that is the cause.
             raise next((each for each in self._refusals if each.code == "source-timeout"), refusal)
-        if not has_failed:
-            self._balancer.record_refusal(node_id, self._grant)
-        if is_sent and refusal.code not in NOT_EXECUTED:
-            if not has_failed or not self.can_repeat:
+        if not is_failure(refusal.code):
+            raise refusal
+        if is_sent and get_error_code(refusal.code).may_have_run:
+            if not self.can_repeat:
                 raise refusal
-            self._repeated_after = refusal.code
+            self._repeated_after = refusal
         self._refusals.append(refusal)
 
     async def _wait_for_next_round(self) -> None:
@@ -242,13 +238,18 @@ class Failover:
         delay_s = READY_POLL_S * random.uniform(0.5, 1.5)  # noqa: S311 - no secret
         has_time = asyncio.get_running_loop().time() + 2 * delay_s < self._deadline_s
         if refusal.code != "not-ready" or not has_time:
-            if self._repeated_after is None or refusal.code not in NOT_EXECUTED:
-                raise refusal
-            earlier = f"an earlier attempt may have read the data ({self._repeated_after})"
-            raise ExchangeRefused(refusal.code, f"{refusal.detail}; {earlier}")
+            raise self.error
         self._refusals.clear()
         await asyncio.sleep(delay_s)
 
 
 def _get_precedence(refusal: ExchangeRefused) -> int:
-    return _ERROR_PRECEDENCE.index(refusal.code) if refusal.code in _ERROR_PRECEDENCE else -1
+    """Order the failures of several nodes: the lowest is reported, or waited for."""
+    error = get_error_code(refusal.code)
+    if refusal.code == "no-source":  # another node is meant to serve the dataset
+        return 4
+    if isinstance(error, Failure) and error.ejects != "node":  # all nodes may share the cause
+        return 0
+    if refusal.code == "not-ready":
+        return 1
+    return 2 if error.is_transient else 3

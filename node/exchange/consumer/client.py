@@ -18,7 +18,10 @@ from typing import Any, NamedTuple
 import structlog
 from msgspec.structs import replace
 
-from audit.reports.denial_codes import DENIED_CODES
+from common.error_codes import (
+    get_error_code,
+    is_failure,
+)
 from contracts.catalogue import Dataset, Query, QueryRefused, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
 from contracts.consortium import may_act_for
@@ -39,7 +42,7 @@ from ledger.quotas import FairQuota, select_eviction
 from node.credentials.record_signer import RecordSigner
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.exchange.consumer.acknowledger import Acknowledger
-from node.exchange.consumer.balancer import NOT_EXECUTED, READY_POLL_S, Failover, LoadBalancer
+from node.exchange.consumer.balancer import READY_POLL_S, Failover, LoadBalancer
 from node.exchange.consumer.kinds import (
     AccessLogQuery,
     Call,
@@ -69,14 +72,6 @@ from node.protocols.messages import ParsedRequest
 from node.runtime.node import Node
 from node.system import tracing
 from node.system.threads import in_thread
-
-TRANSIENT_FAILURES = (*NOT_EXECUTED, "busy", "signing-unavailable")
-"""Codes of a provider that cannot serve anyone at the moment.
-
-The consumer stores no vault entry for them, because an application that keeps retrying would fill
-the vault.
-"""
-
 
 RETAINED_MAX = 64
 """Maximum number of large responses that are retained for applications to page through.
@@ -328,7 +323,7 @@ class Consumer:
                 metrics.count_consumer_request(provider, "failed")
             raise
         except Exception as error:
-            is_denied = isinstance(error, ExchangeRefused) and error.code in DENIED_CODES
+            is_denied = isinstance(error, ExchangeRefused) and not is_failure(error.code)
             metrics.count_consumer_request(provider, "denied" if is_denied else "failed")
             raise
         if response.head is not None and response.head.status >= 500:
@@ -369,7 +364,7 @@ class Consumer:
                     except ExchangeRefused as refusal:
                         failover.handle_failure(node_id, refusal, is_sent=attempt.is_sent)
                         if kind.has_deadline and self._now() >= deadline_s:
-                            raise
+                            raise failover.error from None
         except (SpoolFull, Unavailable) as error:  # this node's own, so no other node can help
             raise _to_refusal(error) from None
         finally:
@@ -377,8 +372,9 @@ class Consumer:
 
     async def _wait_until_ready(self, deadline_s: float) -> None:
         """Ask for no data unless this node could verify its receipt and store its openings."""
-        while (reason := self._node.cut_off_reason) is not None:
+        while not self._node.follows_ledger:
             if self._now() + READY_POLL_S > deadline_s:
+                reason = self._node.cut_off_reason
                 raise ExchangeRefused("no-leader", f"nothing was requested, because {reason}")
             await asyncio.sleep(READY_POLL_S)
         await self._vault.ready()
@@ -391,9 +387,11 @@ class Consumer:
             return await self._fetch_and_verify(attempt, entry, period)
         except BaseException as error:
             attempt.transfer.result.discard()
-            is_transient = isinstance(error, ExchangeRefused) and error.code in TRANSIENT_FAILURES
-            if attempt.is_sent and not is_transient:
-                await self._store_failure(attempt.request, entry, period, _to_refusal(error))
+            refusal = _to_refusal(error)
+            # Without an entry for these, an application that keeps retrying cannot fill the vault.
+            is_unserved = is_failure(refusal.code) and not get_error_code(refusal.code).may_have_run
+            if attempt.is_sent and not is_unserved:
+                await self._store_failure(attempt.request, entry, period, refusal)
             raise
 
     async def _fetch_and_verify(
@@ -405,7 +403,6 @@ class Consumer:
         """
         kind, request, result = attempt.kind, attempt.request, attempt.transfer.result
         header = await self._fetcher.fetch(attempt)
-        self.balancer.record_success(attempt.node_id, kind.grant)
         entry.receipt_record = header.receipt_record
         entry.response_blinding = header.response_blinding
         entry.subjects = header.subjects
@@ -418,6 +415,8 @@ class Consumer:
         )
         await stored
         content = await kind.verify_content(Release(request, header, receipt, result))
+        status = None if content.head is None else content.head.status
+        self.balancer.record_response(attempt.node_id, kind.grant, status)
         acknowledgement = build_acknowledgement(
             receipt, header.receipt_record, content.outcome_record
         )

@@ -12,6 +12,9 @@ from dataclasses import dataclass
 
 import msgspec
 
+from common.error_codes import (
+    get_error_code,
+)
 from contracts.consortium import get_setting
 from contracts.exchanges import ROWS_MEDIA_TYPE, ExchangeRequest, SignedRequest
 from ledger.codec import encode
@@ -19,7 +22,7 @@ from ledger.errors import Malformed
 from ledger.statements import exchange_request_statement
 from ledger.types import NodeId
 from node.credentials.record_signer import RecordSigner
-from node.exchange.consumer.balancer import NOT_EXECUTED, Failover
+from node.exchange.consumer.balancer import Failover
 from node.exchange.consumer.kinds import ExchangeKind
 from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import FILE_CHUNK_BYTES, RELEASE_HEADER, ReleaseHeader, Resume, is_large
@@ -301,7 +304,8 @@ class ReleaseFetcher:
             return ExchangeRefused("provider-unavailable", detail)
         if attempt.transfer.header is not None:
             return ExchangeRefused("release-interrupted", "the response arrived too slowly")
-        if (reason := self._node.cut_off_reason) is not None:
+        if not self._node.follows_ledger:
+            reason = self._node.cut_off_reason
             detail = f"the request was sent, but no receipt arrived in time; {reason}"
             return ExchangeRefused("no-leader", detail)
         setting = "this node's operator can raise `limits.export_timeout_ms`"
@@ -343,8 +347,8 @@ def _check_may_resend(
     if is_forgotten and attempt.transfer.header is None and attempt.kind.may_resend:
         return
     is_first_response = not is_resumption and not failures
-    inconclusive = (*NOT_EXECUTED, "repeated-exchange", "stale-request", "unknown-exchange")
-    if not is_first_response and code in inconclusive:
+    is_lost = code in ("repeated-exchange", "unknown-exchange")
+    if not is_first_response and (is_lost or not get_error_code(code).may_have_run):
         # These say nothing about what happened to the request before.
         detail = f"the provider's node may have executed the request, but lost it ({code})"
         code = "unknown-exchange"

@@ -9,6 +9,9 @@ from typing import Literal
 
 import structlog
 
+from common.error_codes import (
+    get_error_code,
+)
 from contracts.consents import NO_CONSENTS
 from contracts.periods import period_of
 from contracts.services import encode_write
@@ -21,7 +24,6 @@ from contracts.writes import (
     get_write,
 )
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.consumer.balancer import NOT_EXECUTED
 from node.exchange.consumer.client import CallRequest, Consumer, DataResponse, derive_owner
 from node.exchange.consumer.idempotency_store import IdempotencyEntry, IdempotencyStore
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated
@@ -124,7 +126,7 @@ class WriteSender:
                 try:
                     write = await self.find(blinding)
                 except ExchangeRefused:
-                    if error.code in (*NOT_EXECUTED, "no-leader"):
+                    if error.code == "no-leader" or not get_error_code(error.code).may_have_run:
                         raise  # `error` is only about this attempt, and there may have been others
                 if write is None or (write.was_never_sent and write.request.call == call):
                     raise

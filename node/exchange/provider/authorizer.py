@@ -146,11 +146,12 @@ class RequestAuthorizer:
         If a refusal may be due to replication lag, the node catches up and evaluates it again.
 
         Raises:
-            RpcError: The grant does not allow the request.
+            RpcError: The grant does not allow the request, or this node cannot tell.
         """
         decision = self._evaluate(request)
         if isinstance(decision, Refusal) and decision.code in POSSIBLY_STALE_CODES:
-            await self._node.read_barrier(timeout_s=CATCH_UP_S)
+            if await self._node.read_barrier(timeout_s=CATCH_UP_S) is None:
+                raise RpcError("not-ready", "the provider's node may be behind the ledger")
             decision = self._evaluate(request)
         if isinstance(decision, Refusal):
             raise RpcError(decision.code, decision.detail)

@@ -3,6 +3,9 @@
 import msgspec
 
 from audit.reports.request_counter import INTERRUPTIONS
+from common.error_codes import (
+    is_failure,
+)
 from contracts.exchanges import (
     Denial,
     ExchangeRequest,
@@ -31,32 +34,6 @@ RETRY_S = 1.0
 
 PENDING_MAX = 1_000
 """Maximum number of distinct denials that wait for submission, shared fairly among consumers."""
-
-RECEIPT_FAILURES = (
-    "epoch-mismatch",
-    "busy",
-    "disk-unavailable",
-    "internal-error",
-    "not-certified",
-    "signing-unavailable",
-)
-"""Rejections of a receipt that are not the request's fault."""
-
-FAILURE_CODES = (
-    *RECEIPT_FAILURES,
-    "cancelled",
-    "no-source",
-    "out-of-service",
-    "release-interrupted",
-    "source-error",
-    "source-interrupted",
-    "source-invalid-data",
-    "source-overloaded",
-    "source-timeout",
-    "source-unavailable",
-    "tag-key-unavailable",
-)
-"""The codes with which the node fails to serve a request, as opposed to refusing it."""
 
 _Key = tuple[bytes, str, str]
 """Grant id, consumer and error code. The id is empty for grants that do not exist."""
@@ -88,9 +65,9 @@ class DenialRecorder:
             return
         if has_receipt and code in INTERRUPTIONS:  # reports count the void
             return
-        if code not in FAILURE_CODES:
+        if not is_failure(code):
             self.denied += 1
-        if has_receipt or code not in FAILURE_CODES:
+        if has_receipt or not is_failure(code):
             delay_s = DENIAL_DELAY_S
         else:
             delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S

@@ -4,12 +4,33 @@ import asyncio
 from typing import Any
 
 from ledger.types import NodeId
+from node.errors import LocalizedText
 from node.exchange.batcher import TIMEOUT_S
 from node.runtime.department_rpc import list_siblings
 from node.runtime.node import Node
+from node.runtime.peer_monitor import format_skew
 
 POLL_S = 0.1
 """Interval at which a waiting exchange checks whether it should give up."""
+
+
+def find_clock_reason(node: Node, department: str) -> str | None:
+    """Say that this node's clock is wrong, if a sibling with a better one can take its requests.
+
+    With a wrong clock, a node misjudges a grant's hours, and the ledger may refuse its receipts.
+    """
+    monitor, network = node.peer_monitor, node.network
+    if network is None or not monitor.skew_ms or not (own_skew_ms := monitor.own_skew_ms):
+        return None
+    for sibling in list_siblings(node, department):
+        sibling_skew_ms = own_skew_ms + monitor.skew_ms.get(NodeId(sibling), 0)
+        # With this margin, two siblings never defer to each other.
+        if 2 * abs(sibling_skew_ms) < abs(own_skew_ms) and network.is_responsive(sibling):
+            return LocalizedText(
+                "this machine's clock is %(apart)s those of most other nodes",
+                apart=format_skew(own_skew_ms),
+            )
+    return None
 
 
 class Readiness:
@@ -28,9 +49,12 @@ class Readiness:
         if node.in_maintenance and network is not None:
             for sibling in list_siblings(self._node, self._department):
                 is_on_hold = node.peer_monitor.is_on_hold(NodeId(sibling))
-                if network.is_responsive(sibling) and not is_on_hold:
+                is_skewed = sibling in node.peer_monitor.skew_ms  # it may defer to this node
+                if network.is_responsive(sibling) and not (is_on_hold or is_skewed):
                     return "the provider's node is in maintenance"
-        return node.out_of_service or node.cut_off_reason
+        return (
+            node.out_of_service or node.cut_off_reason or find_clock_reason(node, self._department)
+        )
 
     async def wait_for_ledger(self, outcome: asyncio.Future[Any]) -> bool:
         """Wait for the outcome of a record, without ever cancelling it.

@@ -3,6 +3,9 @@
 import asyncio
 import secrets
 
+from common.error_codes import (
+    is_failure,
+)
 from contracts.grants import Grant, find_grant_refusal
 from contracts.limits import Counts
 from contracts.reports import Report, reported_exchange_id
@@ -10,7 +13,7 @@ from ledger.codec import encode
 from node.credentials.record_signer import RecordSigner
 from node.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.exchange.errors import ExchangeRefused, raise_if_refused
-from node.exchange.provider.denials import RECEIPT_FAILURES, DenialRecorder
+from node.exchange.provider.denials import DenialRecorder
 from node.exchange.provider.receipt_certifier import TIMED_OUT
 from node.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
 from node.exchange.provider.reservations import Reservations
@@ -69,7 +72,7 @@ class ReportChecker:
             rejection = outcome if isinstance(outcome, ports.Rejected) else TIMED_OUT
             raise ExchangeRefused(rejection.code, rejection.detail)
         except ExchangeRefused as error:
-            if error.code not in RECEIPT_FAILURES and grant.request.provider == self._department:
+            if not is_failure(error.code) and grant.request.provider == self._department:
                 request = self._preparer.build_request(grant, report, exchange_id, report.fields)
                 self._denials.record(request, error.code)
             raise

@@ -20,6 +20,9 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from common.error_codes import (
+    is_failure,
+)
 from contracts.exchanges import ExchangeRequest, response_commitment
 from contracts.grants import Grant
 from contracts.limits import Counts
@@ -40,7 +43,6 @@ from node.exchange.provider.adapter import Adapter
 from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer, check_refusal
 from node.exchange.provider.bulkhead import Slot
 from node.exchange.provider.call_adapter import CallAdapter
-from node.exchange.provider.denials import RECEIPT_FAILURES
 from node.exchange.provider.exchange_table import ProviderExchange
 from node.exchange.provider.preparation import Preparation
 from node.exchange.provider.readiness import Readiness
@@ -181,7 +183,7 @@ class WriteExecutor:
             on_stall = partial(preparation.dismiss, "not-ready", STALLED)
             return await self._certifier.certify(prepared, on_stall)
         except RpcError as error:
-            if error.code in RECEIPT_FAILURES:
+            if is_failure(error.code):
                 raise RpcError("not-ready", error.detail) from None
             raise
 

@@ -7,6 +7,9 @@ from typing import Annotated
 import msgspec
 from fastapi import APIRouter, Path
 
+from common.error_codes import (
+    is_failure,
+)
 from contracts.consents import ConsentTerms
 from contracts.grants import Grant, get_grant
 from ledger.codec import encode
@@ -104,9 +107,9 @@ def _as_problems() -> Iterator[None]:
         raise Problem("invalid-request", str(error)) from None
     except ExchangeRefused as error:
         kind = "department-unavailable" if error.code == "provider-unavailable" else error.code
-        raise Problem(
-            kind if kind in PROBLEMS else "refused", error.detail, code=error.code
-        ) from None
+        if kind not in PROBLEMS:
+            kind = "exchange-failed" if is_failure(error.code) else "refused"
+        raise Problem(kind, error.detail, code=error.code) from None
 
 
 def _describe_terms(

@@ -15,6 +15,9 @@ import msgspec
 from fastapi import APIRouter, Header, Request, Response
 from pydantic import BaseModel
 
+from common.error_codes import (
+    is_failure,
+)
 from contracts.catalogue import Dataset
 from contracts.grants import get_grant
 from contracts.reports import HexDigest, MessageId, Report, reported_exchange_id
@@ -208,11 +211,11 @@ async def _check(
     try:
         grant, dataset = get_reportable_grant(department, token, bytes.fromhex(grant_id))
         ids = await department.provider.report_checker.check(grant, build_report(dataset))
-    except CallRefused as error:
+    except (CallRefused, ExchangeRefused) as error:
+        if is_failure(error.code):
+            raise refusal_problem(ExchangeRefused(error.code, error.detail)) from None
         # nginx passes on only 401 and 403.
         raise Problem("denied", error.detail, code=error.code) from None
-    except ExchangeRefused as error:
-        raise refusal_problem(error) from None
     exchange_id, record_id = (each.hex() for each in ids)
     response.headers["Concordat-Exchange"] = exchange_id
     response.headers["Concordat-Receipt"] = record_id
@@ -259,10 +262,7 @@ async def _ingest(
         raise Problem("unknown-outcome", str(error), retry_after_ms=1_000) from None
     refusals = sorted(outcome.listed_refusals, key=lambda entry: entry.position)
     if media_type == JSON and refusals:
-        code, detail = refusals[0].code, refusals[0].detail
-        if code in ("malformed-entry", "invalid-report"):
-            raise Problem("invalid-request", detail, code=code)
-        raise refusal_problem(ExchangeRefused(code, detail))
+        raise refusal_problem(ExchangeRefused(refusals[0].code, refusals[0].detail))
     return ReportResult(
         received=outcome.received,
         accepted=outcome.accepted,

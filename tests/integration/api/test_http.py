@@ -113,7 +113,9 @@ def test_invalid_expired_and_wrong_role_tokens_have_distinct_errors(cluster: Clu
     )
     assert_problem(call_api(node, "GET", "/v1/metrics", role="steward"), "wrong-role")
     assert_problem(call_api(node, "GET", "/v1/records", role="app"), "wrong-role")
-    assert_problem(call_api(node, "GET", "/v1/sources/nothing", role="steward"), "no-source")
+    assert_problem(
+        call_api(node, "GET", "/v1/sources/nothing", role="steward"), "source-not-configured"
+    )
     path = node.folder / "tokens.json"
     entries = json.loads(path.read_text())
     entries[0]["expires_at_ms"] = 1

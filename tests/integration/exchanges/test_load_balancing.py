@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 from support.node_pair import create_grant, exchange_for_case
 from support.residents import ADA
-from support.sibling_cluster import DESK, FIRST, SECOND, Siblings, run
+from support.sibling_cluster import DESK, FIRST, SECOND, SECOND_DESK, Siblings, run
 
 from contracts.limits import Limits
 from node.exchange.consumer.balancer import LoadBalancer
+from node.runtime.peer_monitor import PeerClocks
 
 pytestmark = pytest.mark.slow
 
@@ -38,5 +39,27 @@ def test_lost_node_is_not_reported_as_still_connecting(tmp_path: Path) -> None:
             await asyncio.sleep(0.02)
         [check] = (each for each in desk.health.live_checks() if each.name == "peers")
         assert "it has stopped responding" in str(check)
+
+    run(tmp_path, scenario)
+
+
+def test_node_with_a_wrong_clock_leaves_requests_to_its_sibling(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(nodes: Siblings) -> None:
+        await nodes.start(SECOND, SECOND_DESK)
+        sick = nodes[SECOND]
+        monitor = sick.node.peer_monitor
+        monkeypatch.setattr(PeerClocks, "record", lambda *_, **__: None)
+        others = (nodes[name].node.identity.node_id for name in (FIRST, DESK, SECOND_DESK))
+        monitor._clocks.skew_ms = dict.fromkeys(others, -10_000)
+        for _ in range(12):
+            await exchange_for_case(nodes.pair(DESK), ADA, case="case")
+        assert sick.provider.served == 0
+        assert "clock is 10.0 s ahead" in str(sick.health.not_ready_reason())
+
+        await nodes.stop(FIRST)  # refusing would now be an outage
+        await exchange_for_case(nodes.pair(DESK), ADA, case="case")
+        assert sick.health.not_ready_reason() is None
 
     run(tmp_path, scenario)

@@ -1,80 +1,14 @@
 """`node.exchange.consumer.balancer`: which node gets a request, and which errors move it on."""
 
-import asyncio
 from collections import Counter
 from collections.abc import Mapping
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
+from support.failover import CARS, PEOPLE, A, B, C, FakeBalancer, send
 
 from ledger.types import NodeId
 from node.exchange.consumer import balancer
-from node.exchange.consumer.balancer import EJECTION_S, Ejection, Failover, LoadBalancer
-from node.exchange.errors import ExchangeRefused
-
-A, B, C = (NodeId(bytes([number]) * 32) for number in range(3))
-
-
-def grant_on(dataset: str) -> Any:
-    return SimpleNamespace(request=SimpleNamespace(provider="registry", dataset=dataset))
-
-
-PEOPLE, CARS = grant_on("people"), grant_on("cars")
-
-
-class FakeBalancer(LoadBalancer):
-    """Has a fixed list of nodes, and a clock that the test advances."""
-
-    def __init__(self, *nodes: NodeId) -> None:
-        super().__init__(None)  # type: ignore[arg-type]
-        self.nodes = nodes
-        self.silent: set[NodeId] = set()
-        self.time_s = 0.0
-
-    def is_responsive(self, node_id: NodeId) -> bool:
-        return node_id not in self.silent
-
-    def _list_nodes(self, _grant: Any) -> tuple[NodeId, ...]:  # type: ignore[override]
-        return self.nodes
-
-    def _now_s(self) -> float:
-        return self.time_s
-
-
-def send(
-    nodes: FakeBalancer,
-    errors: Mapping[NodeId, list[str]],
-    *,
-    is_repeatable: bool = True,
-    has_short_deadline: bool = False,
-    timeout_s: float = 0.0,
-) -> tuple[list[NodeId], str]:
-    """Return the nodes that got a request, and its outcome. Each fails with its next error."""
-
-    async def run() -> tuple[list[NodeId], str]:
-        deadline_s = asyncio.get_running_loop().time() + timeout_s
-        failover = Failover(
-            nodes,
-            PEOPLE,
-            key=None,
-            is_repeatable=is_repeatable,
-            has_short_deadline=has_short_deadline,
-            deadline_s=deadline_s,
-        )
-        tried = []
-        try:
-            while True:
-                tried.append(node_id := await failover.choose_node())
-                if not errors.get(node_id):
-                    nodes.record_success(node_id, PEOPLE)
-                    return tried, "served"
-                refusal = ExchangeRefused(errors[node_id].pop(0), "")
-                failover.handle_failure(node_id, refusal, is_sent=True)
-        except ExchangeRefused as error:
-            return tried, error.code
-
-    return asyncio.run(run())
+from node.exchange.consumer.balancer import EJECTION_S, Ejection
 
 
 def test_keys_spread_evenly_and_move_only_from_silent_node() -> None:
@@ -87,20 +21,7 @@ def test_keys_spread_evenly_and_move_only_from_silent_node() -> None:
     assert all(old in (A, new) for old, new in zip(before, after, strict=True))
 
 
-@pytest.mark.parametrize("code", balancer.NOT_EXECUTED)
-def test_write_moves_after_refusal_that_executed_nothing(code: str) -> None:
-    errors = {A: [code], B: [code]}
-    assert send(FakeBalancer(A, B, C), errors, is_repeatable=False) == ([A, B, C], "served")
-
-
-@pytest.mark.parametrize("code", ["provider-unavailable", "not-certified", "source-timeout"])
-def test_read_is_repeated_once_and_write_never(code: str) -> None:
-    assert send(FakeBalancer(A, B, C), {A: [code]}) == ([A, B], "served")
-    assert send(FakeBalancer(A, B, C), {A: [code], B: [code]}) == ([A, B], code)
-    assert send(FakeBalancer(A, B, C), {A: [code]}, is_repeatable=False) == ([A], code)
-
-
-@pytest.mark.parametrize("code", ["grant-revoked", "source-error", "deadline-exceeded"])
+@pytest.mark.parametrize("code", ["grant-revoked", "deadline-exceeded"])
 def test_denial_or_short_timeout_neither_moves_nor_ejects(code: str) -> None:
     nodes = FakeBalancer(A, B)
     assert send(nodes, {A: [code]}, has_short_deadline=True) == ([A], code)
@@ -119,7 +40,7 @@ def test_last_node_is_not_ejected() -> None:
     send(nodes, {A: ["not-ready"], B: ["not-ready"]})
     assert [ejection.node_id for ejection in nodes.list_ejections()] == [A]
     nodes.time_s += EJECTION_S
-    nodes.eject(B, PEOPLE, "not-ready")
+    nodes.record_error(B, PEOPLE, "not-ready")
     nodes.record_attempt(A, PEOPLE)
     assert [ejection.node_id for ejection in nodes.list_ejections()] == [B]
 
@@ -136,7 +57,7 @@ def test_one_request_tests_ejected_node() -> None:
     assert nodes.rank(PEOPLE, None)[0] == A
     nodes.record_attempt(A, PEOPLE)
     assert nodes.rank(PEOPLE, None)[0] == B
-    nodes.record_success(A, PEOPLE)
+    nodes.record_response(A, PEOPLE)
     assert nodes.rank(PEOPLE, None)[0] == A
 
 
@@ -162,20 +83,55 @@ def test_refused_test_request_does_not_renew_an_ejection(code: str) -> None:
     assert nodes.list_ejections() == []
 
 
-def test_shed_repetition_mentions_the_attempt_that_may_have_read() -> None:
-    async def run() -> None:
-        failover = Failover(
-            FakeBalancer(A, B),
-            PEOPLE,
-            key=None,
-            is_repeatable=True,
-            has_short_deadline=False,
-            deadline_s=0,
-        )
-        for code in ("provider-unavailable", "source-overloaded"):
-            node_id = await failover.choose_node()
-            failover.handle_failure(node_id, ExchangeRefused(code, ""), is_sent=True)
-        await failover.choose_node()
+def test_shed_repetition_does_not_claim_that_nothing_was_executed() -> None:
+    errors = {A: ["source-interrupted"], B: ["source-overloaded"]}
+    assert send(FakeBalancer(A, B), errors) == ([A, B], "source-interrupted")
 
-    with pytest.raises(ExchangeRefused, match="an earlier attempt may have read"):
-        asyncio.run(run())
+
+def test_sick_node_does_not_end_the_wait_for_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(balancer, "READY_POLL_S", 0.001)
+    errors = {A: ["stale-request"] * 2, B: ["not-ready"]}
+    assert send(FakeBalancer(A, B), errors, timeout_s=60) == ([A, B, B], "served")
+
+
+def call(nodes: FakeBalancer, statuses: Mapping[NodeId, int]) -> int:
+    """Call the best node, and return the status with which the service responds to it."""
+    node_id = nodes.rank(PEOPLE, None)[0]
+    nodes.record_attempt(node_id, PEOPLE)
+    nodes.record_response(node_id, PEOPLE, statuses[node_id])
+    return statuses[node_id]
+
+
+@pytest.mark.parametrize("status", [401, 403, 500, 503])
+def test_node_whose_service_keeps_failing_gets_one_call_per_ejection(status: int) -> None:
+    nodes, statuses = FakeBalancer(A, B), {A: status, B: 200}
+    assert [call(nodes, statuses) for _ in range(5)] == [status] * 3 + [200] * 2
+    assert nodes.list_ejections() == [Ejection(A, "registry", "people", f"HTTP {status}")]
+    for _ in range(2):
+        nodes.time_s += EJECTION_S
+        assert [call(nodes, statuses) for _ in range(3)] == [status, 200, 200]
+    nodes.time_s += EJECTION_S
+    assert [call(nodes, {A: 201, B: 200}) for _ in range(2)] == [201, 201]
+
+
+@pytest.mark.parametrize("statuses", [[404] * 5, [429] * 5, [500, 500, 200, 500, 500]])
+def test_other_responses_of_a_service_eject_nobody(statuses: list[int]) -> None:
+    nodes = FakeBalancer(A, B)
+    for status in statuses:
+        call(nodes, {A: status})
+    assert nodes.list_ejections() == []
+
+
+def test_service_that_fails_everywhere_keeps_its_last_node() -> None:
+    nodes = FakeBalancer(A, B)
+    for _ in range(10):
+        call(nodes, {A: 500, B: 500})
+    assert [ejection.node_id for ejection in nodes.list_ejections()] == [A]
+
+
+def test_error_of_a_service_ends_the_ejection_of_the_node_itself() -> None:
+    nodes = FakeBalancer(A, B)
+    send(nodes, {A: ["not-ready"]})
+    nodes.time_s += EJECTION_S
+    call(nodes, {A: 500})
+    assert nodes.rank(CARS, None) == [A, B]
