@@ -69,6 +69,17 @@ class LagMonitor:
         self._level_with_peer_s = self._clock()
 
     @property
+    def needs_peer(self) -> bool:
+        """True if this node should fetch blocks from members other than the leader.
+
+        A link that fails in one direction looks like lag until its connection times out. Lag that
+        lasts is due to load or a slow link, where a second download would only do harm.
+        """
+        limit_s = LAG_TIMEOUTS_MAX * self._election_timeout_s
+        has_just_fallen_behind = limit_s < self._clock() - self._caught_up_s < 2 * limit_s
+        return self.has_lost_contact or has_just_fallen_behind
+
+    @property
     def follows_peer(self) -> bool:
         """True if this node has recently had all certified blocks of some member."""
         limit_s = LAG_TIMEOUTS_MAX * self._election_timeout_s

@@ -153,9 +153,10 @@ class BlockFetcher:
     async def _poll_member(self) -> None:
         """Fetch the next blocks from a member. It is random, because any one may lag or lie."""
         node, network = self._node, self._node.network
-        if network is None or not node.lag.has_lost_contact:
+        if network is None or not node.lag.needs_peer:
             return
-        members = [each for each in network.connected if network.is_responsive(each)]
+        others = set(network.connected) - {node.replica.raft.leader}
+        members = [each for each in others if network.is_responsive(each)]
         request = node.replica.fallback_blocks_request(is_cut_off=True)
         if request is None or not members:
             return
