@@ -32,12 +32,6 @@ BACKOFF_MAX_S = 600.0
 PROBE_INTERVAL_S = 60.0
 """Interval between connection probes of a healthy source, whose password may have changed."""
 
-_TIMEOUT_REMEDY = "The source is too slow. Check its load, its locks and the network to it."
-_CONNECTION_REMEDY = (
-    "Check that the source is running, that its URL, user and password in `[sources]` are "
-    "correct, and that the node's user may read its file. A database must accept two connections "
-    "more than `concurrency_max`. After changing node.toml, run `systemctl reload concordat`."
-)
 _PROBE_REMEDY = (
     "The dataset is not served until the API finds its test records. After changing node.toml, run "
     "`systemctl reload concordat`."
@@ -78,8 +72,7 @@ def find_source_errors(
         is_accessible = True
         mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
     except (SourceUnavailable, SourceDataError) as error:
-        is_slow = isinstance(error, SourceUnavailable) and error.cause == "timeout"
-        remedy = _TIMEOUT_REMEDY if is_slow else _CONNECTION_REMEDY
+        remedy = error.advice
         if is_accessible and isinstance(error, SourceDataError):
             remedy = _PROBE_REMEDY
         return [ConfigInvalid(f"sources.{error}", remedy=remedy)]
@@ -99,7 +92,7 @@ class _CheckResult(NamedTuple):
     """The outcome of a source's last check.
 
     Attributes:
-        inputs: The source, its version and the fields that were checked.
+        inputs: The source, its version and connection state, and the fields that were checked.
         is_healthy: True if the source can serve its dataset.
         interval_s: Delay until the next check.
         next_check_s: Time of the next check, on the event loop's clock.
@@ -143,7 +136,8 @@ class SourceMonitor:
         now_s = asyncio.get_running_loop().time
         run_in_thread = self._department.sources.run_in_thread
         fields = published_fields(node.view(), self._department.name, name)
-        inputs = (source, await run_in_thread(source.version), fields)
+        state = await run_in_thread(source.version), source.is_refusing_connections()
+        inputs = (source, state, fields)
         last = self._results.get(name)
         if last is not None and last.inputs != inputs:
             last = None
@@ -161,7 +155,7 @@ class SourceMonitor:
             interval_s = min(2 * last.interval_s, BACKOFF_MAX_S)
         self._results[name] = _CheckResult(inputs, not errors, interval_s, now_s() + interval_s)
         if errors:
-            detail = " ".join(f"{error}. {error.remedy}" for error in errors)
+            detail = " ".join(f"{error}. {error.remedy}".strip() for error in errors)
             node.alarms.activate(Alarm("source-incompatible", detail), about=qualified_name)
         else:
             node.alarms.clear("source-incompatible", about=qualified_name)

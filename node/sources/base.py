@@ -71,9 +71,11 @@ class SourceUnavailable(Exception):
     """The source is down, too slow, or rejects the login.
 
     Attributes:
+        advice: What the provider's operator should do. Empty if the cause is unknown.
         public_detail: What the consumer is told instead of the usual explanation of `cause`.
     """
 
+    advice = ""
     remedy = "Try again later. The provider's operator can find the cause in the node's log."
 
     def __init__(
@@ -107,12 +109,14 @@ class SourceDataError(Exception):
     """The source returned data that does not match its dataset's description.
 
     Attributes:
+        advice: See `SourceUnavailable`.
         public_detail: The explanation that the consumer may see. It reveals neither the row nor the
             configuration.
         row: Identifies the row, possibly by a personal identifier. It may be shown to the operator,
             but must never be logged.
     """
 
+    advice = ""
     remedy = "The provider's steward must compare the source with the dataset's description."
 
     def __init__(
@@ -258,6 +262,10 @@ class Source(ABC):
             SourceUnavailable: The source is down or timed out.
             SourceDataError: The source does not match its configuration.
         """
+
+    def is_refusing_connections(self) -> bool:
+        """Return whether the latest attempt to connect is known to have failed. Does not block."""
+        return False
 
     def select_lookup_conditions(self, query: Query) -> tuple[Condition, ...]:
         """Return those conditions of a checked lookup that select all rows of the named persons."""

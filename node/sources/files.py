@@ -14,6 +14,7 @@ from __future__ import annotations
 import difflib
 import os
 import re
+import stat
 import threading
 import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
@@ -307,9 +308,13 @@ class FileSource(Source):
     @contextmanager
     def _open(self, timeout_s: float) -> Iterator[_OpenFile]:
         """Provide the current version of the file, and translate the errors of reading it."""
-        if not self._path.is_file():
-            reason = "a directory; specify a file" if self._path.is_dir() else "missing"
-            raise SourceNotReached(f"{self.name}: {self._path.name} is {reason}")
+        try:
+            mode = self._path.stat().st_mode
+        except OSError as error:
+            raise self._translate_os_error(error) from None
+        if not stat.S_ISREG(mode):
+            kind = "a directory" if stat.S_ISDIR(mode) else "a pipe or device"
+            raise SourceNotReached(f"{self.name}: {self._path.name} is {kind}; specify a file")
         version = self.version()
         try:
             yield self._get_file(version, timeout_s)
@@ -351,10 +356,19 @@ class FileSource(Source):
             self._failure = version, str(error)
             raise
         except OSError as error:
-            reason = error.strerror or "the file cannot be read"
-            raise SourceNotReached(f"{self.name}: {reason}") from None
+            raise self._translate_os_error(error) from None
         finally:
             self._lock.release()
+
+    def _translate_os_error(self, error: OSError) -> SourceNotReached:
+        problem, advice = f"cannot be read: {error.strerror or 'unknown error'}", ""
+        if isinstance(error, FileNotFoundError):
+            problem, advice = "is missing", "Restore the file, or correct `path`."
+        elif isinstance(error, PermissionError):
+            advice = "Let the node's user read the file and enter its directories."
+        failure = SourceNotReached(f"{self.name}: {self._path.name} {problem}")
+        failure.advice = advice
+        return failure
 
     def _get_cache_key(self, version: object) -> object:
         """Return everything on which the result of `_read_table` depends."""

@@ -399,12 +399,14 @@ class ResponseBuilder:
         name = dataset.offer.name
         is_reached = job.read_started_s is not None and not isinstance(error, SourceNotReached)
         if isinstance(error, TimeoutError):
-            error = SourceUnavailable("the read did not finish", cause="timeout")
+            detail = "the source timed out without a response"
+            error = SourceUnavailable(detail, cause="timeout", public_detail=detail)
         if isinstance(error, SourceUnavailable | SourceDataError):
             self._node.metrics.source_errors.labels(name).inc()
         if isinstance(error, SourceUnavailable):
             event = "source timed out" if error.cause == "timeout" else "source unavailable"
-            log.warning(event, dataset=name, error=str(error))
+            advice = {"remedy": error.advice} if error.advice else {}
+            log.warning(event, dataset=name, error=str(error), **advice)
             failure = adapter.describe_failure(error, is_reached=is_reached)
         else:
             failure = _translate_error(error, name)

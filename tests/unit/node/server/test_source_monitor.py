@@ -2,14 +2,17 @@
 
 import asyncio
 import threading
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
 from contracts.catalogue import SourceField
 from node.server import source_monitor
 from node.sources.base import SourceRegistry, SourceUnavailable
+from node.sources.files import FileSource
 
 
 class FailingSource:
@@ -21,6 +24,9 @@ class FailingSource:
 
     def version(self) -> None:
         self.threads.append(threading.current_thread().name)
+
+    def is_refusing_connections(self) -> bool:
+        return False
 
     def check_access(self) -> None:
         self.threads.append(threading.current_thread().name)
@@ -51,3 +57,29 @@ def test_crashing_or_hanging_source_check_blocks_nothing_else(
     assert alarms == ["second"]
     for source in sources.values():  # the default executor is needed for vault writes
         assert [name.partition("_")[0] for name in source.threads] == ["sample", "sample"]
+
+
+def test_source_is_checked_as_soon_as_it_refuses_connections_or_recovers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    source = Mock()
+    department = Mock(sources=SourceRegistry({"people": source}))
+    monkeypatch.setattr(source_monitor, "published_fields", lambda *_: ())
+    monitor = source_monitor.SourceMonitor(department)
+    for error in (None, SourceUnavailable("too many connections"), None):
+        source.is_refusing_connections.return_value = error is not None
+        source.check_access.side_effect = error
+        asyncio.run(monitor._check_due_sources())
+    calls = [name for name, *_ in department.node.alarms.method_calls]
+    assert calls == ["clear", "activate", "clear"]
+
+
+def test_file_in_a_closed_directory_is_not_called_missing(tmp_path: Path) -> None:
+    source = FileSource("people", path=tmp_path / "people.csv", file_format="csv")
+    [missing] = source_monitor.find_source_errors("people", source, ())
+    assert "Restore the file" in missing.remedy
+    with pytest.MonkeyPatch.context() as patch:  # the tests may run as root
+        patch.setattr(Path, "stat", Mock(side_effect=PermissionError(13, "Permission denied")))
+        [closed] = source_monitor.find_source_errors("people", source, ())
+    assert "Permission denied" in str(closed)
+    assert "node's user" in closed.remedy
