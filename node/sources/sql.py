@@ -10,12 +10,14 @@ SQLite, PostgreSQL, MariaDB and MySQL have drivers of their own. Other databases
 SQLAlchemy alone, with fewer conditions pushed down. Of those, only Firebird is tested.
 """
 
+import re
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from contextvars import ContextVar
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -37,14 +39,14 @@ from node.sources.base import (
     Row,
     Source,
     SourceDataError,
-    SourceNotReached,
     SourceUnavailable,
     convert_and_filter,
     describe_row,
     find_column,
     required_fields,
 )
-from node.sources.drivers.base import ConnectionFailed, Driver, Password, Select
+from node.sources.drivers.base import Driver, Password, Select
+from node.sources.drivers.pool import ConnectionFailed
 from node.sources.drivers.sqlite import SqliteDriver
 from node.sources.lookup_keys import quote_name
 from node.sources.snapshots import CsvSnapshot, SnapshotColumn
@@ -56,13 +58,6 @@ STATEMENTS_MAX = 128
 
 SCHEMA_TTL_S = 10.0
 """How long a table's reflected schema is cached, in seconds."""
-
-SLOW_FAILURE_S = 1.0
-"""A connection that takes this long to fail opens the circuit breaker.
-
-Queries then fail at once until the database responds again. Otherwise each would spend its
-deadline here, and none would be left for the provider's other node.
-"""
 
 KEY_LOOKUP_S = 0.5
 """Minimum time allowed for finding an invalid row's key, even after the query's deadline."""
@@ -108,7 +103,7 @@ class SqlSource(Source):
         notations: Notations = NO_NOTATIONS,
         allow_row_security: bool = False,
     ) -> None:
-        """Create the engines, without connecting yet.
+        """Create the engine, without connecting yet.
 
         Args:
             columns: Column names by field name, where they differ.
@@ -120,7 +115,7 @@ class SqlSource(Source):
             ImportError: The driver is not installed.
         """
         self.name = name
-        parsed_url = sqlalchemy.make_url(url)
+        parsed_url = _parse_url(url)
         if password is not None:
             parsed_url = parsed_url.set(password=password())
         self._driver = _create_driver(
@@ -137,13 +132,10 @@ class SqlSource(Source):
         self._cache_lock = threading.Lock()
         self._table: Table | None = None
         self._reflection_failure: SourceUnavailable | None = None
-        self._reconnecting = threading.Lock()  # held while the circuit breaker is open
-        self._is_closed = False
         self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:
         """Read the schema unless it is cached, so that a missing table uses up no grant."""
-        self._check_circuit_breaker()
         self._get_table()
 
     def stream(
@@ -156,7 +148,6 @@ class SqlSource(Source):
         timeout_s: float,
     ) -> Generator[Row, None, None]:
         """Yield the matching rows in the database's order."""
-        self._check_circuit_breaker()
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
         by_field = self._find_columns(table, required_fields(fields, query))
@@ -225,11 +216,18 @@ class SqlSource(Source):
         return self._get_table(refresh=True).columns
 
     def check_access(self) -> None:
-        """Check that the table exists and has the configured columns."""
+        """Check that the database admits a new connection, and has the table and its columns."""
+        if self._dialect != "sqlite":
+            with self._translate_errors():
+                self._driver.pool.renew()
         available = [column.name for column in self.describe()]
         names = [find_column(name, available, source=self.name) for name in self._columns.values()]
         table = self._table_clause(names)
         self._fetch_value(sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1))
+
+    def is_refusing_connections(self) -> bool:
+        """See `Source.is_refusing_connections`."""
+        return self._driver.pool.failure is not None
 
     def ignores_case(self, field: SourceField) -> bool:
         """See `Source.ignores_case`. The database itself compares, and reads no row."""
@@ -263,13 +261,7 @@ class SqlSource(Source):
 
     def close(self) -> None:
         """Close all connections."""
-        self._is_closed = True
         self._driver.close()
-
-    def _check_circuit_breaker(self) -> None:
-        if self._reconnecting.locked():
-            text = f"{self.name}: connections to the database time out"
-            raise SourceNotReached(text, cause="unreachable")
 
     def _fetch_value(self, select: sqlalchemy.Select[Any]) -> Any:
         """Return the first value of a statement without parameters, or None if it has no row."""
@@ -285,7 +277,7 @@ class SqlSource(Source):
         with self._cache_lock:
             # Those who waited for an attempt share its failure, or each would time out in turn.
             if (failure := self._reflection_failure) and failure is not earlier_failure:
-                raise SourceNotReached(str(failure), cause=failure.cause)
+                raise copy(failure)
             table = self._table
             if table is None or refresh or time.monotonic() - table.reflected_s > SCHEMA_TTL_S:
                 previous, table = table, self._reflect_table()
@@ -295,15 +287,14 @@ class SqlSource(Source):
             return table
 
     def _reflect_table(self) -> Table:
-        engine = self._driver.reflection_engine
         try:
-            with self._translate_errors(reads_rows=False):
+            with self._translate_errors(reads_rows=False), self._driver.connect() as connection:
                 return sql_columns.reflect_table(
-                    self.name, self._dialect, engine, self._table_name, self._schema
+                    self.name, self._dialect, connection, self._table_name, self._schema
                 )
         except SourceUnavailable as error:
             # A copy, because the traceback would keep the request's data in memory.
-            self._reflection_failure = SourceUnavailable(str(error), cause=error.cause)
+            self._reflection_failure = copy(error)
             raise
 
     def _find_columns(self, table: Table, fields: Iterable[SourceField]) -> dict[str, str]:
@@ -378,10 +369,7 @@ class SqlSource(Source):
 
     @contextmanager
     def _open_advisor(self) -> Iterator[indexes.IndexAdvisor]:
-        with (
-            self._translate_errors(reads_rows=False),
-            self._driver.reflection_engine.connect() as connection,
-        ):
+        with self._translate_errors(reads_rows=False), self._driver.connect() as connection:
             yield indexes.IndexAdvisor(connection, self._dialect, self._table_name, self._schema)
 
     @contextmanager
@@ -468,40 +456,27 @@ class SqlSource(Source):
     @contextmanager
     def _translate_errors(self, *, reads_rows: bool = True) -> Iterator[None]:
         """Convert the database's errors to SourceUnavailable and SourceDataError."""
-        started_s = time.monotonic()
         try:
             yield
         except (ConnectionFailed, exc.SQLAlchemyError, self._driver_error) as error:
             self._table = None
-            if isinstance(error, ConnectionFailed):
-                error, reads_rows = error.error, False
-            failure = sql_errors.translate_error(self.name, error)
-            if isinstance(failure, SourceUnavailable) and not reads_rows:
-                failure = SourceNotReached(str(failure), cause=failure.cause)
-            is_unreachable = (
-                isinstance(failure, SourceUnavailable) and failure.cause == "unreachable"
-            )
-            is_slow = time.monotonic() - started_s >= SLOW_FAILURE_S
-            if is_unreachable and is_slow and self._reconnecting.acquire(blocking=False):
-                threading.Thread(target=self._reconnect, name="reconnect", daemon=True).start()
-            raise failure from None
+            raise sql_errors.translate_error(self.name, error, is_reached=reads_rows) from None
         except UnicodeError:
             raise SourceDataError(
                 f"{self.name}: a string is not in the database's encoding"
             ) from None
 
-    def _reconnect(self) -> None:
-        """Close the circuit breaker as soon as a connection succeeds, or fails quickly."""
-        try:
-            while not self._is_closed:
-                started_s = time.monotonic()
-                with suppress(exc.SQLAlchemyError, self._driver_error):
-                    self._engine.raw_connection().invalidate()
-                    return
-                if time.monotonic() - started_s < SLOW_FAILURE_S:
-                    return
-        finally:
-            self._reconnecting.release()
+
+def _parse_url(text: str) -> sqlalchemy.URL:
+    if re.match(r"postgres(ql)?(\+\w+)?://", text):
+        from node.sources.drivers.postgresql import parse_url
+
+        return parse_url(text)
+    with suppress(ValueError):  # its message may quote a part of the password
+        url = sqlalchemy.make_url(text)
+        if not (url.get_backend_name() in ("mysql", "mariadb") and "," in (url.host or "")):
+            return url
+    raise ValueError("the URL needs one host and a numeric port; only PostgreSQL takes several")
 
 
 def _create_driver(

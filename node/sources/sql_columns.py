@@ -27,7 +27,7 @@ from node.sources.charsets import Charset
 from node.sources.coercion import (
     UnconvertibleText,
 )
-from node.sources.drivers.base import RESPONSE_TIMEOUT_S
+from node.sources.drivers.base import LOCK_TIMEOUT_RATIO, RESPONSE_TIMEOUT_S
 from node.sources.lookup_keys import KEY_NAME
 
 ColumnKind = Literal[
@@ -144,7 +144,7 @@ class Table:
 def reflect_table(
     source: str,
     dialect: str,
-    engine: sqlalchemy.Engine,
+    connection: sqlalchemy.Connection,
     name: str,
     schema: str | None,
 ) -> Table:
@@ -154,10 +154,13 @@ def reflect_table(
         SourceDataError: The table does not exist.
         SQLAlchemyError: The database reported an error.
     """
-    with warnings.catch_warnings(), engine.connect() as connection:
+    with warnings.catch_warnings():
         warnings.simplefilter("ignore", exc.SAWarning)  # a type that SQLAlchemy does not know
         if dialect == "postgresql":  # other reads wait for the schema
-            connection.exec_driver_sql(f"SET LOCAL statement_timeout = {RESPONSE_TIMEOUT_S * 1000}")
+            connection.exec_driver_sql(
+                f"SET LOCAL statement_timeout = '{RESPONSE_TIMEOUT_S}s';"
+                f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_RATIO * RESPONSE_TIMEOUT_S}s'"
+            )
         inspector = sqlalchemy.inspect(connection)
         try:
             if dialect == "mysql":
@@ -168,6 +171,8 @@ def reflect_table(
             known = inspector.get_table_names(schema) + inspector.get_view_names(schema)
             error = not_found_error(source, "table", name, known)
             hint = f" (searched the schema {schema}; set schema to name another)" if schema else ""
+            if dialect == "mysql":
+                hint += " (the database also hides a table on which the node lacks SELECT)"
             raise SourceDataError(f"{error}{hint}") from None
         is_untyped = dialect == "sqlite" and name in inspector.get_view_names(schema)
         kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}

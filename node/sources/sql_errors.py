@@ -7,13 +7,9 @@ from typing import Any
 from sqlalchemy import exc
 
 from node.outbound.failures import FailureCause
-from node.sources.base import (
-    SourceDataError,
-    SourceUnavailable,
-)
-from node.sources.coercion import (
-    UnconvertibleText,
-)
+from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.sources.coercion import UnconvertibleText
+from node.sources.drivers.pool import ConnectionFailed
 
 _NOT_FOUND_SQLSTATES = frozenset(["42P01", "42703", "42501", "3F000"])
 _MYSQL_NOT_FOUND = frozenset([1054, 1142, 1143, 1146])
@@ -35,10 +31,11 @@ _MYSQL_UNAVAILABLE = frozenset(
 
 _MYSQL_DATA = frozenset([1264, 1292, 1365, 1366, 1406, 1411, 1525, 1690, 1918, 3854])
 _MYSQL_TIMEOUT = frozenset([1969, 3024])
+_MYSQL_LOCKED = 1205
 
 _CONNECTION_FAILURES: dict[FailureCause, str] = {
     "unreachable": (
-        "Can't connect|Connection refused|connection timeout|failed to resolve"
+        "Can't connect|Connection refused|connection timeout|failed to resolve|database time out"
         "|connection to server .* failed: "
         "(No route|No such file|Network is|Connection timed out|server closed)"
     ),
@@ -47,28 +44,77 @@ _CONNECTION_FAILURES: dict[FailureCause, str] = {
 }
 """Patterns of the drivers' messages, in order of precedence. libpq has no codes for these."""
 
+_ADVICE = {
+    "[Tt]oo many (conn|clients)|connection slots|max_(user_conn|client_conn|connections)": (
+        "The database has too many connections. Raise its limit or the login's, or close others."
+    ),
+    "certificate has expired|certificate expired": "A TLS certificate has expired. Renew it.",
+    "certificate verify failed|does not match host name": (
+        "The database's TLS certificate was rejected. Check its expiry date, names and issuer."
+    ),
+    r"password authentication failed|no password supplied|^\(1045,": (
+        "The database rejects the user or password. Correct `url` or `password_file`."
+    ),
+    r"pg_hba\.conf|not permitted to log in|^\((1130|3118|4151),": (
+        "The node's user may not log in from this host. Have the database's administrator allow it."
+    ),
+    r"permission denied for (table|view|materialized)|^\((1044|1142|1143),": (
+        "Grant the node's user SELECT on the published columns."
+    ),
+    "failure in name resolution": "The name server (DNS) does not respond, or fails. Repair it.",
+    "not known|No address associated": "The host name is unknown. Correct it in `url` or in DNS.",
+    "session is (not )?read-only|in hot standby mode": (
+        "No reachable host fits `target_session_attrs`. If the primary is lost, promote a standby."
+    ),
+    "Connection refused": "Nothing accepts connections there. Start the database or correct `url`.",
+    "unable to open database": "Check that the file exists, and that the node's user may read it.",
+}
+"""Advice by pattern of a driver's message, in order of precedence. Other errors get none."""
+
 _SQLITE_INVALID = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH)
 
 _SQLITE_UNWRITABLE = (sqlite3.SQLITE_READONLY_DIRECTORY, sqlite3.SQLITE_READONLY_CANTINIT)
 """Errors raised when SQLite cannot create the auxiliary files of a database in WAL mode."""
 
 
-def translate_error(name: str, error: Exception) -> Exception:
-    """Translate a database error.
+def translate_error(name: str, error: Exception, *, is_reached: bool = True) -> Exception:
+    """Translate a database error, and add advice if its cause is known.
+
+    Args:
+        is_reached: Whether the failed operation reads rows.
 
     Returns:
         SourceDataError if the steward must fix the configuration or the data, else
         SourceUnavailable.
     """
+    is_connected = not isinstance(error, ConnectionFailed)
+    error = error.error if isinstance(error, ConnectionFailed) else error
     cause = getattr(error, "orig", None) or error
     text = (str(cause).splitlines() or [type(cause).__name__])[0]
+    unavailable = SourceUnavailable if is_reached and is_connected else SourceNotReached
+    failure = _find_statement_error(name, cause, text, unavailable) if is_connected else None
+    if failure is None:
+        kind = _classify_failure(text)
+        detail = "the database stopped responding" if kind == "timeout" else ""
+        failure = unavailable(f"{name}: {text}", cause=kind, public_detail=detail)
+    matching = (advice for pattern, advice in _ADVICE.items() if re.search(pattern, text))
+    failure.advice = next(matching, failure.advice)
+    return failure
+
+
+def _find_statement_error(
+    name: str, cause: Exception, text: str, unavailable: type[SourceUnavailable]
+) -> SourceUnavailable | SourceDataError | None:
     sqlstate = getattr(cause, "sqlstate", None)
     code = cause.args[0] if cause.args else None
-    is_interrupted = getattr(cause, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT
-    if sqlstate == "57014" or code in _MYSQL_TIMEOUT or is_interrupted:
-        return SourceUnavailable(
-            f"{name}: the query timed out; a narrower one may be faster", cause="timeout"
-        )
+    sqlite_code = getattr(cause, "sqlite_errorcode", 0)
+    if sqlstate == "55P03" or code == _MYSQL_LOCKED or sqlite_code & 0xFF == sqlite3.SQLITE_BUSY:
+        detail = "the table is locked by another session of the database"
+        locked = unavailable(f"{name}: {detail}", cause="timeout", public_detail=detail)
+        locked.advice = "Have the database's administrator end the transaction that holds the lock."
+        return locked
+    if sqlstate == "57014" or code in _MYSQL_TIMEOUT or sqlite_code == sqlite3.SQLITE_INTERRUPT:
+        return unavailable(f"{name}: the query timed out", cause="timeout")
     if sqlstate in ("22021", "22P05"):
         return SourceDataError(f"{name}: a value {UnconvertibleText.PROBLEM}")
     is_data_error = any(each.__name__ == "DataError" for each in type(cause).__mro__)  # PEP 249
@@ -81,14 +127,14 @@ def translate_error(name: str, error: Exception) -> Exception:
             "set allow_row_security = true to publish only the rows that the policies allow"
         )
     if (
-        isinstance(error, exc.CompileError)
+        isinstance(cause, exc.CompileError)
         or sqlstate in _NOT_FOUND_SQLSTATES
         or code in _MYSQL_NOT_FOUND
     ):
         return SourceDataError(f"{name}: {text}")
     if text.startswith(("no such table", "no such column")):  # SQLite uses one code for these
         return SourceDataError(f"{name}: {text}")
-    if getattr(cause, "sqlite_errorcode", 0) in _SQLITE_UNWRITABLE:
+    if sqlite_code in _SQLITE_UNWRITABLE:
         return SourceDataError(
             f"{name}: the database is in WAL mode, and the node cannot write to its directory; "
             "run PRAGMA journal_mode=DELETE in the database, or give the node write access"
@@ -100,10 +146,8 @@ def translate_error(name: str, error: Exception) -> Exception:
     elif sqlstate is not None:
         is_invalid = sqlstate[:2] not in _UNAVAILABLE_SQLSTATE_CLASSES
     else:
-        is_invalid = getattr(cause, "sqlite_errorcode", 0) & 0xFF in _SQLITE_INVALID
-    if is_invalid:
-        return SourceDataError(f"{name}: {text}")
-    return SourceUnavailable(f"{name}: {text}", cause=_classify_failure(text))
+        is_invalid = sqlite_code & 0xFF in _SQLITE_INVALID
+    return SourceDataError(f"{name}: {text}") if is_invalid else None
 
 
 def _classify_failure(text: str) -> FailureCause:

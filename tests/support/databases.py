@@ -49,7 +49,7 @@ def hanging_postgres() -> Iterator[str]:
 
 @contextmanager
 def postgres(
-    *, encoding: str = "UTF8", locale: str = "C", address: str = "127.0.0.1"
+    *, encoding: str = "UTF8", locale: str = "C", address: str = "127.0.0.1", standby_of: str = ""
 ) -> Iterator[str]:
     """Run a PostgreSQL server that trusts the subnet of `address`, and yield its URL."""
     initdb_paths = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
@@ -65,7 +65,10 @@ def postgres(
             command = [*as_postgres, str(initdb_paths[-1].parent / tool), *arguments]
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd=directory)
 
-        call("initdb", "-D", str(data), "-A", "trust", "-E", encoding, "--locale", locale, "-N")
+        if standby_of:
+            call("pg_basebackup", "-D", str(data), "-d", standby_of, "-R", "-N", "-c", "fast")
+        else:
+            call("initdb", "-D", str(data), "-A", "trust", "-E", encoding, "--locale", locale, "-N")
         with (data / "pg_hba.conf").open("a") as rules:
             rules.write(f"host all all {address}/24 trust\n")
         [port] = free_ports(1)

@@ -7,10 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import sqlalchemy
-from sqlalchemy.exc import SQLAlchemyError
-from sqlalchemy.pool import QueuePool
 
-from node.system.threads import DelayedCall
+from node.sources.drivers.pool import ConnectionFailed, ConnectionPool
 
 CONNECT_TIMEOUT_S = 2
 """Timeout for connecting and logging in, in seconds, unless the URL has a `connect_timeout`."""
@@ -21,26 +19,14 @@ PING_TIMEOUT_S = 1.0
 RESPONSE_TIMEOUT_S = 5
 """Timeout of the statements that have none of their own, such as those that read the schema."""
 
-IDLE_S_MAX = 20.0
-"""Interval at which unused connections are closed, long before a firewall would forget them.
-
-`pool_recycle` would close one only when it is needed again. By then a firewall may drop its
-packets, and some libraries wait for the server to confirm the closing.
-"""
+LOCK_TIMEOUT_RATIO = 0.9
+"""The wait for a lock ends before the statement's timeout, so that the error names the cause."""
 
 CANCEL_POLL_S = 0.1
 """Interval at which a running statement is checked for cancellation, in seconds."""
 
 RawRows = Iterable[Sequence[Any]]
 Password = Callable[[], str] | None
-
-
-class ConnectionFailed(Exception):
-    """A statement was not sent, because there is no connection. `error` is the library's."""
-
-    def __init__(self, error: Exception) -> None:
-        super().__init__(error)
-        self.error = error
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +53,7 @@ class Driver:
 
     Attributes:
         dialect: The name by which `sql_statements` knows the database.
-        engine: The connection pool for queries.
-        reflection_engine: The engine for reading the schema.
+        engine: Compiles statements, and opens the connections of `pool`.
         default_schema: The schema of a table whose configuration names none.
         can_copy: Whether the driver implements `copy`.
     """
@@ -76,30 +61,37 @@ class Driver:
     default_schema: str | None = None
     can_copy = False
 
-    def __init__(self, url: sqlalchemy.URL, password: Password = None, **options: Any) -> None:
+    def __init__(
+        self,
+        url: sqlalchemy.URL,
+        password: Password = None,
+        *,
+        connect_timeout_s: int = CONNECT_TIMEOUT_S,
+        **options: Any,
+    ) -> None:
         """Create the engine, without connecting yet.
 
         Args:
             password: Returns the current password. It is called for each new connection.
+            connect_timeout_s: How long the library may try to connect.
             options: Further arguments of `sqlalchemy.create_engine`.
 
         Raises:
             ImportError: The database's library is not installed.
         """
         self.dialect = url.get_backend_name()
-        # The pool has no limit, because the source's bulkhead bounds its users.
-        pool = {
-            "poolclass": QueuePool,
-            "pool_size": 0,
-            "pool_use_lifo": True,
-            "pool_pre_ping": True,
-        }
-        options = {**pool, **options}
-        self.engine = self.reflection_engine = sqlalchemy.create_engine(url, **options)
-        self._close_idle = DelayedCall(self.engine.pool.dispose, delay_s=IDLE_S_MAX)
-        refresh_password_on_connect(password, self.engine)
-        sqlalchemy.event.listen(self.engine, "checkout", self._on_checkout)
-        sqlalchemy.event.listen(self.engine, "checkin", self._on_checkin)
+        options.setdefault("poolclass", sqlalchemy.NullPool)
+        self.engine = sqlalchemy.create_engine(url, pool_reset_on_return=None, **options)
+        wait_s = connect_timeout_s + 1.0  # the library's own error is clearer
+        self.pool = ConnectionPool(self.engine, self._ping, connect_wait_s=wait_s)
+        _refresh_password_on_connect(password, self.engine)
+
+    @contextmanager
+    def connect(self, timeout_s: float = RESPONSE_TIMEOUT_S) -> Iterator[sqlalchemy.Connection]:
+        """Provide a pooled connection. Raises ConnectionFailed."""
+        with self.pool.connect(timeout_s) as connection:
+            self._set_response_timeout(get_native(connection), RESPONSE_TIMEOUT_S + 1.0)
+            yield connection
 
     @contextmanager
     def execute(self, select: Select) -> Iterator[RawRows]:
@@ -107,7 +99,10 @@ class Driver:
 
         The rows are valid only if the context is left without an error.
         """
-        with self._connect(select) as connection, closing(connection.cursor()) as cursor:
+        with (
+            self._connect(select) as connection,
+            closing(get_native(connection).cursor()) as cursor,
+        ):
             cursor.execute(select.text, select.parameters)
             yield cursor
 
@@ -117,30 +112,21 @@ class Driver:
 
     def close(self) -> None:
         """Close all connections."""
-        self._close_idle.cancel()
-        self.engine.dispose()
-        self.reflection_engine.dispose()
+        self.pool.close()
 
-    def _on_checkout(self, native: Any, _: object, __: object) -> None:
-        self._set_response_timeout(native, RESPONSE_TIMEOUT_S + 1.0)
-
-    def _on_checkin(self, native: Any, _: object) -> None:
-        if native is not None:  # or it was invalidated
-            self._set_response_timeout(native, PING_TIMEOUT_S)
-            self._close_idle.schedule()
+    def _ping(self, connection: sqlalchemy.Connection) -> None:
+        native = get_native(connection)
+        self._set_response_timeout(native, PING_TIMEOUT_S)
+        self.engine.dialect.do_ping(native)
 
     def _set_response_timeout(self, native: Any, timeout_s: float) -> None:
         """Limit a connection's wait for each of the server's responses, if that is possible."""
 
     @contextmanager
-    def _connect(self, select: Select) -> Iterator[Any]:
+    def _connect(self, select: Select) -> Iterator[sqlalchemy.Connection]:
         """Provide a pooled connection, and interrupt it if the statement is cancelled."""
-        try:
-            connection = self.engine.raw_connection()
-        except (SQLAlchemyError, self.engine.dialect.loaded_dbapi.Error) as error:
-            raise ConnectionFailed(error) from None
-        with closing(connection):
-            cancelled, native = select.cancelled, connection.driver_connection
+        with self.connect(select.timeout_s) as connection:
+            cancelled, native = select.cancelled, get_native(connection)
             if cancelled is None:
                 yield connection
                 return
@@ -150,7 +136,7 @@ class Driver:
                 # An interrupt is lost if it arrives between two statements, so it is repeated.
                 while not finished.wait(CANCEL_POLL_S):
                     if cancelled.is_set():
-                        with suppress(self.engine.dialect.loaded_dbapi.Error):
+                        with suppress(ConnectionFailed, self.engine.dialect.loaded_dbapi.Error):
                             self._interrupt(native)
 
             watcher = threading.Thread(target=watch, name="sql-cancel", daemon=True)
@@ -161,11 +147,16 @@ class Driver:
                 finished.set()
                 watcher.join()
                 # A late interrupt must not hit the connection's next user.
-                if cancelled.is_set() and connection.is_valid:
+                if cancelled.is_set():
                     connection.invalidate()
 
     def _interrupt(self, native: Any) -> None:
         """Abort the connection's running statement from another thread, if that is possible."""
+
+
+def get_native(connection: sqlalchemy.Connection) -> Any:
+    """Return the connection object of the database's library."""
+    return connection.connection.driver_connection
 
 
 def get_connect_timeout_s(url: sqlalchemy.URL) -> int:
@@ -176,7 +167,7 @@ def get_connect_timeout_s(url: sqlalchemy.URL) -> int:
     return int(value)
 
 
-def refresh_password_on_connect(password: Password, engine: sqlalchemy.Engine) -> None:
+def _refresh_password_on_connect(password: Password, engine: sqlalchemy.Engine) -> None:
     """Make the engine ask for the current password whenever it connects."""
     if password is None:
         return

@@ -5,7 +5,7 @@ a warning fails the read unless it is known not to concern the data.
 """
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count
 from typing import Any
 
@@ -13,20 +13,26 @@ import sqlalchemy
 from pymysql.constants import CR, FIELD_TYPE
 from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
-from pymysql.err import OperationalError
+from pymysql.err import MySQLError, OperationalError
 
 from node.sources.base import SourceDataError
 from node.sources.drivers.base import (
+    CANCEL_POLL_S,
+    LOCK_TIMEOUT_RATIO,
     RESPONSE_TIMEOUT_S,
     Driver,
     Password,
     RawRows,
     Select,
     get_connect_timeout_s,
+    get_native,
 )
 
 UNREAD_ROWS_MAX = 100
 """Number of unwanted rows that are skipped to keep a connection, since reconnecting is slow."""
+
+LOCK_WAIT_S_MAX = 365 * 24 * 3600
+"""The largest `lock_wait_timeout` that the servers accept."""
 
 _SETTINGS = (
     f"sql_select_limit = {2**64 - 1}",
@@ -55,6 +61,7 @@ class MariadbDriver(Driver):
         super().__init__(
             url.set(drivername="mysql+pymysql"),
             password,
+            connect_timeout_s=connect_timeout_s,
             connect_args={
                 "connect_timeout": connect_timeout_s,
                 "read_timeout": connect_timeout_s,  # for the login
@@ -72,24 +79,34 @@ class MariadbDriver(Driver):
     def execute(self, select: Select) -> Iterator[RawRows]:
         """See `Driver.execute`. Raises SourceDataError if the server warns about the result."""
         with self._connect(select) as connection:
-            native = connection.driver_connection
+            native = get_native(connection)
             self._set_response_timeout(native, select.timeout_s + 1.0)  # if the server hangs
             cursor = native.cursor(SSCursor)
-            is_finished = False
             try:
                 cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
                 cursor.execute("START TRANSACTION")
                 cursor.execute(_render(select, cursor))
                 yield cursor
                 # Warnings follow the last row, but only computed values cause them.
-                attempts = count() if select.is_computed else range(UNREAD_ROWS_MAX)
-                is_finished = any(cursor.fetchone() is None for _ in attempts)
+                self._skip_rows(cursor, to_end=select.is_computed)
+            except BaseException:
+                if select.cancelled is None:  # an export has no short timeout
+                    with suppress(MySQLError):
+                        self._skip_rows(cursor, to_end=False)
+                raise
             finally:
                 self._set_response_timeout(native, RESPONSE_TIMEOUT_S)
-                if not is_finished:
+                if _has_unread_rows(cursor):
                     _abandon(cursor, connection)
-            if is_finished and cursor.warning_count:
+            if not connection.invalidated and cursor.warning_count:
                 self._check_warnings(cursor)
+
+    def _skip_rows(self, cursor: Any, *, to_end: bool) -> None:
+        """Read a few unwanted rows to keep the connection, or all if it could not be replaced."""
+        for _ in count() if to_end or self.pool.failure else range(UNREAD_ROWS_MAX):
+            if not cursor.connection.open or not _has_unread_rows(cursor):
+                return
+            cursor.fetchone()
 
     def _check_warnings(self, cursor: Any) -> None:
         """Raise an error unless all warnings are harmless. It omits their text, which has data."""
@@ -113,8 +130,8 @@ class MariadbDriver(Driver):
         native._read_timeout = timeout_s  # PyMySQL has no public way to change it
 
     def _interrupt(self, native: Any) -> None:
-        with closing(self.engine.raw_connection()) as other, closing(other.cursor()) as cursor:
-            cursor.execute(f"KILL QUERY {int(native.thread_id())}")
+        with self.connect(CANCEL_POLL_S) as other:
+            get_native(other).query(f"KILL QUERY {int(native.thread_id())}")
 
 
 def _connect(dialect: Any, _: object, arguments: Any, options: dict[str, Any]) -> Any:
@@ -145,17 +162,22 @@ def _render(select: Select, cursor: Any) -> str:
         )
         for name, value in select.parameters.items()
     }
+    lock_wait_s = min(max(1, int(LOCK_TIMEOUT_RATIO * select.timeout_s)), LOCK_WAIT_S_MAX)
+    settings = (*_SETTINGS, f"lock_wait_timeout = {lock_wait_s}")
     if "MariaDB" in cursor.connection.get_server_info():
         limit = f"max_statement_time = {max(select.timeout_s, 0.001):.3f}"
-        return f"SET STATEMENT {', '.join(_SETTINGS)}, sql_notes = 0, {limit} FOR {text}"
-    hints = " ".join(f"SET_VAR({setting})" for setting in _SETTINGS)
+        return f"SET STATEMENT {', '.join(settings)}, sql_notes = 0, {limit} FOR {text}"
+    hints = " ".join(f"SET_VAR({setting})" for setting in settings)
     limit = f"MAX_EXECUTION_TIME({max(1, int(select.timeout_s * 1000))})"
     return text.replace("SELECT", f"SELECT /*+ {hints} {limit} */", 1)
 
 
+def _has_unread_rows(cursor: Any) -> bool:
+    return bool(cursor._result and cursor._result.unbuffered_active)
+
+
 def _abandon(cursor: Any, connection: Any) -> None:
     """Discard the connection, because closing the cursor would read all remaining rows."""
-    if cursor._result is not None:  # PyMySQL has no public way to abandon a result
-        cursor._result.unbuffered_active = False
+    cursor._result.unbuffered_active = False  # PyMySQL has no public way to abandon a result
     cursor.connection = None
     connection.invalidate()

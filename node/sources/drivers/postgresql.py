@@ -4,10 +4,11 @@ Values without an exact Python equivalent (`infinity`, enum, inet, json, arrays 
 PostgreSQL's own text representation.
 """
 
+import re
 import selectors
 import time
 from collections.abc import Generator, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
 from itertools import chain, takewhile
 from operator import itemgetter
@@ -16,20 +17,22 @@ from typing import Any
 import psycopg
 import sqlalchemy
 from psycopg import pq
+from psycopg.conninfo import conninfo_attempts, conninfo_to_dict
 from psycopg.types.string import TextLoader
 
-from node.outbound.deadline_client import HostResolver
 from node.sources.base import SourceDataError, fetch_pages
 from node.sources.drivers.base import (
     CANCEL_POLL_S,
+    LOCK_TIMEOUT_RATIO,
     RESPONSE_TIMEOUT_S,
     Driver,
     Password,
     RawRows,
     Select,
     get_connect_timeout_s,
-    refresh_password_on_connect,
+    get_native,
 )
+from node.sources.drivers.pool import SLOW_FAILURE_S
 
 COPY_CHUNK_BYTES = 256 * 1024
 """Size at which the buffered output of COPY is yielded."""
@@ -39,6 +42,9 @@ KEEPALIVE_IDLE_S = 20
 
 TIMEOUT_MS_MAX = 2**31 - 1
 """The largest `statement_timeout` that PostgreSQL accepts."""
+
+SILENT_HOST_S = 600.0
+"""How long an address that did not respond is tried only after the others."""
 
 _SETTINGS = {
     "client_min_messages": "warning",
@@ -61,7 +67,12 @@ _NATIVE_TYPES = frozenset(
 )
 """PostgreSQL types with exact Python equivalents. All others are loaded as strings."""
 
-_RESOLVER = HostResolver()
+_INVALID_HOSTS = "write the URL's hosts as in postgresql://user@db1:5432,[2001:db8::2]:5432/name"
+
+_TEXT_OIDS = [
+    *(info.oid for info in psycopg.adapters.types if info.name not in _NATIVE_TYPES),
+    *(info.array_oid for info in psycopg.adapters.types if info.array_oid),
+]
 
 
 class PostgresqlDriver(Driver):
@@ -78,7 +89,7 @@ class PostgresqlDriver(Driver):
         source: str,
         allow_row_security: bool = False,
     ) -> None:
-        """Create the engines.
+        """Create the engine.
 
         Args:
             source: The source's name, for error messages.
@@ -92,14 +103,13 @@ class PostgresqlDriver(Driver):
             "client_encoding": "utf8",
             "prepare_threshold": None,  # prepared statements would outlive the transaction
         }
-        super().__init__(url, password, connect_args=options)
+        hosts = ",".join(url.normalized_query.get("host", ())).split(",")
+        timeout_s = len(hosts) * get_connect_timeout_s(url)
+        super().__init__(url, password, connect_timeout_s=timeout_s, connect_args=options)
+        sqlalchemy.event.listen(self.engine, "do_connect", self._open_connection)
         sqlalchemy.event.listen(self.engine, "connect", _register_text_loaders)
-        self.reflection_engine = sqlalchemy.create_engine(
-            url, connect_args=options, poolclass=sqlalchemy.NullPool
-        )
-        refresh_password_on_connect(password, self.reflection_engine)
-        for engine in (self.engine, self.reflection_engine):
-            sqlalchemy.event.listen(engine, "do_connect", _connect)
+        sqlalchemy.event.listen(self.engine, "before_cursor_execute", _restore_loaders)
+        self._silent_until_s: dict[str, float] = {}
         self._source = source
         self._settings = {**_SETTINGS, "row_security": "on" if allow_row_security else "off"}
 
@@ -127,6 +137,7 @@ class PostgresqlDriver(Driver):
         """Provide a connection in a read-only transaction, which the pool rolls back."""
         timeout_ms = min(max(1, int(select.timeout_s * 1000)), TIMEOUT_MS_MAX)
         settings = {**self._settings, "statement_timeout": timeout_ms}
+        settings["lock_timeout"] = int(LOCK_TIMEOUT_RATIO * timeout_ms)
         statements = [
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY",
             *(f"SET LOCAL {name} = {value}" for name, value in settings.items()),
@@ -141,7 +152,7 @@ class PostgresqlDriver(Driver):
                 warning_codes.add(str(notice.sqlstate))
 
         with self._connect(select) as connection:
-            native = connection.driver_connection
+            native = get_native(connection)
             native.response_timeout_s = select.timeout_s + 1.0
             native.add_notice_handler(on_notice)
             try:
@@ -157,6 +168,23 @@ class PostgresqlDriver(Driver):
                 f"{self._source}: the database gave warning {min(warning_codes)}, so the result "
                 "may be incomplete or altered; find the cause in the database's log"
             )
+
+    def _open_connection(self, _: object, __: object, arguments: Any, options: Any) -> Any:
+        """Try each address of each host in libpq's order, but those that were silent last."""
+        now_s = time.monotonic()
+        silent = {key: end_s for key, end_s in self._silent_until_s.copy().items() if end_s > now_s}
+        self._silent_until_s = silent
+        attempts: list[Any] = conninfo_attempts(options)
+        errors = []
+        for attempt in sorted(attempts, key=lambda each: silent.get(_format_address(each), 0)):
+            address, started_s = _format_address(attempt), time.monotonic()
+            try:
+                return TimeoutConnection.connect(*arguments, **attempt)
+            except psycopg.OperationalError as error:
+                errors.append(f"{address}: {str(error).splitlines()[0]}")
+                if time.monotonic() - started_s >= SLOW_FAILURE_S:
+                    self._silent_until_s[address] = started_s + SILENT_HOST_S
+        raise psycopg.OperationalError("; ".join(errors))
 
     def _set_response_timeout(self, native: Any, timeout_s: float) -> None:
         native.response_timeout_s = timeout_s
@@ -244,31 +272,38 @@ class TimeoutConnection(psycopg.Connection[Any]):
             return end.value
 
 
-def _connect(_: object, __: object, arguments: Any, options: Any) -> Any:
-    """Connect to PostgreSQL with a client-side timeout.
+def parse_url(text: str) -> sqlalchemy.URL:
+    """Parse a URL that may list several hosts, as libpq allows. Raises ValueError."""
+    match = re.fullmatch(r"[\w+]+://([^:/?]*(?::[^@]*)?@)?([^/?]*)(.*)", text, re.DOTALL)
+    assert match is not None
+    login, hosts, rest = match.groups("")
+    url = sqlalchemy.make_url(f"postgresql://{login}{rest}")
+    if not all(re.fullmatch(r"(\[[^]]+]|[^][:@]*)(:\d*)?", each) for each in hosts.split(",")):
+        raise ValueError(_INVALID_HOSTS)
+    try:
+        parsed: dict[str, Any] = conninfo_to_dict(f"postgresql://{hosts}")
+    except psycopg.ProgrammingError:  # its message may quote a part of the password
+        raise ValueError(_INVALID_HOSTS) from None
+    if "," not in hosts:
+        url = url.set(host=parsed.pop("host", None), port=parsed.pop("port", None))
+    query = {**parsed, **url.query}
+    if str(query.get("port")).isdecimal():  # SQLAlchemy requires a port for each host
+        query["port"] = ",".join(query["port"] for _ in str(query.get("host")).split(","))
+    return url.set(query=query)
 
-    If the host has several addresses, each gets the connect timeout, and the one that last
-    succeeded is tried first.
-    """
-    host = options.get("host", "")
-    is_single_host_name = host and "hostaddr" not in options and not set(host) & set("/,")
-    # With a list of hosts, `port` may be a list too.
-    port = int(options.get("port", 5432)) if is_single_host_name else 0
-    addresses: list[str] = []
-    with suppress(OSError, UnicodeError):  # the driver will raise its own error
-        addresses = _RESOLVER.resolve(host, port) if is_single_host_name else []
-    if len(addresses) < 2:
-        return TimeoutConnection.connect(*arguments, **options)
-    hosts = ",".join([host] * len(addresses))
-    options = {**options, "host": hosts, "hostaddr": ",".join(addresses)}
-    connection = TimeoutConnection.connect(*arguments, **options)
-    _RESOLVER.record_success(host, port, connection.info.hostaddr)
-    return connection
+
+def _format_address(attempt: dict[str, Any]) -> str:
+    host = attempt.get("hostaddr") or attempt.get("host") or "localhost"
+    return f"{host} port {attempt.get('port') or 5432}"
 
 
 def _register_text_loaders(native: Any, _: object) -> None:
-    for info in psycopg.adapters.types:
-        if info.name not in _NATIVE_TYPES:
-            native.adapters.register_loader(info.oid, TextLoader)
-        if info.array_oid:
-            native.adapters.register_loader(info.array_oid, TextLoader)
+    for oid in _TEXT_OIDS:
+        native.adapters.register_loader(oid, TextLoader)
+
+
+def _restore_loaders(_: object, cursor: Any, *__: object) -> None:
+    """Give SQLAlchemy's statements, which read the schema, the arrays and JSON that it expects."""
+    for oid in _TEXT_OIDS:
+        if loader := psycopg.adapters.get_loader(oid, pq.Format.TEXT):
+            cursor.adapters.register_loader(oid, loader)

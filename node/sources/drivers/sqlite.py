@@ -11,7 +11,9 @@ from urllib.parse import quote
 import sqlalchemy
 from sqlalchemy import exc
 
-from node.sources.drivers.base import Driver, RawRows, Select
+from node.sources.drivers.base import RESPONSE_TIMEOUT_S, Driver, RawRows, Select, get_native
+from node.sources.drivers.pool import IDLE_S_MAX, ConnectionFailed
+from node.system.threads import DelayedCall
 
 PROGRESS_STEPS = 10_000
 """Number of SQLite virtual machine instructions between two deadline checks."""
@@ -38,19 +40,42 @@ class SqliteDriver(Driver):
             ),
             connect_args={"check_same_thread": False},
             paramstyle="named",
-            pool_pre_ping=False,
-            pool_reset_on_return=None,  # reads do not start a transaction
+            poolclass=sqlalchemy.QueuePool,
+            pool_size=0,
+            pool_use_lifo=True,
             pool_recycle=SQLITE_RECYCLE_S,
         )
         sqlalchemy.event.listen(self.engine, "connect", _set_read_only)
         _invalidate_on_file_change(self.engine, url.database)
+        self._close_idle = DelayedCall(self.engine.pool.dispose, delay_s=IDLE_S_MAX)
+
+    @contextmanager
+    def connect(self, timeout_s: float = RESPONSE_TIMEOUT_S) -> Iterator[sqlalchemy.Connection]:
+        """Bypass `pool`, which would keep a replaced file open."""
+        try:
+            connection = self.engine.connect()
+        except exc.SQLAlchemyError as error:
+            raise ConnectionFailed(error) from None
+        try:
+            yield connection
+        finally:
+            connection.close()
+            self._close_idle.schedule()
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._close_idle.cancel()
+        self.engine.dispose()
 
     @contextmanager
     def execute(self, select: Select) -> Iterator[RawRows]:
         """See `Driver.execute`."""
         deadline_s = time.monotonic() + select.timeout_s
-        with self._connect(select) as connection, closing(connection.cursor()) as cursor:
-            native = connection.driver_connection
+        with (
+            self._connect(select) as connection,
+            closing(get_native(connection).cursor()) as cursor,
+        ):
+            native = get_native(connection)
             native.set_progress_handler(lambda: time.monotonic() > deadline_s, PROGRESS_STEPS)
             try:
                 yield cursor.execute(select.text, select.parameters)

@@ -408,7 +408,7 @@ def test_mariadb_session_is_left_unchanged(mariadb: Database) -> None:
     )
     with mariadb.source("pooled") as source:
         assert read(source, [ID]) == [(1,)]
-        with source._engine.connect() as connection:  # type: ignore[attr-defined]
+        with source._driver.connect() as connection:  # type: ignore[attr-defined]
             [after] = connection.exec_driver_sql(state)
     assert [tuple(after)] == mariadb.run(state)
 

@@ -3,7 +3,7 @@
 import re
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from functools import cache
 from typing import Any
 from uuid import UUID
@@ -92,22 +92,27 @@ class Register:
             return sum(int(value) for _, value in self.run(counters)) - before >= ROWS
         counts: list[int] = []
 
-        def count_rows(native: Any, *_: object) -> None:
+        def count_rows(native: Any) -> None:
             rows = "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0))"
             counts.append(native.execute(f"{rows} FROM pg_stat_xact_user_tables").fetchone()[0])
 
-        def trace(native: Any, *_: object) -> None:
+        def trace(native: Any) -> None:
             native.set_trace_callback(statements.append)
 
         statements: list[str] = []
         source.describe()
-        events = {"checkout": count_rows, "reset": count_rows}
-        with ExitStack() as stack:
-            for event, listener in (
-                {"checkout": trace} if self.kind == "sqlite" else events
-            ).items():
-                sqlalchemy.event.listen(source._engine, event, listener)
-                stack.callback(sqlalchemy.event.remove, source._engine, event, listener)
+        connect = source._driver.connect
+        observe = trace if self.kind == "sqlite" else count_rows
+
+        @contextmanager
+        def connect_observed(*arguments: float) -> Iterator[sqlalchemy.Connection]:
+            with connect(*arguments) as connection:
+                observe(connection.connection.driver_connection)
+                yield connection
+                observe(connection.connection.driver_connection)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(source._driver, "connect", connect_observed)
             look_up(source, field, identifier)
         if self.kind == "postgresql":
             return counts[-1] - counts[0] >= ROWS

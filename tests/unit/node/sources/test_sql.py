@@ -11,10 +11,10 @@ from datetime import datetime, timedelta
 from itertools import product
 from pathlib import Path
 from shutil import copyfile
-from types import SimpleNamespace
 from typing import Any
 from urllib.parse import quote
 
+import psycopg
 import pytest
 import sqlalchemy
 from hypothesis import given
@@ -26,10 +26,11 @@ from support.requirements import needs_package
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
 from node.sources import sql_columns, sql_errors, sql_statements
-from node.sources.base import Notations, SourceDataError, SourceUnavailable
+from node.sources.base import Notations, SourceDataError, SourceNotReached, SourceUnavailable
 from node.sources.charsets import UNICODE
 from node.sources.config import load_sources
 from node.sources.drivers import postgresql, sqlite
+from node.sources.drivers.pool import ConnectionFailed
 from node.sources.sql import SqlSource, _create_driver
 
 NAME, AGE = SourceField("name", "text"), SourceField("age", "integer")
@@ -482,20 +483,79 @@ def test_rotated_password_is_used_for_next_connection(
     assert used == ([b"new", b"newer"] if kind == "mysql" else ["new", "newer"])
 
 
-def test_address_that_last_accepted_is_tried_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = []
+def test_silent_address_is_tried_last(postgres: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    tried, real_connect = [], postgresql.TimeoutConnection.connect
 
     def connect(**options: Any) -> object:
-        asked.append((options["host"], options["hostaddr"]))
-        return SimpleNamespace(info=SimpleNamespace(hostaddr="192.0.2.2"))
+        tried.append(options["hostaddr"])
+        if options["hostaddr"] == "192.0.2.1":
+            raise psycopg.errors.ConnectionTimeout("connection timeout expired")
+        return real_connect(**options)
 
-    places = [(0, 0, 0, "", (address, 5432)) for address in ("192.0.2.1", "192.0.2.2")]
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: places)
+    found = [(0, 0, 0, "", (address, 5432)) for address in ("192.0.2.1", "127.0.0.1")]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
     monkeypatch.setattr(postgresql.TimeoutConnection, "connect", connect)
-    for _ in range(2):
-        postgresql._connect(None, None, (), {"host": "db.test", "port": 5432})
-    both = "db.test,db.test"
-    assert asked == [(both, "192.0.2.1,192.0.2.2"), (both, "192.0.2.2,192.0.2.1")]
+    monkeypatch.setattr(postgresql, "SLOW_FAILURE_S", 0)
+    url = postgres.replace("127.0.0.1", "db.test")
+    with closing(SqlSource("residents", url=url, table="residents")) as source:
+        source.check_access()
+        source.check_access()
+    assert tried == ["192.0.2.1", "127.0.0.1", "127.0.0.1"]
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgres://postgres@127.0.0.1:{port}/postgres",
+        "postgresql://postgres:a%40b,c@127.0.0.1:1,localhost:{port}/postgres",
+        "postgres://postgres@[::1]:1,127.0.0.1:{port},[::2]?target_session_attrs=read-write",
+        "postgresql+psycopg://127.0.0.9,127.0.0.1:{port}/postgres?user=postgres",
+        "postgresql://postgres@[::ffff:127.0.0.1]:{port}?target_session_attrs=prefer-standby",
+        "postgresql://postgres@127.0.0.9,127.0.0.1/postgres?port={port}",
+        "postgresql://postgres@/postgres?host=127.0.0.9,127.0.0.1&port={port}",
+        "postgresql://postgres@/postgres?host=127.0.0.1:1&host=127.0.0.1:{port}",
+    ],
+)
+def test_libpq_urls_are_accepted(postgres: str, url: str) -> None:
+    url = url.format(port=make_url(postgres).port)
+    with closing(SqlSource("residents", url=url, table="residents")) as source:
+        source.check_access()
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgresql://u@a:secret,b/d",
+        "postgresql://u:p@secret@a/d",
+        "postgresql://u@[::1/d",
+        "mariadb://u:secret@a:1,b:2/d",
+        "mysql://u@a,b/d",
+    ],
+)
+def test_invalid_hosts_are_refused_without_quoting_the_url(url: str) -> None:
+    with pytest.raises(ValueError, match="host", check=lambda error: "secret" not in str(error)):
+        SqlSource("residents", url=url, table="residents")
+
+
+@pytest.mark.parametrize(
+    ("message", "advice"),
+    [
+        ("FATAL:  sorry, too many clients already", "too many connections"),
+        ("FATAL:  remaining connection slots are reserved", "too many connections"),
+        ("(1040, 'Too many connections')", "too many connections"),
+        ('FATAL:  password authentication failed for user "u"', "password"),
+        ("(1045, 'Access denied for user')", "password"),
+        ("FATAL:  no pg_hba.conf entry for host", "may not log in"),
+        ("SSL error: certificate verify failed", "certificate was rejected"),
+        ("Can't connect (certificate verify failed: certificate has expired)", "has expired"),
+        ("connection timeout expired", "^$"),
+        ("something new", "^$"),
+    ],
+)
+def test_advice_is_given_only_for_a_known_cause(message: str, advice: str) -> None:
+    failure = sql_errors.translate_error("residents", ConnectionFailed(Exception(message)))
+    assert isinstance(failure, SourceNotReached)
+    assert re.search(advice, failure.advice)
 
 
 def test_hanging_postgres_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
