@@ -73,8 +73,10 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
         ejects=None,
     ),
     "source-rate-limited": Failure(
-        "The provider's source refused the request because of its rate limit.",
-        "Retry after the time in Retry-After.",
+        "The provider's source limits the rate of requests, and the limit is reached. If the query "
+        "itself was sent to it, the request has a receipt.",
+        "Retry after the time in Retry-After. If the error persists, send fewer requests, or ask "
+        "the provider to have the source's limit raised.",
         status=503,
         ejects="dataset",
     ),

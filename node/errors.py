@@ -10,6 +10,9 @@ from typing import Any
 
 from node.replica.errors import ADMISSION_REMEDY, NodeError, SignerError
 
+RETRY_AFTER_S_MAX = 3_600
+"""The longest wait that a source or another node can ask of an application."""
+
 
 class StoreMissing(NodeError):
     """The node's store is not at the configured path. The node's key is still usable."""

@@ -10,12 +10,14 @@ class ExchangeRefused(Exception):
     Attributes:
         code: An error code from `common.error_codes`.
         detail: A human-readable explanation.
+        retry_after_s: How long the provider's source has asked its clients to wait, if it has.
     """
 
-    def __init__(self, code: str, detail: str) -> None:
+    def __init__(self, code: str, detail: str, *, retry_after_s: int | None = None) -> None:
         super().__init__(f"{code}: {detail}")
         self.code = code
         self.detail = detail
+        self.retry_after_s = retry_after_s
 
 
 class WriteNotRepeated(ExchangeRefused):

@@ -327,7 +327,9 @@ def refusal_problem(error: ExchangeRefused) -> Problem:
         retry_after_ms = 1_000 if error.code == "write-in-progress" else None
         facts = {} if error.write is None else _describe_write(error.write)
         return Problem(error.code, error.detail, retry_after_ms=retry_after_ms, **facts)
-    return Problem(_get_problem_kind(error.code), error.detail, code=error.code)
+    kind = _get_problem_kind(error.code)
+    retry_after_ms = None if error.retry_after_s is None else 1_000 * error.retry_after_s
+    return Problem(kind, error.detail, code=error.code, retry_after_ms=retry_after_ms)
 
 
 def _describe_write(write: WriteState) -> dict[str, Any]:

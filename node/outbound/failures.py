@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-FailureCause = Literal["unreachable", "timeout", "interrupted", "rejected", "other"]
+FailureCause = Literal["unreachable", "timeout", "interrupted", "rejected", "rate-limited", "other"]
 """No connection was established, the response took too long, the connection ended before the
-response did, or the system answered with an error that it would repeat to any node. Unlike an
-error's message, the cause may be told to another department."""
+response did, the system answered with an error, or it asked for fewer requests. Unlike an error's
+message, the cause may be told to another department."""

@@ -6,6 +6,7 @@ redirects, sends no cookies, and uses the proxy and certificate authorities of `
 
 import base64
 import json
+import math
 import re
 import threading
 import time
@@ -22,7 +23,7 @@ import httpx2
 from authlib.oauth2.auth import ClientAuth
 from authlib.oauth2.rfc6749 import OAuth2Token
 
-from node.errors import ConfigInvalid
+from node.errors import RETRY_AFTER_S_MAX, ConfigInvalid
 from node.outbound.client_assertions import ASSERTION_TYPE, SigningAlgorithm, sign_assertion
 from node.outbound.deadline_client import CONNECTION_ERRORS, SEND_ONCE, DeadlineClient
 from node.outbound.failures import FailureCause
@@ -38,8 +39,6 @@ SECRET_LENGTH_MIN = 12
 TOKEN_LEEWAY_S = 10
 """An access token is renewed this long before it expires."""
 
-RETRY_DELAY_MIN_S = 0.1
-"""Shortest wait before a retry, so that `Retry-After: 0` cannot cause a busy loop."""
 
 _ASSERTION_SETTINGS = (
     "oauth_private_key_file",
@@ -56,14 +55,21 @@ class UpstreamUnavailable(Exception):
 
     Attributes:
         may_have_arrived: Whether the upstream may have received the request.
+        retry_after_s: See `get_retry_after_s`.
     """
 
     def __init__(
-        self, message: str, *, cause: FailureCause = "other", may_have_arrived: bool = False
+        self,
+        message: str,
+        *,
+        cause: FailureCause = "other",
+        may_have_arrived: bool = False,
+        retry_after_s: int | None = None,
     ) -> None:
         super().__init__(message)
         self.cause: FailureCause = cause
         self.may_have_arrived = may_have_arrived
+        self.retry_after_s = retry_after_s
 
 
 class _Connected(Exception):
@@ -162,7 +168,6 @@ class UpstreamClient:
         if read_client_secret is not None:
             self._oauth = _AccessTokenCache(self._http, settings, read_client_secret)
 
-    @contextmanager
     def send(
         self,
         method: str,
@@ -171,11 +176,10 @@ class UpstreamClient:
         deadline_s: float,
         headers: Mapping[str, str] | None = None,
         content: bytes | None = None,
-    ) -> Iterator[httpx2.Response]:
-        """Send a request that is safe to repeat, and yield the response with its body unread.
+    ) -> AbstractContextManager[httpx2.Response]:
+        """Send a request that is safe to repeat, and provide the response with its body unread.
 
-        The request is repeated after a 429 or 503 whose `Retry-After` ends before the deadline
-        (RFC 9110 §10.2.3), and once with a new access token after a 401.
+        The only status after which it is repeated is 401, once and with a new access token.
 
         Raises:
             UpstreamUnavailable: Also while the caller reads the body.
@@ -184,19 +188,7 @@ class UpstreamClient:
         if (url.scheme, url.netloc) != (self.origin.scheme, self.origin.netloc):
             raise ValueError("the URL is outside the upstream's origin")
         build = partial(httpx2.Request, method, url, headers=headers, content=content)
-        has_response = False
-        while True:
-            try:
-                with self._open(build, deadline_s, may_repeat=True) as response:
-                    has_response = True
-                    delay_s = _get_retry_delay_s(response)
-                    if delay_s is None or time.monotonic() + delay_s >= deadline_s:
-                        yield response
-                        return
-            except UpstreamUnavailable as error:
-                error.may_have_arrived |= has_response
-                raise
-            time.sleep(delay_s)
+        return self._open(build, deadline_s, may_repeat=True)
 
     def forward(
         self,
@@ -287,7 +279,7 @@ class UpstreamClient:
                             continue
                     yield response
                     return
-        except httpx2.LocalProtocolError:  # its message quotes the header
+        except (httpx2.LocalProtocolError, UnicodeEncodeError):  # they quote the header
             raise UpstreamUnavailable("a header or credential has invalid characters") from None
         except httpx2.HTTPError as error:
             raise UpstreamUnavailable(
@@ -395,8 +387,14 @@ class _AccessTokenCache:
             raise UpstreamUnavailable(str(error)) from None
         with closing(self._http.send(request, stream=True)) as response:
             body = read_body(response, TOKEN_RESPONSE_BYTES_MAX)
+        if response.status_code == 429:
+            raise UpstreamUnavailable(
+                "the token endpoint sent status 429",
+                cause="rate-limited",
+                retry_after_s=get_retry_after_s(response),
+            )
         reason = ""
-        with suppress(ValueError, TypeError):
+        with suppress(ValueError, TypeError, OverflowError, RecursionError):
             token = OAuth2Token(dict(json.loads(body or b"")))
             if response.status_code == 200 and token.get("access_token"):
                 return token
@@ -488,13 +486,14 @@ def _set_parameter(target: bytes, name: str, value: str) -> bytes:
     return f"{path}?{'&'.join([*filter(None, pairs), urlencode({name: value})])}".encode()
 
 
-def _get_retry_delay_s(response: httpx2.Response) -> float | None:
+def get_retry_after_s(response: httpx2.Response) -> int:
+    """Return `Retry-After` (RFC 9110 §10.2.3) as 1 to `RETRY_AFTER_S_MAX` seconds, by default 1."""
     value = response.headers.get("Retry-After", "")
-    if response.status_code not in (429, 503):
-        return None
     try:
         if value.isdecimal():
-            return max(RETRY_DELAY_MIN_S, float(value))
-        return max(RETRY_DELAY_MIN_S, parsedate_to_datetime(value).timestamp() - time.time())
+            delay_s = float(value)
+        else:
+            delay_s = parsedate_to_datetime(value).timestamp() - time.time()
     except (ValueError, OverflowError):
-        return None
+        return 1
+    return math.ceil(min(max(1, delay_s), RETRY_AFTER_S_MAX))

@@ -28,6 +28,7 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.genesis import Address
 from ledger.types import Hash, Natural, NodeId
+from node.errors import RETRY_AFTER_S_MAX
 from node.system.tracing import TRACEPARENT_PATTERN
 
 OLDEST_VERSION = 1
@@ -213,11 +214,16 @@ class StreamEnd(Format, frozen=True):
 
 
 class ErrorResponse(Format, frozen=True):
-    """An error that ends a response."""
+    """An error that ends a response.
+
+    Attributes:
+        retry_after_s: Seconds until a retry may succeed, if that is known.
+    """
 
     request_id: Natural
     code: Annotated[str, Meta(max_length=64)]
     detail: Annotated[str, Meta(max_length=2000)]
+    retry_after_s: Annotated[int, Meta(ge=1, le=RETRY_AFTER_S_MAX)] | None = None
 
 
 HELLO: Decoder[Hello] = Decoder(Hello, what="hello", bytes_max=HELLO_BYTES_MAX)

@@ -113,10 +113,11 @@ def method_name_at(view: View, node_id: bytes, name: str, department: str) -> st
 class RpcError(Exception):
     """An error response to an RPC, with a machine-readable code and a human-readable detail."""
 
-    def __init__(self, code: str, detail: str) -> None:
+    def __init__(self, code: str, detail: str, *, retry_after_s: int | None = None) -> None:
         super().__init__(f"{code}: {detail}")
         self.code = code
         self.detail = detail
+        self.retry_after_s = retry_after_s
 
 
 class PeerUnavailable(NodeError):
@@ -428,7 +429,9 @@ class RpcClient:
             case FrameType.ERROR:
                 failure = ERROR_RESPONSE.decode(payload)
                 if (response := self._responses.pop(failure.request_id, None)) is not None:
-                    response.end(RpcError(failure.code, failure.detail))
+                    response.end(
+                        RpcError(failure.code, failure.detail, retry_after_s=failure.retry_after_s)
+                    )
             case FrameType.PING:
                 pass
             case FrameType.GOODBYE:
@@ -561,7 +564,8 @@ class RpcServer:
                 await response.aclose()
 
     async def _send_error(self, request_id: int, error: RpcError) -> None:
-        failure = ErrorResponse(request_id, error.code[:64], _sanitize_detail(error.detail)[:2000])
+        detail = _sanitize_detail(error.detail)[:2000]
+        failure = ErrorResponse(request_id, error.code[:64], detail, error.retry_after_s)
         with contextlib.suppress(_ConnectionLost):
             await self._send(encode_format_frame(FrameType.ERROR, failure))
 

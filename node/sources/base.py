@@ -73,17 +73,24 @@ class SourceUnavailable(Exception):
     Attributes:
         advice: What the provider's operator should do. Empty if the cause is unknown.
         public_detail: What the consumer is told instead of the usual explanation of `cause`.
+        retry_after_s: How long the source has asked its clients to wait, if it has.
     """
 
     advice = ""
     remedy = "Try again later. The provider's operator can find the cause in the node's log."
 
     def __init__(
-        self, text: str, *, cause: FailureCause = "other", public_detail: str = ""
+        self,
+        text: str,
+        *,
+        cause: FailureCause = "other",
+        public_detail: str = "",
+        retry_after_s: int | None = None,
     ) -> None:
         super().__init__(text)
         self.cause: FailureCause = cause
         self.public_detail = public_detail
+        self.retry_after_s = retry_after_s
 
 
 class SourceNotReached(SourceUnavailable):

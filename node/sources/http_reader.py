@@ -10,6 +10,7 @@ The node cannot know how an API compares values. So it asks as little as possibl
 
 import json
 import re
+import time
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -24,7 +25,13 @@ import msgspec
 from contracts.access_modes import named_identifiers, naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, normalize_text
 from node.outbound.http import Outgoing
-from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, read_body
+from node.outbound.upstream import (
+    UpstreamClient,
+    UpstreamSettings,
+    UpstreamUnavailable,
+    get_retry_after_s,
+    read_body,
+)
 from node.sources.base import Notations, SourceDataError, SourceNotReached, SourceUnavailable
 from node.sources.coercion import CoercionError, build_matchers
 from node.sources.http_requests import (
@@ -83,6 +90,7 @@ class _Read:
     deadline_s: float
     pages_left: int | None
     has_response: bool = False
+    has_retried: bool = False
 
 
 class HttpReader:
@@ -299,12 +307,25 @@ class HttpReader:
                     read.pages_left -= 1
                 if read.pages_left < 0 or page_count > LOOKUP_REQUESTS_MAX:
                     raise IncompleteResponse(f"a lookup needs over {LOOKUP_REQUESTS_MAX} requests")
-            return self._fetch(request, read, is_first=page_count == 1)
+            return self._fetch_or_retry(request, read, is_first=page_count == 1)
 
         with self._translate_errors(read):
             for records in self._paginator.read(self.template.build(sent), fetch, is_requested):
                 has_rows = has_rows or bool(records)
                 yield [row for record in records for row in self._rows.select_rows(record)]
+
+    def _fetch_or_retry(self, request: Request, read: _Read, *, is_first: bool) -> Page:
+        """Retry once per read, only to save earlier pages that a failover would read again."""
+        may_retry = read.has_response and not read.has_retried
+        try:
+            return self._fetch(request, read, is_first=is_first)
+        except SourceUnavailable as error:
+            delay_s = error.retry_after_s
+            if not may_retry or delay_s is None or time.monotonic() + delay_s >= read.deadline_s:
+                raise
+        read.has_retried = True
+        time.sleep(delay_s)
+        return self._fetch(request, read, is_first=is_first)
 
     def _fetch(self, request: Request, read: _Read, *, is_first: bool) -> Page:
         content = None if request.body is None else json.dumps(request.body, default=str).encode()
@@ -319,7 +340,7 @@ class HttpReader:
             status = response.status_code
             means_no_rows = status == 204 or (is_first and status in self.settings.no_rows_statuses)
             if not means_no_rows:
-                self._check_status(status)
+                self._check_status(response)
             body = read_body(response, read.page_bytes_max)
         if body is None or VALUE_BYTES_MIN * sum(map(body.count, b"[{,")) > read.page_bytes_max:
             raise SourceDataError(f"{self.name}: the response is too large; request smaller pages")
@@ -339,9 +360,15 @@ class HttpReader:
         is_empty = self._paginator.get_total(page) == 0
         return page._replace(rows=self._rows.select_records(page, may_be_missing=is_empty))
 
-    def _check_status(self, status: int) -> None:
+    def _check_status(self, response: httpx2.Response) -> None:
+        status = response.status_code
         message = f"{self.name}: status {status}"
-        if status in (401, 429, 502, 503, 504):
+        if status == 429:
+            delay_s = get_retry_after_s(response)
+            raise SourceUnavailable(message, cause="rate-limited", retry_after_s=delay_s)
+        if status == 503 and "Retry-After" in response.headers:
+            raise SourceUnavailable(message, retry_after_s=get_retry_after_s(response))
+        if status in (401, 502, 503, 504):
             raise SourceUnavailable(message)
         if status == 403 or status >= 500:
             raise SourceUnavailable(message, cause="rejected")
@@ -369,7 +396,9 @@ class HttpReader:
         except UpstreamUnavailable as error:
             was_reached = read.has_response or error.may_have_arrived
             kind = SourceUnavailable if was_reached else SourceNotReached
-            raise kind(f"{self.name}: {error}", cause=error.cause) from None
+            raise kind(
+                f"{self.name}: {error}", cause=error.cause, retry_after_s=error.retry_after_s
+            ) from None
         except httpx2.InvalidURL:
             raise SourceDataError(
                 f"{self.name}: the query or the link to the next page gives no valid URL",

@@ -352,7 +352,7 @@ def _check_may_resend(
         # These say nothing about what happened to the request before.
         detail = f"the provider's node may have executed the request, but lost it ({code})"
         code = "unknown-exchange"
-    raise ExchangeRefused(code, detail) from None
+    raise ExchangeRefused(code, detail, retry_after_s=error.retry_after_s) from None
 
 
 def _now_s() -> float:

@@ -68,6 +68,9 @@ class Adapter(ABC):
         match error.cause:
             case "timeout":
                 return RpcError("source-timeout", error.public_detail or self._describe_timeout())
+            case "rate-limited":
+                detail = "the source is limiting the rate of the provider's requests"
+                return RpcError("source-rate-limited", detail, retry_after_s=error.retry_after_s)
             case "interrupted":
                 detail = "the connection to the source closed without a complete response"
             case "unreachable":

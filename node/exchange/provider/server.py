@@ -518,7 +518,7 @@ class Provider:
             return ()
         if reason is not None:
             self._table.close(exchange)
-            raise RpcError(reason.code, reason.detail)
+            raise RpcError(reason.code, reason.detail, retry_after_s=reason.retry_after_s)
         self._table.advance(exchange, part.numbers.stop)
         return chunks
 

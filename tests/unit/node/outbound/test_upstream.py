@@ -20,7 +20,7 @@ from node.config import OutgoingSection
 from node.errors import ConfigInvalid
 from node.outbound import deadline_client
 from node.outbound.http import Outgoing
-from node.sources.base import SourceUnavailable
+from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
 from node.sources.http import HttpDeclaration, HttpSource
 
 
@@ -101,7 +101,7 @@ def test_access_token_is_reused_until_it_expires_or_is_rejected(
 
 
 @pytest.mark.parametrize(("status", "value"), [(429, "7"), (503, "date")])
-def test_retry_after_is_honoured_within_the_deadline(
+def test_one_later_page_is_retried_within_the_deadline(
     api: JsonApi, monkeypatch: pytest.MonkeyPatch, status: int, value: str
 ) -> None:
     waits: list[float] = []
@@ -113,9 +113,72 @@ def test_retry_after_is_honoured_within_the_deadline(
     api.reply_with(first, busy, make_people(2)[1:], busy)
     source = api.create_source(pagination="link")
     assert read(source) == as_rows(make_people(2))
-    with pytest.raises(SourceUnavailable, match=f"status {status}"):
-        read(source, timeout_s=6)
-    assert waits == [7]
+    second = Reply(make_people(2)[1:], headers={"Link": '</last>; rel="next"'})
+    for replies, timeout_s, expected_waits in (
+        ([busy], 30, []),
+        ([first, busy], 6, []),
+        ([first, busy, busy], 30, [7]),
+        ([first, busy, second, busy], 30, [7]),
+    ):
+        waits.clear()
+        api.reply_with(*replies, [])
+        with pytest.raises(SourceUnavailable, match=f"status {status}"):
+            read(source, timeout_s=timeout_s)
+        assert waits == expected_waits
+
+
+@pytest.mark.parametrize(
+    ("value", "expected_s"),
+    [("", 1), ("soon", 1), ("0", 1), ("40", 40), ("9" * 5_000, 3_600), (formatdate(0), 1)],
+    ids=["empty", "invalid", "zero", "seconds", "huge", "past"],
+)
+def test_retry_after_of_a_rate_limit_is_bounded(api: JsonApi, value: str, expected_s: int) -> None:
+    api.reply_with(Reply(status=429, headers={"Retry-After": value}), [])
+    with pytest.raises(SourceUnavailable) as raised:
+        read(api.create_source())
+    assert (raised.value.cause, raised.value.retry_after_s) == ("rate-limited", expected_s)
+
+
+def list_oauth_settings(api: JsonApi, folder: Path) -> dict[str, Any]:
+    write_secret(folder, "s3")
+    return {
+        "base": folder,
+        "oauth_token_url": f"{api.url}/token",
+        "oauth_client_id": "node",
+        "oauth_client_secret_file": "secret",
+    }
+
+
+def test_rate_limited_token_endpoint_gets_one_request(api: JsonApi, tmp_path: Path) -> None:
+    api.reply_with(Reply(status=429, headers={"Retry-After": "3"}))
+    with pytest.raises(SourceNotReached) as raised:
+        read(api.create_source(**list_oauth_settings(api, tmp_path)))
+    assert (raised.value.cause, raised.value.retry_after_s) == ("rate-limited", 3)
+    assert len(api.calls) == 1
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        Reply(b"<html>", 200),
+        Reply(b"[" * 60_000),
+        Reply({"error": {}}, 400),
+        Reply({"access_token": "a\nb"}),
+        Reply({"access_token": "\ud800"}),
+        Reply({"access_token": "a", "expires_in": float("inf")}),
+        Reply({"access_token": "a", "expires_at": "soon"}),
+        Reply(b"x", headers={"Content-Encoding": "gzip"}),
+        Reply(status=302, headers={"Location": "http://["}),
+    ],
+)
+def test_broken_token_endpoint_is_a_failure_of_the_source(
+    api: JsonApi, tmp_path: Path, reply: Reply
+) -> None:
+    api.reply_with(reply)
+    source = api.create_source(**list_oauth_settings(api, tmp_path))
+    for _ in range(2):  # the second read may use a cached token
+        with pytest.raises((SourceUnavailable, SourceDataError)):
+            read(source)
 
 
 def test_client_certificate_private_ca_and_proxy(tmp_path: Path) -> None:

@@ -299,12 +299,11 @@ def test_every_status_means_that_the_source_was_reached(api: JsonApi, status: in
     assert [call.path for call in api.calls] == ["/people"]
 
 
-@pytest.mark.parametrize("reply", [Reply([]), Reply([], 503, {"Retry-After": "0"})])
-def test_source_was_reached_although_a_later_connection_fails(api: JsonApi, reply: Reply) -> None:
+def test_source_was_reached_although_a_later_connection_fails(api: JsonApi) -> None:
     def respond_and_stop(_: Call) -> Reply:
         api.shutdown()
         api.socket.close()
-        return reply
+        return Reply([])
 
     api.respond = respond_and_stop
     source = api.create_source(**BY_CODE)
