@@ -27,7 +27,7 @@ import re
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from hashlib import sha256
 from pathlib import Path
 from shlex import quote
@@ -112,6 +112,15 @@ class TokenStore:
         """Return the applications that have a token, even one that has expired."""
         self._try_refresh()
         return {token.application for token in self._tokens.values() if token.application}
+
+    def compute_digest(self) -> str:
+        """Return a digest of the tokens in effect, whatever the order and format of the file."""
+        self._try_refresh()
+        entries = {
+            digest: replace(token, datasets=tuple(sorted(token.datasets)))
+            for digest, token in self._tokens.items()
+        }
+        return sha256(msgspec.json.encode(entries, order="sorted")).hexdigest()
 
     def _try_refresh(self) -> None:
         try:

@@ -42,6 +42,7 @@ from node.health.exchange_checks import SourceLoadMonitor, check_ejections
 from node.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
 from node.health.lateness import LatenessMonitor, ServedDepartment
 from node.health.missing_consents import check_missing_consents
+from node.health.siblings import SiblingComparison
 from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
 from node.peers import DialFailure, PeerUnavailable, RpcError
 from node.peers.dialer import KEY_MISMATCH
@@ -67,7 +68,7 @@ FILE_CHECK_INTERVAL_S = 10.0
 """Seconds between two runs of the checks that read files."""
 
 PEER_POLL_INTERVAL_S = 5.0
-"""Seconds between two queries of the other voters' disks, while elections keep failing."""
+"""Seconds between two queries of the siblings' digests and, if needed, the voters' disks."""
 
 PEER_TIMEOUT_S = 2.0
 """Timeout of such a query. `doctor` waits for it, within its own timeout."""
@@ -139,6 +140,7 @@ class Health:
         self.source_load = SourceLoadMonitor(node.metrics)
         self._consent_syncs: list[ConsentSync] = []
         self._balancers: list[LoadBalancer] = []
+        self._comparisons: list[SiblingComparison] = []
         self._installed = VERSION
         self._peer_syncs_ms: dict[str, int] = {}
         self._is_healthy = False
@@ -151,11 +153,13 @@ class Health:
         retention: RetentionEnforcer,
         consents: ConsentSync,
         balancer: LoadBalancer,
+        comparison: SiblingComparison,
     ) -> None:
         """Include the background work of a department that this node serves in the checks."""
         self.lateness.departments.append(ServedDepartment(name, indexer, retention))
         self._consent_syncs.append(consents)
         self._balancers.append(balancer)
+        self._comparisons.append(comparison)
 
     @property
     def checks(self) -> list[HealthCheck]:
@@ -203,14 +207,15 @@ class Health:
         response = HealthResponse(node.clock.read().system_ms, checks, sync_ms)
         yield msgspec.json.encode(response, enc_hook=str)
 
-    async def watch_peer_disks(self) -> None:
-        """Query the other voters' disks while elections repeat or one is slow, until cancelled."""
+    async def watch_peers(self) -> None:
+        """Poll the siblings, and the voters' disks while elections repeat or one is slow."""
 
-        async def query_if_needed() -> None:
+        async def poll() -> None:
             if self._peer_syncs_ms or self._check_elections(has_slow_disk=False).state != "ok":
                 await self._query_peer_disks()
+            await asyncio.gather(*(each.compare() for each in self._comparisons))
 
-        await run_periodically(query_if_needed, interval_s=PEER_POLL_INTERVAL_S)
+        await run_periodically(poll, interval_s=PEER_POLL_INTERVAL_S)
 
     async def _query_peer_disks(self) -> None:
         network = self._node.network
@@ -239,6 +244,11 @@ class Health:
             *self._check_latency(),
             self._check_ledger(),
             check_peers(peers),
+            *(
+                check
+                for each in self._comparisons
+                for check in each.iter_checks(self.describe_node)
+            ),
             *check_ejections(ejections, self.describe_node),
             check_trusted_time(self._node.clock.read()) or self._check_clocks(peers),
             self._check_version(),

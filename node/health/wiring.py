@@ -16,7 +16,7 @@ def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys) -> Health:
     health = Health(lifecycle.node, issuer_keys)
     lifecycle.add_out_of_service_handler(HEALTH_METHOD, health.serve)
     lifecycle.add_worker(health.run, needs_trusted_clock=False)
-    lifecycle.add_worker(health.watch_peer_disks, needs_trusted_clock=False)
+    lifecycle.add_worker(health.watch_peers, needs_trusted_clock=False)
     lifecycle.add_worker(health.lateness.run, needs_trusted_clock=False)
     lifecycle.add_worker(health.source_load.run, needs_trusted_clock=False)
     return health

@@ -27,6 +27,7 @@ from node.exchange.wiring import (
 )
 from node.handlers.context import DepartmentContext, SharedComponents
 from node.handlers.service_files import set_up_service_files
+from node.health.siblings import DIGESTS_METHOD, SiblingComparison
 from node.health.wiring import set_up_health, set_up_key_monitor
 from node.oidc.wiring import set_up_issuer_keys
 from node.outbound.http import Outgoing
@@ -120,8 +121,10 @@ def _set_up_department(
     bulk_imports = set_up_bulk_imports(lifecycle, config, bulk_signer, vault, provider)
     retention = set_up_retention(lifecycle, signer, vault, indexer, tag_keys, consumer.client)
     approver = set_up_auto_approval(lifecycle, signer)
+    comparison = SiblingComparison(node, signer.department, tokens, sources)
+    lifecycle.add_rpc_handlers({DIGESTS_METHOD: comparison.serve}, department=signer.department)
     shared.health.add_department(
-        signer.department, indexer, retention, consent.sync, consumer.client.balancer
+        signer.department, indexer, retention, consent.sync, consumer.client.balancer, comparison
     )
 
     department = DepartmentContext(

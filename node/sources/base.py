@@ -26,6 +26,7 @@ from node.sources.coercion import (
     check_not_rounded,
     to_value,
 )
+from node.sources.digests import LocalFile
 from node.sources.locale_formats import Notation
 from node.sources.snapshots import Snapshot
 
@@ -215,10 +216,12 @@ class Source(ABC):
 
     Attributes:
         concurrency_max: The most requests that the provider sends to the source at once.
+        local_file: The file of which each node has its own copy, if the source reads one.
     """
 
     name: str
     concurrency_max: int = LOCAL_CONCURRENCY
+    local_file: LocalFile | None = None
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:  # noqa: B027 - optional
         """Refuse a query before it is sent. The outcome never depends on the requested rows.

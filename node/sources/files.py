@@ -46,6 +46,7 @@ from node.sources.base import (
     required_fields,
 )
 from node.sources.casts import build_cast, build_match, can_cast, widen_float
+from node.sources.digests import LocalFile
 from node.sources.file_filters import Clause, push_down
 from node.sources.file_tables import (
     UNSUPPORTED_TYPES,
@@ -113,6 +114,7 @@ class FileSource(Source):
     ) -> None:
         self.name = name
         self._path = path
+        self.local_file = LocalFile(path)
         self._kind = file_format
         self._columns = dict(columns or {})
         self._delimiter = delimiter

@@ -21,6 +21,7 @@ from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
+from pathlib import Path
 from typing import Any
 
 import sqlalchemy
@@ -45,6 +46,7 @@ from node.sources.base import (
     find_column,
     required_fields,
 )
+from node.sources.digests import LocalFile
 from node.sources.drivers.base import Driver, Password, Select
 from node.sources.drivers.pool import ConnectionFailed
 from node.sources.drivers.sqlite import SqliteDriver
@@ -124,6 +126,8 @@ class SqlSource(Source):
         self._dialect, self._engine = self._driver.dialect, self._driver.engine
         if self._dialect != "sqlite":
             self.concurrency_max = DATABASE_CONCURRENCY
+        else:
+            self.local_file = LocalFile(Path(parsed_url.database or ""), table)
         self._driver_error: type[Exception] = self._engine.dialect.loaded_dbapi.Error
         self._table_name = table
         self._schema = schema or self._driver.default_schema

@@ -2,6 +2,7 @@
 
 import json
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -9,11 +10,13 @@ import click
 
 from common.click_help import SectionedGroup
 from contracts.calendars import DAY_MS
+from contracts.consortium import list_serving_nodes
 from ledger.timestamps import format_rfc3339, format_time
 from node.admin.commands.options import config_option, format_option, handle_errors
-from node.config import load_config
+from node.config import Config, load_config
+from node.credentials.identity import is_hosted
 from node.credentials.tokens import TokenStore
-from node.errors import ConfigInvalid
+from node.errors import ConfigInvalid, Unavailable
 from node.roles import ROLES
 from node.runtime.clock_guard import describe_hold, read_saved_clock
 
@@ -82,6 +85,7 @@ def token_add(
         application=application,
     )
     click.echo(secret)
+    _warn_about_other_nodes(config, "do not accept this token yet")
 
 
 @token.command("list")
@@ -125,10 +129,30 @@ def token_list(config_path: Path, output_format: str) -> None:
 @click.argument("name")
 @handle_errors
 def token_revoke(config_path: Path, name: str) -> None:
-    """Revoke the token NAME. A running node rejects it immediately."""
+    """Revoke the token NAME. This node rejects it immediately; other nodes are not affected."""
     config = load_config(config_path)
-    if not TokenStore(config.path(config.node.tokens)).revoke(name):
+    was_found = TokenStore(config.path(config.node.tokens)).revoke(name)
+    _warn_about_other_nodes(config, "still accept this token if they have it")
+    if not was_found:
         raise ConfigInvalid(
             f"there is no token named {name}",
             remedy="List the tokens with `concordat-node token list`.",
         )
+
+
+def _warn_about_other_nodes(config: Config, consequence: str) -> None:
+    from node.admin.offline_state import read_stored_state
+
+    department = config.node.department
+    others = f"any other nodes that serve {department}"
+    if not is_hosted(config):  # only its host has the ledger
+        with suppress(Unavailable):
+            nodes = read_stored_state(config, lambda view: list_serving_nodes(view, department))
+            if nodes is None or len(nodes) <= 1:
+                return
+            others = f"the other nodes of {department}"
+    click.echo(
+        f"warning: {others} {consequence}. Copy {config.path(config.node.tokens)} to each node, "
+        "with the same owner and mode.",
+        err=True,
+    )

@@ -1,0 +1,80 @@
+"""Digests of the files that sources read, by which a department's nodes compare their copies."""
+
+import hashlib
+import sqlite3
+import time
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+UNREADABLE = "unreadable"
+
+PAUSE_FACTOR = 9
+"""A file that keeps changing is read for at most a tenth of the time."""
+
+
+class LocalFile(NamedTuple):
+    """The file of a source and, if it is a SQLite database, the table or view."""
+
+    path: Path
+    table: str | None = None
+
+
+class FileDigest:
+    """The cached digest of a file.
+
+    Attributes:
+        value: The digest, `UNREADABLE`, or None until the current content has been read.
+    """
+
+    def __init__(self, file: LocalFile) -> None:
+        self.value: str | None = None
+        self._file = file
+        self._version: object = None
+        self._pause_until_s = 0.0
+
+    def refresh(self) -> None:
+        """Read the file if it has changed. Blocking."""
+        path, table = self._file
+        try:
+            version = _read_version(path)
+            if version == self._version:
+                return
+            self.value = self._version = None
+            started_s = time.monotonic()
+            if started_s < self._pause_until_s:
+                return
+            self.value = _hash_file(path) if table is None else _hash_rows(path, table)
+            self._version = version
+            self._pause_until_s = time.monotonic() + PAUSE_FACTOR * (time.monotonic() - started_s)
+        except (OSError, sqlite3.Error):
+            self.value, self._version = UNREADABLE, None
+
+
+def _read_version(path: Path) -> list[int]:
+    status = path.stat()
+    version = [status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino]
+    with suppress(OSError):  # SQLite may commit to its write-ahead log alone
+        status = Path(f"{path.resolve()}-wal").stat()
+        version += [status.st_mtime_ns, status.st_size]
+    return version
+
+
+def _hash_file(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _hash_rows(path: Path, table: str) -> str:
+    """Hash rows in any order, because SQLite files with equal rows rarely have equal bytes."""
+    total = 0
+    with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database:
+        listing = "SELECT name FROM sqlite_master WHERE rootpage AND type = 'table'"
+        tables = [name for (name,) in database.execute(listing) if not name.startswith("sqlite_")]
+        matching = [name for name in tables if name.lower() == table.lower()]
+        database.text_factory = bytes
+        for name in matching or tables:  # a view's own rows may depend on the time
+            quoted = name.replace('"', '""')
+            for row in database.execute(f'SELECT * FROM "{quoted}"'):  # noqa: S608 - quoted
+                total += int.from_bytes(hashlib.sha256(repr((name, row)).encode()).digest())
+    return f"{total:x}"
