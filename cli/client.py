@@ -12,6 +12,7 @@ import httpx2
 from cli.output import CommandError
 from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
 from common.click_types import ExistingFile
+from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import InvalidProxy, select_proxy
 from common.tokens import InvalidToken, read_token
 
@@ -206,10 +207,15 @@ _TLS_REMEDY = "Pass --url with https:// if the node uses TLS. Otherwise, retry t
 
 def _network_error(url: str, error: httpx2.HTTPError) -> CommandError:
     may_have_been_sent = not isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout)
-    may_need_tls = url.startswith("http:") and isinstance(error, httpx2.RemoteProtocolError)
+    fault = diagnose(error)
+    remedy = get_tls_remedy(error) or fault.remedy
+    if fault is ConnectionFault.REFUSED:
+        remedy = _UNREACHABLE_REMEDY
+    elif url.startswith("http:") and isinstance(error, httpx2.RemoteProtocolError):
+        remedy = _TLS_REMEDY
     return CommandError(
         f"{url} cannot be reached: {str(error) or type(error).__name__}",
-        get_tls_remedy(error) or (_TLS_REMEDY if may_need_tls else _UNREACHABLE_REMEDY),
+        remedy,
         code="no-response" if may_have_been_sent else "unreachable",
     )
 

@@ -74,7 +74,7 @@ class CommandError(click.ClickException):
     """An error that ends a command.
 
     Attributes:
-        remedy: What the user should do.
+        remedy: What the user should do. Empty if the cause is unknown.
         code: The error code. It defaults to the name of the exit code, as in "could-not-run".
     """
 
@@ -93,7 +93,9 @@ class CommandError(click.ClickException):
 
     def show(self, file: Any = None) -> None:
         """Print the error and its remedy to standard error."""
-        text = f"error: {self.message}\n  what to do: {self.remedy}"
+        text = f"error: {self.message}"
+        if self.remedy:
+            text += f"\n  what to do: {self.remedy}"
         error_console.print(spell_out_terms(text, code=self.code))
 
 

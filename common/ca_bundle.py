@@ -5,22 +5,22 @@ import ssl
 
 import httpx2
 
+from common.connection_faults import ConnectionFault, diagnose
+
 UNTRUSTED_REMEDY = "Specify your CA certificate as a PEM file, with --ca FILE or SSL_CERT_FILE."
 """The remedy for a certificate that no trusted CA issued."""
 
-_WRONG_HOST_REMEDY = "Use the host name from the node's certificate in --url."
-
 _REMEDIES = {
-    # CERT_NOT_YET_VALID
-    9: "Check this machine's clock. If it is correct, contact the node's operator.",
-    10: (  # CERT_HAS_EXPIRED
+    ConnectionFault.NOT_YET_VALID: (
+        "Check this machine's clock. If it is correct, contact the node's operator."
+    ),
+    ConnectionFault.EXPIRED: (
         "Check this machine's clock. If it is correct, the node's operator must renew "
         "http.tls_certificate."
     ),
-    62: _WRONG_HOST_REMEDY,  # HOSTNAME_MISMATCH
-    64: _WRONG_HOST_REMEDY,  # IP_ADDRESS_MISMATCH
+    ConnectionFault.WRONG_NAME: "Use the host name from the node's certificate in --url.",
+    ConnectionFault.UNTRUSTED: UNTRUSTED_REMEDY,
 }
-"""Remedies by OpenSSL's certificate verification code (`X509_V_ERR_*`)."""
 
 
 class InvalidCaBundle(ValueError):
@@ -48,9 +48,4 @@ def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
 
 def get_tls_remedy(error: httpx2.HTTPError) -> str | None:
     """Return the remedy for a TLS certificate error, or None for any other error."""
-    cause: BaseException | None = error
-    while cause is not None:
-        if isinstance(cause, ssl.SSLCertVerificationError):
-            return _REMEDIES.get(cause.verify_code, UNTRUSTED_REMEDY)
-        cause = cause.__cause__ or cause.__context__
-    return None
+    return _REMEDIES.get(diagnose(error))

@@ -87,8 +87,8 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
     ),
     "source-timeout": Failure(
         "The provider's source did not respond in time.",
-        "Request less data, or ask the provider's operator to raise the timeout. A service may "
-        "have executed the request.",
+        "Retry if that is harmless: a service may have executed the request. If the error "
+        "persists, contact the provider's operator.",
         status=504,
         ejects="dataset",
     ),

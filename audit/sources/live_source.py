@@ -17,6 +17,7 @@ from audit.evidence.statements import PROPOSALS_MAX
 from audit.verify.verifier import NodeUnreachable, SourceUnreadable
 from common import leveldb
 from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
+from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import InvalidProxy, select_proxy
 from ledger import store_keys
 from ledger.types import LeafIndex
@@ -219,7 +220,10 @@ def create_client(url: str, token: str) -> httpx2.Client:
 
 def _transport_error(http: httpx2.Client, error: httpx2.TransportError) -> NodeUnreachable:
     message = f"{http.base_url} cannot be reached: {str(error) or type(error).__name__}"
-    return NodeUnreachable(message, get_tls_remedy(error))
+    fault = diagnose(error)
+    if fault is ConnectionFault.REFUSED:
+        return NodeUnreachable(message)
+    return NodeUnreachable(message, get_tls_remedy(error) or fault.remedy)
 
 
 def _status_error(status: int) -> SourceUnreadable:

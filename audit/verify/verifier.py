@@ -94,7 +94,7 @@ class SourceUnreadable(Exception):
 
     def __init__(self, message: str, remedy: str | None = None) -> None:
         super().__init__(message)
-        self.remedy = remedy or self.remedy
+        self.remedy = self.remedy if remedy is None else remedy
 
 
 class NodeUnreachable(SourceUnreadable):

@@ -119,6 +119,10 @@ Only the node knows whether a service call is safe to repeat. It refuses the ret
 _UNSENT_ERRORS = (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.PoolTimeout)
 
 _CA_REMEDY = "Set SSL_CERT_FILE to a PEM file of the CA that issued the node's certificate."
+_CERTIFICATE_REMEDIES = {  # by OpenSSL's X509_V_ERR_* code
+    **dict.fromkeys((9, 10), "If this machine's clock is right, the node needs a new certificate."),
+    **dict.fromkeys((62, 64), "Use a host name from the node's certificate in the URL."),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -1005,7 +1009,7 @@ def _fail_on_certificate_error() -> Iterator[None]:
         raise ConcordatError(
             f"The node's TLS certificate was rejected: {cause.verify_message.rstrip('.')}.",
             code="unreachable",
-            remedy=f"{_CA_REMEDY} The certificate must be current and match the URL's host name.",
+            remedy=_CERTIFICATE_REMEDIES.get(cause.verify_code, _CA_REMEDY),
         ) from error
 
 

@@ -9,6 +9,7 @@ from babel.messages.extract import extract_from_file
 from babel.messages.pofile import write_po
 
 from audit.reports.anomalies import RULES
+from common.connection_faults import ConnectionFault
 from common.error_codes import (
     ERROR_CODES,
 )
@@ -51,6 +52,8 @@ def extract_messages() -> Catalog:
     terms = (*DEFAULT_TERMS.purposes, *DEFAULT_TERMS.legal_bases)
     settings = (rule.meaning for rule in SETTINGS.values())
     for text in (*map(term_title, terms), *ROLES, *settings, *ROW_FILTER_ERRORS.values()):
+        catalogue.add(text)
+    for text in (text for fault in ConnectionFault for text in fault.value if text):
         catalogue.add(text)
     for rule in RULES.values():
         catalogue.add(rule.condition)

@@ -165,7 +165,7 @@ class OriginReader(FileReader):
                         return self._read_body(response, bytes_max)
                     url = self._redirects[location] = self.locate(response.headers["location"], url)
         except httpx2.HTTPError as error:
-            raise UnusableReference(f"the download failed ({error}); check the URL") from None
+            raise UnusableReference(f"the download failed ({error})") from None
         raise UnusableReference("it is redirected too often; check the URL")
 
     def _read_body(self, response: httpx2.Response, bytes_max: int) -> bytes:

@@ -49,7 +49,9 @@ async def draft_dataset(department: DepartmentContext, token: Token, name: str) 
     try:
         draft = await sources.run_in_thread(infer_draft, source, name, columns)
     except (SourceUnavailable, SourceDataError) as error:
-        raise Problem("source-failed", str(error)) from None
+        raise Problem(
+            "source-failed", f"{error}. {error.advice}" if error.advice else str(error)
+        ) from None
     return DatasetDraft(offer=draft.offer, columns=draft.columns, skipped_columns=draft.left_out)
 
 

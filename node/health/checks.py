@@ -323,12 +323,9 @@ def check_peers(peers: Sequence[PeerState]) -> HealthCheck:
 
 def check_issuers(issuers: Sequence[IssuerStatus]) -> list[HealthCheck]:
     """Return one check for each identity provider from which a fetch has completed."""
-    remedy = LocalizedText(
-        "Check that the identity provider is running and that this machine can reach it. If that "
-        "requires a proxy or a private certificate authority, set them under [outgoing]."
-    )
     checks = []
-    for url, key_count, error in issuers:
+    for url, key_count, error, advice in issuers:
+        remedy = LocalizedText(advice) if advice else ""
         if error and key_count:
             text = LocalizedText(
                 "the keys of %(url)s cannot be refreshed, and expire within an hour: %(why)s",

@@ -8,6 +8,7 @@ import httpx2
 import msgspec
 from authlib.oauth2.auth import ClientAuth
 
+from common.connection_faults import diagnose
 from node.errors import Unavailable
 from node.outbound.http import Outgoing
 
@@ -22,6 +23,8 @@ _ENDPOINTS_OF_BROWSER = ("authorization_endpoint", "end_session_endpoint")
 
 class IssuerUnavailable(Unavailable):
     """An identity provider did not respond, or its response is unusable."""
+
+    remedy = ""
 
 
 class IssuerRefusal(IssuerUnavailable):
@@ -101,8 +104,11 @@ async def request_json(
                 body += chunk
                 if len(body) > RESPONSE_BYTES_MAX:
                     raise IssuerUnavailable(f"the response from {url} is too large")
+    except TimeoutError:  # in DNS, the network or the provider
+        raise IssuerUnavailable(f"{url} did not respond: timed out") from None
     except (httpx2.HTTPError, httpx2.InvalidURL, OSError, UnicodeError) as error:
-        raise IssuerUnavailable(f"{url} did not respond: {str(error) or 'timed out'}") from None
+        fault = diagnose(error)
+        raise IssuerUnavailable(f"{url}: {fault.reason} ({error})", remedy=fault.remedy) from None
     status = f"{url} returned status {response.status_code}"
     try:
         document = msgspec.json.decode(body, type=dict[str, Any])

@@ -63,11 +63,13 @@ class IssuerStatus(NamedTuple):
     Attributes:
         key_count: Number of keys in use. After an error, they are from an earlier fetch.
         error: Why the fetch failed, or "".
+        remedy: What to do about it, or "" if the cause is unknown.
     """
 
     url: str
     key_count: int
     error: str
+    remedy: str = ""
 
 
 @dataclass(slots=True)
@@ -82,6 +84,7 @@ class _Entry:
 
     keys: tuple[PublicKey, ...] = ()
     error: str = ""
+    remedy: str = ""
     started_s: float = -math.inf
     completed_s: float = -math.inf
     succeeded_s: float = -math.inf
@@ -113,7 +116,8 @@ class IssuerKeys:
 
     def get_status(self, issuer: str) -> IssuerStatus:
         """Return the outcome of the latest fetch. Before the first, it has no keys and no error."""
-        return IssuerStatus(issuer, len(self.get(issuer)), self._get_entry(issuer).error)
+        entry = self._get_entry(issuer)
+        return IssuerStatus(issuer, len(self.get(issuer)), entry.error, entry.remedy)
 
     async def refresh(self, issuer: str) -> None:
         """Wait for a fetch that starts after this call. `get_status` reports a failure.
@@ -130,9 +134,9 @@ class IssuerKeys:
             try:
                 entry.keys = await fetch_keys(self._outgoing, issuer, self._mirrors.get(issuer))
             except IssuerUnavailable as failure:
-                error = str(failure)
+                error, entry.remedy = str(failure), failure.remedy
             else:
-                entry.succeeded_s = entry.started_s
+                entry.succeeded_s, entry.remedy = entry.started_s, ""
                 error = "" if entry.keys else "its JWK Set has no supported signing key"
             entry.error, entry.completed_s = error, entry.started_s
 

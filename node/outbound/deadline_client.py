@@ -12,6 +12,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias
@@ -19,13 +20,17 @@ from typing import Any, TypeAlias
 import httpcore2
 import httpx2
 
-from node.system.threads import DelayedCall
+from common.connection_faults import ConnectionFault, diagnose
+from node.system.threads import DelayedCall, start_daemon_thread
 
 CONNECT_TIMEOUT_S = 2.5
 """Seconds that an address has to accept a connection. One lost packet delays that by a second."""
 
 CONNECTION_ERRORS = (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.ProxyError)
 """The errors after which the server has certainly not received the request."""
+
+DNS_WAIT_S = 0.5
+"""Seconds after which a host's previous addresses are used if DNS has not responded."""
 
 KEEPALIVE_S = 5.0
 """Seconds that an idle connection is kept for the next request."""
@@ -126,6 +131,27 @@ class _Backend(httpcore2.SyncBackend):
     def __init__(self, deadline: _Deadline) -> None:
         self._deadline = deadline
         self._resolver = HostResolver()
+        self._lookups: dict[tuple[str, int], Future[list[str]]] = {}
+        self._addresses: dict[tuple[str, int], list[str]] = {}
+
+    def _resolve(self, host: str, port: int) -> list[str]:
+        """Resolve in a thread that all callers share, because `getaddrinfo` has no timeout."""
+        key = host, port
+
+        def look_up() -> list[str]:
+            self._addresses[key] = self._resolver.resolve(host, port)
+            return self._addresses[key]
+
+        lookup = self._lookups.get(key)
+        if lookup is None or lookup.done():
+            lookup = self._lookups[key] = start_daemon_thread(look_up)
+        is_known = key in self._addresses
+        wait([lookup], DNS_WAIT_S if is_known else max(DNS_WAIT_S, self._deadline.remaining_s()))
+        if lookup.done() and diagnose(lookup.exception()) is not ConnectionFault.DNS_FAILURE:
+            return lookup.result()
+        if is_known:
+            return self._addresses[key]
+        raise socket.gaierror(socket.EAI_AGAIN, "DNS fails or does not respond")
 
     def connect_tcp(
         self,
@@ -144,7 +170,7 @@ class _Backend(httpcore2.SyncBackend):
             return _Stream(stream, self._deadline, on_timeout)
 
         try:
-            *others, last = self._resolver.resolve(host, port)
+            *others, last = self._resolve(host, port)
         except (OSError, UnicodeError) as error:
             raise httpcore2.ConnectError(str(error)) from error
         for address in others:

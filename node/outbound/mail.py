@@ -8,6 +8,7 @@ from email.message import EmailMessage
 
 import structlog
 
+from common.connection_faults import ConnectionFault, diagnose
 from node.config import Config, parse_address, split_email_addresses
 from node.errors import Unavailable
 from node.outbound.http import Outgoing
@@ -22,10 +23,10 @@ DELIVERY_TIMEOUT_S = 300.0
 REPLY_CHARS_MAX = 200
 """Maximum length of a server reply quoted in an error message."""
 
-_CONNECTION_REMEDY = (
-    "Check that the mail server is running, that the firewall allows this machine to reach it, "
-    "and that `mail.server` and `mail.security` are correct."
-)
+_CONNECTION_REMEDIES = {
+    ConnectionFault.REFUSED: "Check that the mail server is running and listens at `mail.server`.",
+    ConnectionFault.NO_TLS: "That port responds without TLS. Correct it, or `mail.security`.",
+}
 _SETTINGS_REMEDY = (
     "Correct the settings in `[mail]`, or ask the mail server's operator to allow this."
 )
@@ -44,7 +45,7 @@ async def deliver(config: Config, message: EmailMessage) -> None:
             await run_in_daemon_thread(_deliver, config, message)
     except TimeoutError:
         detail = f"{config.mail.server} did not accept an email within {DELIVERY_TIMEOUT_S:g} s"
-        raise Unavailable(detail, remedy=_CONNECTION_REMEDY) from None
+        raise Unavailable(detail, remedy="") from None
 
 
 def _deliver(config: Config, message: EmailMessage) -> None:
@@ -116,8 +117,12 @@ def _connect(config: Config) -> Iterator[smtplib.SMTP]:
     except smtplib.SMTPResponseException as error:
         detail = _format_reply(error.smtp_code, error.smtp_error)
         raise Unavailable(f"{mail.server} replied {detail}", remedy=_SETTINGS_REMEDY) from None
+    except smtplib.SMTPNotSupportedError as error:
+        raise Unavailable(f"{mail.server}: {error}", remedy=_SETTINGS_REMEDY) from None
     except (OSError, UnicodeError) as error:  # includes TLS and smtplib errors
-        raise Unavailable(f"{mail.server}: {error}"[:500], remedy=_CONNECTION_REMEDY) from None
+        fault = diagnose(error)
+        remedy = _CONNECTION_REMEDIES.get(fault, fault.remedy)
+        raise Unavailable(f"{mail.server}: {error}"[:500], remedy=remedy) from None
 
 
 def _format_reply(code: int, reply: bytes | str) -> str:

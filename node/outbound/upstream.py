@@ -23,10 +23,11 @@ import httpx2
 from authlib.oauth2.auth import ClientAuth
 from authlib.oauth2.rfc6749 import OAuth2Token
 
+from common.connection_faults import ConnectionFault, diagnose
 from node.errors import RETRY_AFTER_S_MAX, ConfigInvalid
 from node.outbound.client_assertions import ASSERTION_TYPE, SigningAlgorithm, sign_assertion
 from node.outbound.deadline_client import CONNECTION_ERRORS, SEND_ONCE, DeadlineClient
-from node.outbound.failures import FailureCause
+from node.outbound.failures import FailureCause, UpstreamUnavailable
 from node.outbound.http import Outgoing
 from node.system import tracing
 from node.system.files import read_secret
@@ -48,28 +49,6 @@ _ASSERTION_SETTINGS = (
 )
 _TOKEN_ERROR = re.compile("(invalid|unauthorized|unsupported)_[a-z_]{1,20}")
 """The error codes of RFC 6749 §5.2 and RFC 8707 §2. Other text could repeat a credential."""
-
-
-class UpstreamUnavailable(Exception):
-    """The upstream or its token endpoint is down or too slow. The message has no request data.
-
-    Attributes:
-        may_have_arrived: Whether the upstream may have received the request.
-        retry_after_s: See `get_retry_after_s`.
-    """
-
-    def __init__(
-        self,
-        message: str,
-        *,
-        cause: FailureCause = "other",
-        may_have_arrived: bool = False,
-        retry_after_s: int | None = None,
-    ) -> None:
-        super().__init__(message)
-        self.cause: FailureCause = cause
-        self.may_have_arrived = may_have_arrived
-        self.retry_after_s = retry_after_s
 
 
 class _Connected(Exception):
@@ -265,12 +244,13 @@ class UpstreamClient:
         self, build: Callable[[], httpx2.Request], deadline_s: float, *, may_repeat: bool
     ) -> Iterator[httpx2.Response]:
         self._http.set_deadline(deadline_s)
-        was_sent = False
+        was_sent = is_authenticating = False
         try:
             while True:
                 request = build()
+                is_authenticating = True
                 self._authenticate(request, deadline_s)
-                was_sent = True
+                is_authenticating, was_sent = False, True
                 with closing(self._send_traced(request)) as response:
                     if response.status_code == 401 and self._oauth:
                         self._oauth.invalidate()
@@ -282,11 +262,9 @@ class UpstreamClient:
         except (httpx2.LocalProtocolError, UnicodeEncodeError):  # they quote the header
             raise UpstreamUnavailable("a header or credential has invalid characters") from None
         except httpx2.HTTPError as error:
-            raise UpstreamUnavailable(
-                str(error) or type(error).__name__,
-                cause=_classify(error) if was_sent else "other",  # the token endpoint failed
-                may_have_arrived=was_sent and not isinstance(error, CONNECTION_ERRORS),
-            ) from None
+            failure = _translate_error(error, is_token_request=is_authenticating)
+            failure.may_have_arrived = was_sent and not isinstance(error, CONNECTION_ERRORS)
+            raise failure from None
 
     def _send_traced(self, request: httpx2.Request) -> httpx2.Response:
         """Send a request in a span that ends when the response's headers have arrived."""
@@ -400,10 +378,12 @@ class _AccessTokenCache:
                 return token
             if _TOKEN_ERROR.fullmatch(token.get("error", "")):
                 reason = f" ({token['error']})"
-        raise UpstreamUnavailable(
-            f"the token endpoint sent status {response.status_code} and no access token{reason}; "
-            "check the oauth_ settings"
+        failure = UpstreamUnavailable(
+            f"the token endpoint sent status {response.status_code} and no access token{reason}"
         )
+        if response.status_code < 500:
+            failure.advice = "Check the source's oauth_ settings."
+        raise failure
 
 
 def parse_url(setting: str, value: str) -> httpx2.URL:
@@ -467,6 +447,19 @@ def _create_http_client(
         files = [f"{name} = {file!r}" for name, file in configured.items() if file]
         raise ValueError(f"{' or '.join(files)} cannot be used: {error.strerror}") from None
     return outgoing.create_client(headers={}, context=context)
+
+
+def _translate_error(error: httpx2.HTTPError, *, is_token_request: bool) -> UpstreamUnavailable:
+    message, fault = str(error) or type(error).__name__, diagnose(error)
+    if is_token_request:
+        failure = UpstreamUnavailable(f"the token endpoint failed: {message}")
+    else:
+        failure = UpstreamUnavailable(message, cause=_classify(error))
+    failure.advice = fault.remedy
+    if fault is not ConnectionFault.UNKNOWN and failure.cause != "timeout":
+        server = "the source's token endpoint" if is_token_request else "the source"
+        failure.public_detail = f"the provider's node cannot connect to {server}: {fault.reason}"
+    return failure
 
 
 def _classify(error: httpx2.HTTPError) -> FailureCause:

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 import aiohappyeyeballs
 
+from common.connection_faults import ConnectionFault, diagnose
 from node.config import parse_address
 from node.errors import LocalizedText
 
@@ -249,38 +250,29 @@ KEY_MISMATCH = DialFailure(
 
 def explain_dial_error(error: Exception) -> DialFailure:
     """Translate a connection error into a reason and a remedy for the operator."""
+    fault = diagnose(error)
+    if isinstance(error, socket.gaierror | TimeoutError) or fault is ConnectionFault.NO_TLS:
+        advice = LocalizedText(
+            "%(remedy)s [peers] in the node's configuration can override the address.",
+            remedy=LocalizedText(fault.remedy),
+        )
+        return DialFailure(LocalizedText(fault.reason), advice)
     match error:
-        case socket.gaierror():
-            return DialFailure(
-                LocalizedText("its host name cannot be resolved (%(error)s)", error=error.strerror),
-                LocalizedText(
-                    "Check the host name and this machine's DNS servers. [peers] in the node's "
-                    "configuration can override the address."
-                ),
-            )
-        case TimeoutError():
-            return DialFailure(
-                LocalizedText("the connection timed out"),
-                LocalizedText(
-                    "Check that the machine is up, that the address is correct and that "
-                    "firewalls allow the TCP connection. [peers] in the node's configuration can "
-                    "override the address."
-                ),
-            )
         case ssl.SSLError():
             return KEY_MISMATCH
-        case ConnectionRefusedError() if error.errno is not None:
+        case OSError() if fault is ConnectionFault.REFUSED:
             return DialFailure(
-                LocalizedText("the connection was refused"),
+                LocalizedText(fault.reason),
                 LocalizedText(
                     "Check that the node is running and listens on this port. Its operator can "
                     "check its log."
                 ),
             )
-        case OSError() if error.strerror or type(error) is OSError:
-            # A plain OSError without `strerror` lists the different errors of several addresses.
-            remedy = LocalizedText("Check this machine's network connection and routing.")
-            return DialFailure(error.strerror or str(error), remedy)
+        case OSError() if type(error) is OSError and not error.strerror:
+            # It lists the different errors of several addresses.
+            return DialFailure(str(error), LocalizedText(ConnectionFault.NO_ROUTE.remedy))
+        case OSError() if error.strerror:
+            return DialFailure(error.strerror, LocalizedText(fault.remedy) if fault.remedy else "")
     was_closed = isinstance(error, EOFError) or not str(error)
     return DialFailure(
         LocalizedText("the connection was closed immediately") if was_closed else str(error),

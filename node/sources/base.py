@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
-from node.outbound.failures import FailureCause
+from node.outbound.failures import FailureCause, UpstreamUnavailable
 from node.sources.coercion import (
     AmbiguousValue,
     CoercionError,
@@ -99,6 +99,16 @@ class SourceNotReached(SourceUnavailable):
 
     This is the only failure of a read that leaves no receipt.
     """
+
+
+def translate_upstream_error(
+    name: str, error: UpstreamUnavailable, *, has_response: bool = False
+) -> SourceUnavailable:
+    """Convert an HTTP client's error. `has_response` refers to the read's earlier requests."""
+    kind = SourceUnavailable if has_response or error.may_have_arrived else SourceNotReached
+    failure = kind(f"{name}: {error}", cause=error.cause, retry_after_s=error.retry_after_s)
+    failure.advice, failure.public_detail = error.advice, error.public_detail
+    return failure
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,15 +24,20 @@ import msgspec
 
 from contracts.access_modes import named_identifiers, naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, normalize_text
+from node.outbound.failures import UpstreamUnavailable
 from node.outbound.http import Outgoing
 from node.outbound.upstream import (
     UpstreamClient,
     UpstreamSettings,
-    UpstreamUnavailable,
     get_retry_after_s,
     read_body,
 )
-from node.sources.base import Notations, SourceDataError, SourceNotReached, SourceUnavailable
+from node.sources.base import (
+    Notations,
+    SourceDataError,
+    SourceUnavailable,
+    translate_upstream_error,
+)
 from node.sources.coercion import CoercionError, build_matchers
 from node.sources.http_requests import (
     LOOKUP_REQUESTS_MAX,
@@ -365,10 +370,17 @@ class HttpReader:
         message = f"{self.name}: status {status}"
         if status == 429:
             delay_s = get_retry_after_s(response)
+            message += " (the API limits the rate of requests)"
             raise SourceUnavailable(message, cause="rate-limited", retry_after_s=delay_s)
         if status == 503 and "Retry-After" in response.headers:
             raise SourceUnavailable(message, retry_after_s=get_retry_after_s(response))
-        if status in (401, 502, 503, 504):
+        if status == 401:
+            failure = SourceUnavailable(
+                message, public_detail="the source rejects the node's login"
+            )
+            failure.advice = "The API rejects the node's credentials. Correct them in `[sources]`."
+            raise failure
+        if status in (502, 503, 504):
             raise SourceUnavailable(message)
         if status == 403 or status >= 500:
             raise SourceUnavailable(message, cause="rejected")
@@ -394,10 +406,8 @@ class HttpReader:
         try:
             yield
         except UpstreamUnavailable as error:
-            was_reached = read.has_response or error.may_have_arrived
-            kind = SourceUnavailable if was_reached else SourceNotReached
-            raise kind(
-                f"{self.name}: {error}", cause=error.cause, retry_after_s=error.retry_after_s
+            raise translate_upstream_error(
+                self.name, error, has_response=read.has_response
             ) from None
         except httpx2.InvalidURL:
             raise SourceDataError(

@@ -13,8 +13,9 @@ from msgspec import Meta
 
 from contracts.catalogue import Query, ServiceFieldType, SourceField
 from contracts.services import SAFE_METHODS, Call
+from node.outbound.failures import UpstreamUnavailable
 from node.outbound.http import Outgoing
-from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, parse_url
+from node.outbound.upstream import UpstreamClient, UpstreamSettings, parse_url
 from node.sources.base import (
     HTTP_CONCURRENCY,
     Column,
@@ -22,8 +23,7 @@ from node.sources.base import (
     Row,
     Source,
     SourceDataError,
-    SourceNotReached,
-    SourceUnavailable,
+    translate_upstream_error,
 )
 
 DESCRIPTION_BYTES_MAX = 8 * 1024 * 1024
@@ -162,8 +162,7 @@ class ServiceSource(Source):
                     self._client.list_secrets(response.request),
                 )
         except UpstreamUnavailable as error:
-            failure = SourceUnavailable if error.may_have_arrived else SourceNotReached
-            raise failure(f"{self.name}: {error}", cause=error.cause) from None
+            raise translate_upstream_error(self.name, error) from None
 
     def list_replaced_headers(self, call: Call) -> list[str]:
         """Return the names of a call's headers that the source sets to other values."""
@@ -219,7 +218,7 @@ class ServiceSource(Source):
         try:
             self._client.check_connection(deadline_s=time.monotonic() + CONNECTION_TIMEOUT_S)
         except UpstreamUnavailable as error:
-            raise SourceUnavailable(f"{self.name}: {error}") from None
+            raise translate_upstream_error(self.name, error) from None
 
     def sample(self, fields: Sequence[SourceField], **_: Any) -> dict[str, FieldMismatch]:
         """Return a mismatch for each field of a table, without contacting the service."""

@@ -170,6 +170,11 @@ async def run_in_daemon_thread(function: Callable[..., Result], *arguments: Any)
 
     On cancellation the function runs on, and its result is discarded.
     """
+    return await asyncio.wrap_future(start_daemon_thread(function, *arguments))
+
+
+def start_daemon_thread(function: Callable[..., Result], *arguments: Any) -> Future[Result]:
+    """Like `run_in_daemon_thread`, for a caller that is not on the event loop."""
     future: Future[Result] = Future()
     future.set_running_or_notify_cancel()
 
@@ -180,4 +185,4 @@ async def run_in_daemon_thread(function: Callable[..., Result], *arguments: Any)
             future.set_exception(error)
 
     Thread(target=run, daemon=True).start()
-    return await asyncio.wrap_future(future)
+    return future

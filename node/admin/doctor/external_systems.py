@@ -16,6 +16,7 @@ from typing import NamedTuple
 import httpx2
 from cryptography import x509
 
+from common.connection_faults import diagnose
 from ledger.checkpoints import Checkpoint, origin
 from ledger.notes import Note, NoteSignature
 from ledger.timestamps import format_date
@@ -74,7 +75,7 @@ def _check_proxies(config: Config) -> list[HealthCheck]:
                 if proxy.ssl_context:
                     proxy.ssl_context.wrap_socket(connection, server_hostname=host).close()
         except (OSError, UnicodeError) as error:
-            remedy = "Check that it is running, and that outgoing.proxy or HTTPS_PROXY is correct."
+            remedy = f"{diagnose(error).remedy} It is set in outgoing.proxy or HTTPS_PROXY.".strip()
             text = f"{host}:{port} cannot be reached: {error}"
             checks.append(HealthCheck("proxy", "warning", text, remedy))
         else:
@@ -154,10 +155,7 @@ def _check_urls(
         try:
             return await run_in_daemon_thread(check, url)
         except (httpx2.HTTPError, httpx2.InvalidURL, UnicodeError) as error:
-            remedy = (
-                "Check that it is running, and that this machine can reach it. If that requires a "
-                "proxy or a private certificate authority, set them under [outgoing]."
-            )
+            remedy = diagnose(error).remedy
             return HealthCheck(name, "warning", f"{url} cannot be reached: {error}", remedy)
 
     async def run_all() -> list[HealthCheck]:

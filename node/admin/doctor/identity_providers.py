@@ -102,6 +102,6 @@ async def _check_login(config: Config, outgoing: Outgoing, client: _Client) -> H
                 return HealthCheck("sign-in", "failed", text, remedy)
         if not (isinstance(error, IssuerRefusal) and error.code == "invalid_grant"):
             text = f"{subject} cannot be tested at {client.issuer}: {reason}"
-            remedy = "Try to sign in. If that fails, check [outgoing] and the provider's log."
+            remedy = error.remedy or "Try to sign in. If that fails, check the provider's log."
             return HealthCheck("sign-in", "warning", text, remedy)
     return HealthCheck("sign-in", "ok", f"{client.issuer} does not reject {subject}")

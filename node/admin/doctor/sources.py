@@ -107,11 +107,7 @@ def _check_service(service: ServiceSource) -> list[HealthCheck]:
     try:
         service.check_connection()
     except SourceUnavailable as error:
-        remedy = (
-            "Check that the service and its token endpoint are running, and that its url, ca_file "
-            "and oauth_ settings are correct. If it needs a proxy, set it under [outgoing]."
-        )
-        return [HealthCheck("sources", "failed", f"sources.{error}", remedy)]
+        return [HealthCheck("sources", "failed", f"sources.{error}", error.advice)]
     return []
 
 

@@ -74,12 +74,13 @@ class Adapter(ABC):
             case "interrupted":
                 detail = "the connection to the source closed without a complete response"
             case "unreachable":
-                detail = "the source refused the connection, or cannot be reached"
+                detail = "the provider's node cannot connect to the source"
             case "rejected" if is_reached:
                 detail = error.public_detail or "the source answered this query with an error"
                 return RpcError("source-error", detail)
             case _:
-                detail = error.public_detail or "the provider's node could not read from the source"
+                detail = "the provider's node could not read from the source"
+        detail = error.public_detail or detail
         if is_reached:
             return RpcError("source-interrupted", detail)
         return RpcError("source-unavailable", detail)
@@ -89,8 +90,5 @@ class Adapter(ABC):
 
 
 def describe_node_timeout(setting: str, timeout_ms: int) -> str:
-    """Explain that a source has exceeded a timeout in `[limits]`, which is not reloadable."""
-    return (
-        f"the source timed out after {timeout_ms} ms; the provider's operator can raise "
-        f"`limits.{setting}` in node.toml, then run `systemctl restart concordat`"
-    )
+    """Name the timeout in `[limits]` that a source exceeded. Why it did is unknown."""
+    return f"the source timed out after {timeout_ms} ms (the provider's `limits.{setting}`)"

@@ -93,8 +93,9 @@ class CallAdapter(Adapter):
 
     def _describe_timeout(self) -> str:
         return (
-            f"the service timed out after {round(1000 * self.timeout_s)} ms; the provider's "
-            "operator can raise the source's `timeout_ms`, then run `systemctl reload concordat`"
+            f"the service timed out after {round(1000 * self.timeout_s)} ms; if it normally "
+            "needs longer, the provider's operator can raise the source's `timeout_ms`, then run "
+            "`systemctl reload concordat`"
         )
 
     def _fetch(self, result: SpooledResult) -> None:

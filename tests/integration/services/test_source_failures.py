@@ -64,6 +64,7 @@ async def table_times_out(app: Application) -> None:
         await app.pair.exchange({"id_number": NAMED})
     assert refused.value.code == "source-timeout"
     assert "limits.source_timeout_ms" in refused.value.detail
+    assert "raise" not in refused.value.detail
     assert "db.internal" not in refused.value.detail
 
 
