@@ -32,6 +32,9 @@ from node.sources.http_rows import JsonRow
 PROBE_VALID_S = 60.0
 """How long a source is served after the start of a probe that passed."""
 
+RATE_LIMIT_PAUSE_S_MAX = 10.0
+"""After a status 429, no probe is sent for the time in `Retry-After`, but at most this long."""
+
 SAMPLES_MAX = 20
 """Maximum number of test records."""
 
@@ -199,6 +202,11 @@ class Probe:
 
     def _run(self, fields: Sequence[SourceField], timeout_s: float) -> _Run:
         key, started_s = frozenset(fields), time.monotonic()
+        limited_s, delay_s = self._reader.rate_limit
+        if self._samples and started_s < limited_s + min(delay_s, RATE_LIMIT_PAUSE_S_MAX):
+            message = f"{self._reader.name}: the API limits the rate of requests (status 429)"
+            limited = SourceUnavailable(message, cause="rate-limited", retry_after_s=delay_s)
+            return _Run(key, limited, started_s, started_s)
         has_passed = self._last is not None and self._last.fields == key and not self.has_failed
         try:
             pages = {

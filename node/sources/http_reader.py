@@ -103,6 +103,7 @@ class HttpReader:
 
     Attributes:
         optional_placeholders: The placeholders that a response need not repeat.
+        rate_limit: The `time.monotonic` value and the `Retry-After` of the latest status 429.
     """
 
     def __init__(
@@ -120,6 +121,7 @@ class HttpReader:
         self.settings = settings
         self.template = RequestTemplate(settings, columns)
         self.optional_placeholders = self.template.required.intersection(settings.optional)
+        self.rate_limit = 0.0, 0
         self._columns = columns
         self.notations = notations
         self._paginator = Paginator(settings, self._identify)
@@ -370,6 +372,7 @@ class HttpReader:
         message = f"{self.name}: status {status}"
         if status == 429:
             delay_s = get_retry_after_s(response)
+            self.rate_limit = time.monotonic(), delay_s
             message += " (the API limits the rate of requests)"
             raise SourceUnavailable(message, cause="rate-limited", retry_after_s=delay_s)
         if status == 503 and "Retry-After" in response.headers:

@@ -24,6 +24,9 @@ def test_429_of_a_probe_or_a_read_reaches_the_application_as_503(tmp_path: Path)
         return Reply({"id_number": SAMPLE, "name": "Test", "born": None, "registered": True})
 
     async def assert_rate_limited(siblings: Siblings, *, receipts: int) -> None:
+        for name in (FIRST, SECOND):
+            source = api.create_source("/{id_number}", single=True, sample={"id_number": SAMPLE})
+            siblings[name].sources.replace_all(SourceRegistry({"residents": source})).close()
         api.calls.clear()
         pair = siblings.pair(FIRST)
         with pytest.raises(ExchangeRefused) as refused:
@@ -37,9 +40,6 @@ def test_429_of_a_probe_or_a_read_reaches_the_application_as_503(tmp_path: Path)
 
     async def scenario(siblings: Siblings) -> None:
         await siblings.start(SECOND)
-        for name in (FIRST, SECOND):
-            source = api.create_source("/{id_number}", single=True, sample={"id_number": SAMPLE})
-            siblings[name].sources.replace_all(SourceRegistry({"residents": source})).close()
         await assert_rate_limited(siblings, receipts=0)
         limited.remove(SAMPLE)
         await assert_rate_limited(siblings, receipts=2)

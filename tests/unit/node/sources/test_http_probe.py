@@ -211,3 +211,16 @@ def test_export_does_not_rely_on_an_earlier_probe(api: JsonApi, people: People) 
     people.clear()
     with pytest.raises(SourceDataError, match="no row matches sample"):
         source.check_query(Query(select_all=True, published=tuple(FIELDS)), timeout_s=30)
+
+
+def test_no_probe_is_sent_while_the_api_has_asked_to_wait(
+    api: JsonApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = api.create_source(sample={})
+    api.reply_with(Reply(status=429, headers={"Retry-After": "30"}), make_people(1))
+    for _ in range(3):
+        with pytest.raises(SourceUnavailable, check=lambda error: error.retry_after_s == 30):
+            source.sample([ID])
+    assert len(api.calls) == 1
+    monkeypatch.setattr("node.sources.http_probe.RATE_LIMIT_PAUSE_S_MAX", 0)
+    assert source.sample([ID]) == {}
