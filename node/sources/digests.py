@@ -3,6 +3,7 @@
 import hashlib
 import sqlite3
 import time
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -11,6 +12,9 @@ UNREADABLE = "unreadable"
 
 PAUSE_FACTOR = 9
 """A file that keeps changing is read for at most a tenth of the time."""
+
+BATCH_ROWS = 5_000
+"""Rows per statement. Unless it has a write-ahead log, SQLite blocks writers during each one."""
 
 
 class LocalFile(NamedTuple):
@@ -47,7 +51,7 @@ class FileDigest:
             self.value = _hash_file(path) if table is None else _hash_rows(path, table)
             self._version = version
             self._pause_until_s = time.monotonic() + PAUSE_FACTOR * (time.monotonic() - started_s)
-        except (OSError, sqlite3.Error):
+        except (OSError, UnicodeError, sqlite3.Error):
             self.value, self._version = UNREADABLE, None
 
 
@@ -72,9 +76,28 @@ def _hash_rows(path: Path, table: str) -> str:
         listing = "SELECT name FROM sqlite_master WHERE rootpage AND type = 'table'"
         tables = [name for (name,) in database.execute(listing) if not name.startswith("sqlite_")]
         matching = [name for name in tables if name.lower() == table.lower()]
-        database.text_factory = bytes
+        database.text_factory = lambda data: data.decode(errors="surrogateescape")
         for name in matching or tables:  # a view's own rows may depend on the time
-            quoted = name.replace('"', '""')
-            for row in database.execute(f'SELECT * FROM "{quoted}"'):  # noqa: S608 - quoted
+            for row in _read_rows(database, name):
                 total += int.from_bytes(hashlib.sha256(repr((name, row)).encode()).digest())
     return f"{total:x}"
+
+
+def _read_rows(database: sqlite3.Connection, table: str) -> Iterator[tuple[object, ...]]:
+    """Yield a table's rows, in batches by row ID or, without one, by primary key."""
+    key_columns = database.execute("SELECT name FROM pragma_index_info(?)", (table,))
+    key = [_quote(name) for (name,) in key_columns] or ["_rowid_"]
+    columns, placeholders = ", ".join(key), ", ".join("?" * len(key))
+    select = f"SELECT {columns}, * FROM {_quote(table)}"  # noqa: S608 - quoted
+    order = f"ORDER BY {columns} LIMIT {BATCH_ROWS}"
+    rows = database.execute(f"{select} {order}").fetchall()
+    while True:
+        yield from (row[len(key) :] for row in rows)
+        if len(rows) < BATCH_ROWS:
+            return
+        after = f"{select} WHERE ({columns}) > ({placeholders}) {order}"
+        rows = database.execute(after, rows[-1][: len(key)]).fetchall()
+
+
+def _quote(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'

@@ -63,3 +63,20 @@ def test_sqlite_is_compared_by_its_rows(tmp_path: Path, table: str) -> None:
         assert refresh(first) == refresh(second) != UNREADABLE
         database.executescript("INSERT INTO people VALUES (3), (3)")
         assert refresh(first) != refresh(second)
+
+
+@pytest.mark.parametrize("options", ["", "WITHOUT ROWID"])
+def test_reading_rows_does_not_lock_out_the_writer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: str
+) -> None:
+    monkeypatch.setattr(digests, "BATCH_ROWS", 2)
+    path, rows = tmp_path / "people.db", [(number // 3, str(number)) for number in range(7)]
+    with (
+        closing(sqlite3.connect(path, timeout=0, isolation_level=None)) as writer,
+        closing(sqlite3.connect(path)) as reader,
+    ):
+        writer.execute(f"CREATE TABLE people (a, b, PRIMARY KEY (a, b)) {options}")
+        writer.executemany("INSERT INTO people VALUES (?, ?)", rows)
+        for row, expected in zip(digests._read_rows(reader, "people"), rows, strict=True):
+            writer.executescript("BEGIN EXCLUSIVE; COMMIT")
+            assert row == expected
