@@ -86,7 +86,10 @@ class CrashableCluster:
         self.nodes[name] = await stack.enter_async_context(run_node(config))
 
     async def crash(self, name: str) -> None:
-        self.nodes.pop(name).node.failed.set_result(InternalError("crashed by the test"))
+        crashed = self.nodes.pop(name)
+        crashed.node.failed.set_result(InternalError("crashed by the test"))
+        for task in crashed.provider._tasks._tasks:  # they would end with the process
+            task.cancel()
         await self.stacks.pop(name).aclose()
 
     async def suspend(self) -> None:
