@@ -15,10 +15,7 @@ from support import runbook_commands
 
 from audit import cedar
 from audit.reports.request_counter import INTERRUPTIONS
-from common.error_codes import (
-    EXCHANGE_ERRORS,
-    REPORT_REFUSALS,
-)
+from common.error_codes import EXCHANGE_ERRORS, REPORT_REFUSALS
 from contracts.consortium import SETTINGS
 from contracts.membership import ACTIONS
 from contracts.refusals import REFUSALS

@@ -7,10 +7,7 @@ from dataclasses import dataclass
 from audit.reports.derived_tables import IN_PERIOD, NEAR_PERIOD, PERIOD_OUTCOMES
 from audit.reports.request_counter import INTERRUPTIONS
 from audit.reports.usage_stats import NUMBER_MAX
-from common.error_codes import (
-    ERROR_CODES,
-    is_failure,
-)
+from common.error_codes import ERROR_CODES, is_failure
 from contracts.limits import ROWS_MIN
 
 

@@ -19,10 +19,7 @@ from typing import Any, Literal, NamedTuple
 
 from audit.reports.metrics import Totals
 from audit.reports.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
-from common.error_codes import (
-    is_failure,
-    is_provider_fault,
-)
+from common.error_codes import is_failure, is_provider_fault
 from contracts.calendars import MINUTE_MS
 from contracts.exchanges import Acknowledgement, Denial, Item, Receipt, ReceiptLine, Void
 from contracts.writes import WriteOutcome

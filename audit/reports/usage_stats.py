@@ -28,10 +28,7 @@ from typing import Any, NamedTuple
 from cachetools import LRUCache
 
 from audit.ledger_reader import read_item
-from common.error_codes import (
-    CONSENT_REQUIRED,
-    is_failure,
-)
+from common.error_codes import CONSENT_REQUIRED, is_failure
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.exchanges import (
     Acknowledgement,

@@ -27,10 +27,7 @@ from audit.reports.reconciliation import DISCREPANCIES
 from audit.reports.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
 from common.click_help import CommandWithLists
-from common.error_codes import (
-    EXCHANGE_ERRORS,
-    REPORT_REFUSALS,
-)
+from common.error_codes import EXCHANGE_ERRORS, REPORT_REFUSALS
 from contracts.error_classes import ErrorCode, Explanation
 from contracts.refusals import REFUSALS
 from docs.generate import formats, python_client, settings

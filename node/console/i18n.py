@@ -9,9 +9,7 @@ from datetime import UTC, datetime, time, timedelta, tzinfo
 from babel.dates import format_date, format_datetime, format_time, format_timedelta
 from markupsafe import Markup
 
-from common.error_codes import (
-    ERROR_CODES,
-)
+from common.error_codes import ERROR_CODES
 from common.i18n import Language
 from ledger.timestamps import LATEST_MS, to_datetime
 from node.errors import LocalizedText

@@ -10,9 +10,7 @@ from babel.messages.pofile import write_po
 
 from audit.reports.anomalies import RULES
 from common.connection_faults import ConnectionFault
-from common.error_codes import (
-    ERROR_CODES,
-)
+from common.error_codes import ERROR_CODES
 from common.i18n import LOCALE_DIR, load_catalogue
 from contracts.consortium import SETTINGS
 from contracts.row_filters import ROW_FILTER_ERRORS

@@ -23,10 +23,7 @@ from audit.usage_index import (
     iter_providers,
     read_access,
 )
-from common.error_codes import (
-    get_error_code,
-    is_failure,
-)
+from common.error_codes import get_error_code, is_failure
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member, get_setting

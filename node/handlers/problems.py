@@ -5,11 +5,7 @@ from typing import Any
 
 from starlette.responses import JSONResponse
 
-from common.error_codes import (
-    ERROR_CODES,
-    UNKNOWN_ERROR,
-    get_error_code,
-)
+from common.error_codes import ERROR_CODES, UNKNOWN_ERROR, get_error_code
 from contracts.error_classes import Denied, ErrorCode, Failure, InvalidRequest
 from contracts.writes import WriteState
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated

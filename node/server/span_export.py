@@ -17,9 +17,7 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExportResult
 from opentelemetry.trace import SpanContext, Status
 
-from common.error_codes import (
-    ERROR_CODES,
-)
+from common.error_codes import ERROR_CODES
 
 SPAN_NAMES = frozenset(
     {

@@ -21,10 +21,7 @@ from typing import NamedTuple
 
 from cachetools import LRUCache
 
-from common.error_codes import (
-    get_error_code,
-    is_failure,
-)
+from common.error_codes import get_error_code, is_failure
 from contracts.consortium import list_serving_nodes
 from contracts.error_classes import Failure
 from contracts.grants import Grant

@@ -18,10 +18,7 @@ from typing import Any, NamedTuple
 import structlog
 from msgspec.structs import replace
 
-from common.error_codes import (
-    get_error_code,
-    is_failure,
-)
+from common.error_codes import get_error_code, is_failure
 from contracts.catalogue import Dataset, Query, QueryRefused, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
 from contracts.consortium import may_act_for

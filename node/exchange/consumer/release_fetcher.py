@@ -12,9 +12,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from common.error_codes import (
-    get_error_code,
-)
+from common.error_codes import get_error_code
 from contracts.consortium import get_setting
 from contracts.exchanges import ROWS_MEDIA_TYPE, ExchangeRequest, SignedRequest
 from ledger.codec import encode

@@ -9,9 +9,7 @@ from typing import Literal
 
 import structlog
 
-from common.error_codes import (
-    get_error_code,
-)
+from common.error_codes import get_error_code
 from contracts.consents import NO_CONSENTS
 from contracts.periods import period_of
 from contracts.services import encode_write

@@ -3,9 +3,7 @@
 import msgspec
 
 from audit.reports.request_counter import INTERRUPTIONS
-from common.error_codes import (
-    is_failure,
-)
+from common.error_codes import is_failure
 from contracts.exchanges import (
     Denial,
     ExchangeRequest,

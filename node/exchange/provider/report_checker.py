@@ -3,9 +3,7 @@
 import asyncio
 import secrets
 
-from common.error_codes import (
-    is_failure,
-)
+from common.error_codes import is_failure
 from contracts.grants import Grant, find_grant_refusal
 from contracts.limits import Counts
 from contracts.reports import Report, reported_exchange_id

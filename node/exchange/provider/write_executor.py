@@ -20,9 +20,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from common.error_codes import (
-    is_failure,
-)
+from common.error_codes import is_failure
 from contracts.exchanges import ExchangeRequest, response_commitment
 from contracts.grants import Grant
 from contracts.limits import Counts

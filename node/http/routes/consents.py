@@ -7,9 +7,7 @@ from typing import Annotated
 import msgspec
 from fastapi import APIRouter, Path
 
-from common.error_codes import (
-    is_failure,
-)
+from common.error_codes import is_failure
 from contracts.consents import ConsentTerms
 from contracts.grants import Grant, get_grant
 from ledger.codec import encode

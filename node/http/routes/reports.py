@@ -15,9 +15,7 @@ import msgspec
 from fastapi import APIRouter, Header, Request, Response
 from pydantic import BaseModel
 
-from common.error_codes import (
-    is_failure,
-)
+from common.error_codes import is_failure
 from contracts.catalogue import Dataset
 from contracts.grants import get_grant
 from contracts.reports import HexDigest, MessageId, Report, reported_exchange_id
