@@ -167,8 +167,8 @@ class FileSourcePlan(SourcePlan):
                 raise
             raise CommandError(
                 f"the node cannot read the file: {error.message}",
-                f"Check that the node at {client.url} runs with {self.config.file}, and that its "
-                f"user may read the file, for example in {self.config.base}.",
+                f"Copy the file to {self.config.base}, let the node's user read it, and add the "
+                f"copy. Also check that the node at {client.url} runs with {self.config.file}.",
             ) from None
 
 

@@ -146,4 +146,6 @@ async def handle_stats_not_ready(_: Request, __: Exception) -> JSONResponse:
 
 async def handle_unexpected_error(_: Request, __: Exception) -> JSONResponse:
     """Handle an unexpected error. The traceback goes to the node's log."""
-    return Problem("internal-error", "see the node's log").response()
+    response = Problem("internal-error", "see the node's log").response()
+    response.headers["Connection"] = "close"  # Uvicorn closes it, so the next request would fail
+    return response

@@ -222,6 +222,7 @@ class RequestMiddleware:
             log.error("a request failed", request_id=request_id)  # Uvicorn logs the traceback
             if status is None:
                 response = Problem("internal-error", "see the node's log").response()
+                response.headers["Connection"] = "close"
                 await response(scope, receive, send_with_headers)
             raise
         finally:
