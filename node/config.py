@@ -335,6 +335,14 @@ SECTIONS: dict[str, type] = {
     "outgoing": OutgoingSection,
 }
 
+SECRET_SETTINGS = tuple(
+    f"{section}.{entry.name}"
+    for section, schema in SECTIONS.items()
+    for entry in fields(schema)
+    if ENVIRONMENT_PREFIX in entry.metadata["description"]
+)
+"""The settings that `Config.read_secret` reads."""
+
 TABLES = (
     "peers",
     "sources",

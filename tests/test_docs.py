@@ -129,7 +129,9 @@ def test_every_health_check_is_documented() -> None:
         section(read("guides/monitoring.md"), HEALTH_SECTION),
         re.M,
     )
-    named = codes_in("node", "HealthCheck", "failed_check", "ExternalCheck")
+    named = codes_in(
+        "node", "HealthCheck", "failed_check", "catch_as_failed_check", "ExternalCheck"
+    )
     assert named | set(lateness._REMEDIES) == set(table)
 
 

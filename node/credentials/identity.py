@@ -47,7 +47,13 @@ from ledger.statements import key_recovery_statement, record_key_statement
 from node.config import Config
 from node.credentials.pkcs11 import PROBE_MESSAGE, SCHEME, Pkcs11Signer, Pkcs11Uri
 from node.errors import ConfigInvalid, IdentityInvalid, KeysLost, SigningUnavailable, Unavailable
-from node.system.files import check_private, make_private_directory, unavailable, write_atomically
+from node.system.files import (
+    check_private,
+    make_private_directory,
+    unavailable,
+    unreadable,
+    write_atomically,
+)
 
 _SIGNING_KEYS = ("checkpoint", "proposal", "record", "tls", "publication")
 _ALL_KEYS = (*_SIGNING_KEYS, "secret")
@@ -494,7 +500,7 @@ def load_genesis(path: Path) -> GenesisFile:
             ),
         ) from None
     except OSError as error:
-        raise ConfigInvalid(f"cannot read {path}: {error.strerror}") from None
+        raise unreadable(error, "node.genesis") from None
     return _parse_and_validate_genesis(content)
 
 

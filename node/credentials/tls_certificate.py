@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 from node.config import Config
 from node.errors import ConfigInvalid
+from node.system.files import unreadable
 
 FileVersion: TypeAlias = tuple[tuple[int, int, int], ...]
 """The modification time, size and inode of each file, for detecting changes."""
@@ -34,10 +35,7 @@ class HttpCertificate:
 
     def detect_change(self) -> FileVersion | None:
         """Return the files' new version if they have changed since loading, otherwise None."""
-        try:
-            version = _read_version(tls_files(self._config))
-        except ConfigInvalid:
-            return ()
+        version = _read_version(tls_files(self._config))
         return None if version == self._version else version
 
 
@@ -59,6 +57,11 @@ def create_tls_context(certificate: Path, key: Path) -> ssl.SSLContext:
             remedy="Decrypt it with `openssl pkey`, into a file of mode 0600.",
         )
 
+    for setting, path in (("http.tls_certificate", certificate), ("http.tls_key", key)):
+        try:
+            path.open("rb").close()  # OpenSSL does not say which file it cannot read
+        except OSError as error:
+            raise unreadable(error, setting) from None
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
         context.load_cert_chain(certificate, key, reject_password_prompt)
@@ -74,6 +77,6 @@ def create_tls_context(certificate: Path, key: Path) -> ssl.SSLContext:
 def _read_version(files: tuple[Path, ...]) -> FileVersion:
     try:
         stats = [path.stat() for path in files]
-    except OSError as error:
-        raise ConfigInvalid(f"cannot read {error.filename}: {error.strerror}") from None
+    except OSError:
+        return ()  # loading them gives the reason
     return tuple((stat.st_mtime_ns, stat.st_size, stat.st_ino) for stat in stats)

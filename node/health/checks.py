@@ -117,7 +117,7 @@ def run_local_checks(config: Config, *, now_ms: int) -> list[HealthCheck]:
     """Check the keys, TLS certificate, tokens, disks and backup. Blocks on file I/O."""
     checks: list[HealthCheck] = []
     for name, check in (
-        ("keys", _check_keys),
+        ("keys", lambda config, _: check_keys(config)),
         ("certificate", _check_certificate),
         ("tokens", _check_tokens),
         ("disk", _check_disks),
@@ -128,8 +128,11 @@ def run_local_checks(config: Config, *, now_ms: int) -> list[HealthCheck]:
     return checks
 
 
-def _check_keys(config: Config, _: int) -> HealthCheck:
+def check_keys(config: Config) -> HealthCheck:
+    """Check the keys against the genesis. Raises `NodeError` or `LedgerError` if they differ."""
     keys = config.path(config.node.keys)
+    with suppress(FileNotFoundError):
+        (keys / "record.key").stat()  # keys in an inaccessible directory would count as disabled
     marker = read_disabled_marker(keys)
     if marker is not None:
         status, detail = marker

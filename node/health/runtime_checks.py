@@ -6,6 +6,7 @@ key, so it needs no token. Other members receive only the node's time, and wheth
 
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
+from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from typing import Annotated, NamedTuple, get_args
 
@@ -54,8 +55,8 @@ from node.retention.enforcer import RetentionEnforcer
 from node.runtime.clock_guard import HOLD_REMEDY
 from node.runtime.node import Node
 from node.storage.sync_monitor import Store
-from node.system.periodic import run_periodically
-from node.system.threads import in_thread
+from node.system.periodic import Step, run_periodically
+from node.system.threads import in_thread, run_in_daemon_thread
 from node.usage_index.indexer import UsageIndexer
 
 HEALTH_METHOD = "health"
@@ -129,12 +130,14 @@ class Health:
     Attributes:
         local_stats: The values behind the file-based checks, refreshed every
             `FILE_CHECK_INTERVAL_S`.
+        refreshers: They update cached results for `doctor`, which gets the old ones on a timeout.
     """
 
     def __init__(self, node: Node, issuer_keys: IssuerKeys) -> None:
         self._node = node
         self._issuer_keys = issuer_keys
         self._local_checks: Sequence[HealthCheck] = ()
+        self.refreshers: list[Step] = [self._refresh_local_checks]
         self.local_stats = LocalStats(None, {}, None, ())
         self.lateness = LatenessMonitor(node)
         self.source_load = SourceLoadMonitor(node.metrics)
@@ -184,10 +187,14 @@ class Health:
         """Run the file-based checks periodically until cancelled."""
         await run_periodically(self._check_files, interval_s=FILE_CHECK_INTERVAL_S)
 
+    async def _refresh_local_checks(self) -> None:
+        run = partial(run_local_checks, self._node.config, now_ms=self._node.clock.now_ms())
+        self._local_checks = await run_in_daemon_thread(run)  # the disk may have stalled
+
     async def _check_files(self) -> None:
         config = self._node.config
         now_ms = self._node.clock.now_ms()
-        self._local_checks = await in_thread(run_local_checks, config, now_ms=now_ms)
+        await self._refresh_local_checks()
         self.local_stats = await in_thread(read_local_stats, config)
         self._installed = await in_thread(_installed_version)
         try:
@@ -200,8 +207,9 @@ class Health:
         node = self._node
         checks = []
         if sender == node.identity.node_id:
-            await self._query_peer_disks()
-            checks = self.live_checks()
+            refreshes = [asyncio.wait_for(step(), PEER_TIMEOUT_S) for step in self.refreshers]
+            await asyncio.gather(self._query_peer_disks(), *refreshes, return_exceptions=True)
+            checks = self.checks
         disk = node.syncs.get_slow_disk("ledger")
         sync_ms = 0 if disk is None else min(round(disk.duration_s * 1000), SYNC_MS_MAX)
         response = HealthResponse(node.clock.read().system_ms, checks, sync_ms)
@@ -432,7 +440,8 @@ class Health:
         for code in alarms.codes:
             if code not in _REPORTED_BY_OTHER_CHECKS:
                 details = alarms.get_details(code)
-                state: State = "failed" if code == "disk-unavailable" else "warning"
+                is_failure = code in ("disk-unavailable", "reload-failed")
+                state: State = "failed" if is_failure else "warning"
                 last: str = details[-1]
                 if len(details) > 1:
                     last = LocalizedText(

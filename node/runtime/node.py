@@ -89,6 +89,31 @@ class OutcomeUnknown:
     record_id: bytes
 
 
+def check_membership(config: Config, node_id: NodeId, view: View) -> None:
+    """Check that the node belongs to the configured department, or is not a member yet.
+
+    Membership is read from the ledger, or from the genesis while the store is empty.
+
+    Raises:
+        IdentityInvalid: The node belongs to another department, or its department is hosted.
+    """
+    department = config.node.department
+    member = get_node(view, node_id)
+    if member is not None and member.department != department:
+        raise IdentityInvalid(
+            f"the ledger lists this node under {member.department}, not {department}",
+            remedy="Check that the configuration and the key directory belong to this node.",
+        )
+    if member is None and is_hosted(config):
+        raise IdentityInvalid(
+            f"{department} is a hosted department and has no node of its own",
+            remedy=(
+                "Add this directory to [hosted_departments] in the host's node.toml, and "
+                "start the host's node."
+            ),
+        )
+
+
 class Node:
     """One running node. Create it on the event loop, then call `start` first and `stop` last.
 
@@ -144,11 +169,17 @@ class Node:
         self._loop_thread_id = get_ident()
         try:
             self.replica = self._open_replica()
-            self._check_membership()
+            check_membership(config, self.identity.node_id, self.replica.chain.view)
         except BaseException:
             self.store.close()
             self._watermark.close()
             raise
+        if not self.get_department(self.identity.node_id):
+            log.warning(
+                "this node has not been admitted, or has not learned of it yet",
+                node=self.identity.node_id.hex(),
+                remedy="unless the members have voted, ask one of them to propose its enrolment",
+            )
         self.ledger_clock = LedgerClock(self.clock, self.replica.chain)
         self.peer_monitor = PeerMonitor(
             self.replica,
@@ -549,35 +580,6 @@ class Node:
             key_disabled=None if disabled is None else replica_status(disabled),
             saved_nonces=nonce_filter_file.load(self.store),
         )
-
-    def _check_membership(self) -> None:
-        """Check that the node belongs to the configured department, or is not a member yet.
-
-        Membership is read from the ledger, or from the genesis while the store is empty.
-
-        Raises:
-            IdentityInvalid: The node belongs to another department, or its department is hosted.
-        """
-        member = get_node(self.replica.chain.view, self.identity.node_id)
-        if member is not None and member.department != self.department:
-            raise IdentityInvalid(
-                f"the ledger lists this node under {member.department}, not {self.department}",
-                remedy="Check that the configuration and the key directory belong to this node.",
-            )
-        if member is None and is_hosted(self.config):
-            raise IdentityInvalid(
-                f"{self.department} is a hosted department and has no node of its own",
-                remedy=(
-                    "Add this directory to [hosted_departments] in the host's node.toml, and "
-                    "start the host's node."
-                ),
-            )
-        if member is None:
-            log.warning(
-                "this node has not been admitted, or has not learned of it yet",
-                node=self.identity.node_id.hex(),
-                remedy="unless the members have voted, ask one of them to propose its enrolment",
-            )
 
     def _list_peers(self) -> list[Peer]:
         """Return the other members from the durable state, with `[peers]` address overrides."""

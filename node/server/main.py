@@ -14,6 +14,7 @@ from node.handlers.context import DepartmentContext
 from node.replica.errors import StateSyncDiverged
 from node.server.http_server import HttpServer
 from node.server.reload import hot_reload
+from node.server.setup import validate_setup
 from node.server.wiring import run_node
 from node.sync.state_sync import NO_SOURCE, open_store_unless_stopped, wait_for_snapshot_source
 from node.system.listener import bind
@@ -48,6 +49,7 @@ async def serve(
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signal_number, stop.set)
     loop.add_signal_handler(signal.SIGHUP, sighup.set)
+    validate_setup(config)
     snapshot_source: str | None = None
     while not stop.is_set():
         snapshot_source = await _serve_once(

@@ -14,16 +14,15 @@ from functools import partial
 
 import structlog
 
-from node.config import apply_reloadable, load_config, load_hosted_config
+from node.config import Config, apply_reloadable, load_config, load_hosted_config
 from node.credentials.tls_certificate import FileVersion, HttpCertificate
-from node.credentials.tokens import TokenStore
 from node.handlers.context import DepartmentContext
-from node.replica.errors import NodeError
+from node.health.checks import HealthCheck, catch_as_failed_check
 from node.replica.ports import Alarm
+from node.server.setup import validate_setup
 from node.server.source_monitor import SourceMonitor
 from node.sources.base import SourceRegistry
 from node.sources.config import load_sources
-from node.system.files import unavailable
 from node.system.periodic import Worker, background_tasks, run_periodically
 from node.system.threads import in_thread
 
@@ -47,7 +46,9 @@ async def hot_reload(
     """
     reloader = _Reloader(department, certificate)
     workers: list[Worker] = [reloader.watch_certificate, partial(reloader.watch_sighup, sighup)]
-    workers += [SourceMonitor(served).run for served in department.departments]
+    for monitor in map(SourceMonitor, department.departments):
+        workers.append(monitor.run)
+        department.health.refreshers.append(partial(monitor.check_due_sources, retry=True))
     department.shared.reload_sources = reloader.reload_sources
     try:
         async with background_tasks(workers):
@@ -91,6 +92,7 @@ class _Reloader:
     async def _reload(self) -> None:
         node = self._department.node
         new_config = await in_thread(load_config, node.config.file)
+        await in_thread(validate_setup, new_config)
         config, needs_restart = apply_reloadable(node.config, new_config)
         hosted_departments = self._department.hosted_departments
         names = [hosted.name for hosted in hosted_departments]
@@ -99,18 +101,7 @@ class _Reloader:
         loaded: list[SourceRegistry] = []
         try:
             for department_config in configs:
-                await in_thread(
-                    TokenStore(department_config.base / department_config.node.tokens).all
-                )
-                loaded.append(
-                    await in_thread(
-                        load_sources,
-                        department_config.sources,
-                        department_config.base,
-                        file=department_config.file,
-                        outgoing=self._department.shared.outgoing,
-                    )
-                )
+                loaded.append(await self._load_sources(department_config))
             await in_thread(self._certificate.load, config)
         except Exception:
             for sources in loaded:
@@ -141,13 +132,7 @@ class _Reloader:
                 loaded = await in_thread(load_config, node.config.file)
             if loaded.sources == department.config.sources:
                 return
-            sources = await in_thread(
-                load_sources,
-                loaded.sources,
-                loaded.base,
-                file=loaded.file,
-                outgoing=department.shared.outgoing,
-            )
+            sources = await self._load_sources(loaded)
             config = replace(department.config, sources=loaded.sources)
             if department.is_hosted:
                 department.hosted_config = config
@@ -155,6 +140,12 @@ class _Reloader:
                 node.reconfigure(config)
             self._retire(department.sources.replace_all(sources))
             log.info("sources reloaded", sources_of=department.name)
+
+    async def _load_sources(self, config: Config) -> SourceRegistry:
+        outgoing = self._department.shared.outgoing
+        return await in_thread(
+            load_sources, config.sources, config.base, file=config.file, outgoing=outgoing
+        )
 
     def _retire(self, sources: SourceRegistry) -> None:
         """Close replaced sources once all queued and running queries have had time to finish."""
@@ -180,19 +171,11 @@ class _Reloader:
         """Run a reload under the lock. A failure raises an alarm until the same reload succeeds."""
         alarms = self._department.node.alarms
         async with self._department.shared.reload_lock:
-            try:
+            errors: list[HealthCheck] = []
+            with catch_as_failed_check(about, errors):
                 await reload()
-            except (NodeError, OSError) as error:
-                node_error = unavailable(error) if isinstance(error, OSError) else error
-                detail = (
-                    f"{node_error}; the previous configuration remains in effect. "
-                    f"{node_error.remedy}"
-                )
-                is_requested = about == CONFIGURATION
-                alarms.activate(
-                    Alarm("reload-failed", detail), about=about, always_log=is_requested
-                )
-            except Exception:
-                log.exception("unexpected error during reload; the previous configuration is kept")
-            else:
                 alarms.clear("reload-failed", about=about)
+            for error in errors:
+                detail = f"{error.text}; the previous configuration remains in effect."
+                alarm = Alarm("reload-failed", f"{detail} {error.remedy}")
+                alarms.activate(alarm, about=about, always_log=about == CONFIGURATION)

@@ -110,6 +110,7 @@ class SourceMonitor:
     def __init__(self, department: DepartmentContext) -> None:
         self._department = department
         self._results: dict[str, _CheckResult] = {}
+        self._lock = asyncio.Lock()
 
     async def run(self) -> None:
         """Monitor the sources until cancelled.
@@ -117,21 +118,23 @@ class SourceMonitor:
         A source is checked in full whenever it, its file or its dataset changes, and again with
         exponential backoff while it fails. A healthy source is only connected to.
         """
-        await run_periodically(self._check_due_sources, interval_s=POLL_INTERVAL_S)
+        await run_periodically(self.check_due_sources, interval_s=POLL_INTERVAL_S)
 
-    async def _check_due_sources(self) -> None:
+    async def check_due_sources(self, *, retry: bool = False) -> None:
+        """Check the sources that are new, changed or due, and with `retry` all failing ones."""
         node, qualify = self._department.node, self._department.qualified_name
-        sources = dict(self._department.sources)
-        for name in set(self._results) - set(sources):
-            del self._results[name]
-            node.alarms.clear("source-incompatible", about=qualify(name))
-        for name, source in sources.items():
-            try:
-                await self._check_if_due(name, source)
-            except Exception:  # the source was closed concurrently, or its driver has a bug
-                log.exception("could not check a source", dataset=name)
+        async with self._lock:
+            sources = dict(self._department.sources)
+            for name in set(self._results) - set(sources):
+                del self._results[name]
+                node.alarms.clear("source-incompatible", about=qualify(name))
+            for name, source in sources.items():
+                try:
+                    await self._check_if_due(name, source, retry=retry)
+                except Exception:  # the source was closed concurrently, or its driver has a bug
+                    log.exception("could not check a source", dataset=name)
 
-    async def _check_if_due(self, name: str, source: Source) -> None:
+    async def _check_if_due(self, name: str, source: Source, *, retry: bool) -> None:
         node, qualified_name = self._department.node, self._department.qualified_name(name)
         now_s = asyncio.get_running_loop().time
         run_in_thread = self._department.sources.run_in_thread
@@ -139,7 +142,7 @@ class SourceMonitor:
         state = await run_in_thread(source.version), source.is_refusing_connections()
         inputs = (source, state, fields)
         last = self._results.get(name)
-        if last is not None and last.inputs != inputs:
+        if last is not None and (last.inputs != inputs or (retry and not last.is_healthy)):
             last = None
         if last is not None and now_s() < last.next_check_s:
             return

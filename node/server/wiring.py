@@ -5,7 +5,6 @@ resources with the `Lifecycle`, which starts and stops them.
 """
 
 import contextlib
-import tempfile
 from collections.abc import AsyncIterator
 from functools import partial
 
@@ -15,7 +14,6 @@ from node.consent.wiring import set_up_consent
 from node.credentials.identity import Identity, load_identity
 from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import TokenStore
-from node.errors import Unavailable
 from node.exchange.provider.bulkhead import Bulkheads
 from node.exchange.reported.bulk import VALID_MS as BULK_VALID_MS
 from node.exchange.wiring import (
@@ -57,7 +55,6 @@ async def run_node(
     Raises:
         NodeError: The node cannot start.
     """
-    _check_temp_directory()
     async with contextlib.aclosing(Lifecycle(Node(config, store))) as lifecycle:
         owner = await _set_up_node(lifecycle, config)
         await lifecycle.start()
@@ -95,7 +92,6 @@ def _set_up_department(
     """Set up a hosted department, or the node's own if there is no `hosted_config`."""
     node, issuer_keys = shared.node, shared.issuer_keys
     config = hosted_config or node.config
-    tokens = _load_tokens(config)
     keys = config.path(config.node.keys)
     identity = node.identity if hosted_config is None else load_identity(keys)
     signer, bulk_signer = _create_signers(node, config, identity)
@@ -131,7 +127,7 @@ def _set_up_department(
         shared=shared,
         hosted_config=hosted_config,
         signer=signer,
-        tokens=tokens,
+        tokens=TokenStore(config.base / config.node.tokens),
         sources=sources,
         vault=vault,
         provider=provider,
@@ -183,20 +179,3 @@ def _create_signers(
         store=node.store,
     )
     return create_signer(), create_signer(valid_ms=BULK_VALID_MS)
-
-
-def _load_tokens(config: Config) -> TokenStore:
-    tokens = TokenStore(config.base / config.node.tokens)
-    tokens.all()  # fail early if the file is invalid
-    return tokens
-
-
-def _check_temp_directory() -> None:
-    """Raise Unavailable if there is no temporary directory. TLS and file sources need one."""
-    try:
-        tempfile.gettempdir()
-    except OSError:
-        raise Unavailable(
-            "no writable temporary directory was found",
-            remedy="Set PrivateTmp=yes in the systemd unit, or set TMPDIR to a writable directory.",
-        ) from None

@@ -8,17 +8,20 @@ Each ledger batch stores its sequence number. The watermark file records it too,
 store that has silently lost its latest writes (`node.storage.watermark`).
 """
 
+import os
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import structlog
 
+from audit.sources.directory import copy_store
 from common import leveldb
 from common.files import copy_owner
 from ledger import store_keys
@@ -104,6 +107,36 @@ def open_database(path: Path, *, corruption_remedy: str, **options: Any) -> Any:
         ) from None
     except OSError as error:
         raise unavailable(error, None if error.filename else path) from None
+
+
+@contextmanager
+def copy_database(path: Path, *, corruption_remedy: str) -> Iterator[Path]:
+    """Provide a copy of a closed database, because opening the original would lock and change it.
+
+    The copy is in a subdirectory, so that its tables can be hard links.
+    """
+    with TemporaryDirectory(prefix="copy-", dir=path if path.exists() else None) as copy:
+        try:
+            if (path / "CURRENT").exists():
+                copy_store(path, Path(copy))
+            elif path.exists():
+                _check_current_file(path)
+        except StoreCorrupt as error:
+            raise StoreCorrupt(f"{path} is damaged: {error}", remedy=corruption_remedy) from None
+        try:
+            yield Path(copy)
+        except StoreCorrupt as error:
+            raise StoreCorrupt(str(error).replace(copy, str(path)), remedy=error.remedy) from None
+
+
+def is_locked(path: Path) -> bool:
+    """Return whether another process has a database open. It releases this process's own lock."""
+    with suppress(OSError), (path / "LOCK").open("rb") as lock:
+        try:
+            os.lockf(lock.fileno(), os.F_TEST, 0)
+        except (BlockingIOError, PermissionError):
+            return True
+    return False
 
 
 def _check_current_file(path: Path) -> None:

@@ -21,7 +21,7 @@ from node.errors import ConfigInvalid, Unavailable
 from node.replica.ports import Alarm
 from node.runtime.node import Node
 from node.runtime.prover import create_prover
-from node.system.files import write_atomically
+from node.system.files import unreadable, write_atomically
 from node.system.threads import in_thread
 
 log = structlog.get_logger("concordat")
@@ -40,7 +40,9 @@ def load_anchor(config: Config, genesis: GenesisFile) -> Anchor | None:
         return TrustRoot(genesis, path.read_bytes()).anchor
     except FileNotFoundError:
         return None
-    except (OSError, LedgerError) as error:
+    except OSError as error:
+        raise unreadable(error, "node.voters") from None
+    except LedgerError as error:
         if genesis.predecessor is not None:
             load_anchor(config, genesis.predecessor)
             return None

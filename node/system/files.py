@@ -9,6 +9,7 @@ Unless stated otherwise, these functions raise `Unavailable` on an I/O error.
 import contextlib
 import errno
 import os
+import pwd
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
@@ -53,6 +54,12 @@ def unavailable(error: OSError, path: Path | None = None) -> Unavailable:
     return Unavailable(f"{prefix}{error.strerror or error}", remedy=remedy)
 
 
+def unreadable(error: OSError, setting: str) -> ConfigInvalid:
+    """Convert an `OSError` from reading the file that a setting names."""
+    message = f"{setting}: cannot read {error.filename}: {error.strerror}"
+    return ConfigInvalid(message, remedy=unavailable(error).remedy)
+
+
 def remedy_for_message(message: str) -> str:
     """Return the remedy for an I/O error that has only a message, such as one from LevelDB."""
     for number, remedy in _REMEDIES.items():
@@ -66,6 +73,29 @@ def check_private(path: Path, error: type[NodeError]) -> None:
     if not is_private(path):
         remedy = f"chmod 600 {path} (in a Kubernetes volume: `defaultMode: 0440` and an `fsGroup`)"
         raise error(f"{path} can be read by others", remedy=remedy)
+
+
+def check_writable(path: Path) -> None:
+    """Raise `OSError` if a file or directory exists, but this process cannot read and change it."""
+    mode = os.R_OK | os.W_OK | (os.X_OK if path.is_dir() else 0)
+    if not os.access(path, mode) and path.exists():
+        number = errno.EROFS if os.statvfs(path).f_flag & os.ST_RDONLY else errno.EACCES
+        raise OSError(number, os.strerror(number), str(path))
+
+
+def become_owner(directory: Path) -> None:
+    """When run as root, become a directory's owner for good, with its groups. Raises `OSError`."""
+    if os.geteuid() != 0 or not directory.exists() or (status := directory.stat()).st_uid == 0:
+        return
+    group, groups, home = status.st_gid, [], str(directory)
+    with contextlib.suppress(KeyError):  # in a container, the user may have no name
+        user = pwd.getpwuid(status.st_uid)
+        group, groups, home = user.pw_gid, os.getgrouplist(user.pw_name, user.pw_gid), user.pw_dir
+    os.environ["HOME"] = home  # database drivers read certificates from there
+    os.chdir(directory)
+    os.setgroups(groups)
+    os.setgid(group)
+    os.setuid(status.st_uid)
 
 
 def read_secret(name: str, value: str, base: Path) -> str:
@@ -96,7 +126,7 @@ def read_secret(name: str, value: str, base: Path) -> str:
     except ConfigInvalid as error:
         raise ConfigInvalid(f"{name}: {error}", remedy=error.remedy) from None
     except OSError as error:
-        raise ConfigInvalid(f"{name}: cannot read {source}: {error.strerror}") from None
+        raise unreadable(error, name) from None
     except UnicodeDecodeError:
         raise ConfigInvalid(f"{name}: {source} is not UTF-8 text") from None
 

@@ -48,7 +48,7 @@ def bind(purpose: str, host: str, port: int, *, setting: str) -> socket.socket:
         listener.bind((host, port))
     except OSError as error:
         listener.close()
-        raise listen_error(purpose, setting, f"{host}:{port}", error) from None
+        raise listen_error(purpose, setting, f"{host}:{port}", error) from error
     return listener
 
 

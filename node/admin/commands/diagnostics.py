@@ -7,7 +7,8 @@ from pathlib import Path
 
 import click
 
-from node.admin.commands.options import config_option, format_option
+from node.admin.commands.options import config_option, format_option, handle_errors
+from node.system.files import become_owner
 
 
 @click.command()
@@ -16,10 +17,9 @@ from node.admin.commands.options import config_option, format_option
 def doctor(config_path: Path, output_format: str) -> None:
     """Diagnose this node, and suggest remedies.
 
-    Works even if the node is stopped or hung. Run it as root or as the node's user, because it
-    reads the node's files and a sample from each source. Exits with 0 if the node is healthy, and 1
-    if a check failed. It also contacts every configured external system. Apart from that,
-    `concordat node status` and the `healthy` field of GET /readyz report the same result.
+    Works even if the node is stopped or hung. It does everything that `check` does, and also
+    contacts every configured external system. Exits with 0 if the node is healthy, and 1 if a check
+    failed. Run it as root or as the node's user.
 
     \b
     concordat-node doctor
@@ -33,19 +33,22 @@ def doctor(config_path: Path, output_format: str) -> None:
 def check(config_path: Path, output_format: str) -> None:
     """Validate the configuration, files and sources.
 
-    Run it before a start or a reload. Reads a sample from each source, and reports each published
-    field that the source cannot serve. Exits with 1 if a check failed. Use `doctor` to also check
-    the running node.
+    Run it before a start or a reload, which apply the same validation. As root, it first becomes
+    the owner of the node's directory. It also reads a sample from each source and, if the node is
+    running, reports the node's own checks. Exits with 1 if a check failed.
     """
     _report_and_exit(config_path, output_format, live=False)
 
 
+@handle_errors
 def _report_and_exit(config_path: Path, output_format: str, *, live: bool) -> None:
     from common.terminal import get_width
     from node.admin.doctor import run_checks
     from node.admin.doctor.report import format_report
     from node.health.checks import is_healthy
 
+    config_path = config_path.absolute()
+    become_owner(config_path.resolve().parent)
     checks = run_checks(config_path, live=live)
     healthy = is_healthy(checks)
     if output_format == "json":

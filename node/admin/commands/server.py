@@ -14,6 +14,7 @@ import click
 from node.admin.commands.options import config_option, handle_errors
 from node.config import Config, load_config
 from node.system import logs
+from node.system.files import become_owner
 
 
 @click.command()
@@ -28,6 +29,8 @@ from node.system import logs
 @handle_errors
 def run(config_path: Path, log_level: Any) -> None:
     """Run the node.
+
+    As root, it first becomes the owner of the node's directory.
 
     SIGTERM or SIGINT stops it, and SIGHUP reloads the configuration. A reload covers `[http]`
     (except `listen` and switching TLS on or off), `[peers]`, `[sources]`, the tokens, and the TLS
@@ -46,6 +49,8 @@ def run(config_path: Path, log_level: Any) -> None:
 
     gc.enable()
     logs.configure(level=log_level)
+    config_path = config_path.absolute()
+    become_owner(config_path.resolve().parent)
     config = load_config(config_path)
     with export_traces(f"concordat-{config.node.department}"):
         uvloop.run(serve(config, ready=_ready_callback(config)))

@@ -1,8 +1,8 @@
 """The diagnostics behind `concordat-node doctor`, for a running, hung or stopped node.
 
-A running node reports on its own ledger, peers and clocks (`running_node`). Configuration, files,
-`sources` and `external_systems` are always checked from this process, so an operator can validate a
-change before the node loads it.
+The set-up, files, `sources` and `external_systems` are checked from this process, so an operator
+can validate a change before the node loads it. This process cannot enter the node's sandbox, so
+every problem that a running node reports (`running_node`) counts as well.
 """
 
 import asyncio
@@ -11,17 +11,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from node.admin.doctor.external_systems import EXTERNAL_CHECKS, ExternalCheck
-from node.admin.doctor.running_node import check_running_node
+from node.admin.doctor.running_node import NOT_RUNNING, check_running_node
 from node.admin.doctor.sources import check_all_sources
 from node.config import Config, load_config, load_hosted_config
 from node.credentials.identity import is_hosted
-from node.health.checks import (
-    HealthCheck,
-    catch_as_failed_check,
-    run_local_checks,
-)
+from node.health.checks import HealthCheck, catch_as_failed_check, is_healthy, run_local_checks
 from node.outbound.http import Outgoing
 from node.runtime.clock_guard import read_guarded_time_ms
+from node.server.setup import find_setup_errors
 from node.system.threads import in_thread, run_in_daemon_thread
 
 EXTERNAL_TIMEOUT_S = 60.0
@@ -32,7 +29,7 @@ def run_checks(path: Path, *, live: bool = True) -> list[HealthCheck]:
     """Run all health checks for a configuration file. Takes several seconds if the node is hung.
 
     Args:
-        live: If False, check only the configuration, files and sources.
+        live: If False, a stopped node is no failure, and most external systems are not contacted.
     """
     failed: list[HealthCheck] = []
     with catch_as_failed_check("configuration", failed):
@@ -46,29 +43,41 @@ async def _run_checks(
     config: Config, hosted_configs: Sequence[Config], *, live: bool
 ) -> list[HealthCheck]:
     now_ms = read_guarded_time_ms(config)
-    hosted = is_hosted(config)
     sources, external, local, running = await asyncio.gather(
         _catch_errors("sources", in_thread(check_all_sources, config, hosted_configs)),
         _check_external_systems(config, hosted_configs, live=live),
         in_thread(run_local_checks, config, now_ms=now_ms),
-        _catch_errors(
-            "node", check_running_node(config) if live and not hosted else asyncio.sleep(0, [])
-        ),
+        _catch_errors("node", check_running_node(config, live=live)),
     )
-    if hosted:
-        running = [HealthCheck("node", "ok", "none: this department is served by its host's node")]
-    configuration: list[HealthCheck] = []
-    with catch_as_failed_check("configuration", configuration):
-        config.read_secret("console.client_secret_file")
-        config.read_secret("console.my_data_secret_file")
-        configuration.append(HealthCheck("configuration", "ok", str(config.file)))
-    # A probe is more recent than the node's result, but the node's environment may differ.
-    for name in {check.name for check in external} & {check.name for check in running}:
-        if all(check.state == "ok" for check in external if check.name == name):
-            external = [check for check in external if check.name != name]
-        else:
-            running = [check for check in running if check.name != name]
-    return [*running, *sources, *external, *configuration, *local]
+    # Opening a store would never finish on a disk that has stalled.
+    has_stalled = not is_healthy(check for check in running if check.name == "disk-latency")
+    is_stopped = NOT_RUNNING in running and not has_stalled
+    errors = await in_thread(find_setup_errors, config, is_stopped=is_stopped)
+    configuration = HealthCheck("configuration", "ok", str(config.file))
+    own = _merge([*sources, *external, configuration, *local], errors)
+    if is_stopped and not live:
+        return own
+    return _merge(own, running, prefix="the running node reports: ")
+
+
+def _merge(
+    checks: list[HealthCheck], others: list[HealthCheck], *, prefix: str = ""
+) -> list[HealthCheck]:
+    """Keep every problem of both lists. Those in `others` that overrule an "ok" get `prefix`."""
+    names = {check.name for check in checks}
+    added = [
+        check
+        for check in others
+        if check not in checks and (check.state != "ok" or check.name not in names)
+    ]
+    overruled = {each.name for each in added} & {each.name for each in checks if each.state == "ok"}
+    return [
+        *(
+            replace(each, text=prefix + each.text) if each.name in overruled else each
+            for each in added
+        ),
+        *(each for each in checks if each.state != "ok" or each.name not in overruled),
+    ]
 
 
 async def _check_external_systems(

@@ -8,7 +8,7 @@ from node.health.checks import (
     HealthCheck,
 )
 
-_ROOT_CAUSES = ("configuration", "keys", "disk", "certificate", "clocks")
+_ROOT_CAUSES = ("configuration", "keys", "disk", "store", "address", "certificate", "clocks")
 """Checks whose failure stops the node from running, or peers from accepting its records."""
 
 _INDIRECT_CAUSES = ("disk-latency", "peer-disks", "proxy")

@@ -16,7 +16,7 @@ from ledger.types import NodeId
 from node.admin.offline_state import read_stored_state
 from node.admin.replace_identity import find_department_and_address
 from node.config import Config, parse_address
-from node.credentials.identity import load_genesis, load_identity
+from node.credentials.identity import is_hosted, load_genesis, load_identity
 from node.health.checks import (
     HealthCheck,
     PeerState,
@@ -33,6 +33,7 @@ from node.peers.frames import abort
 from node.replica.errors import NodeError
 from node.runtime.clock_guard import read_saved_clock
 from node.runtime.peer_monitor import PeerClocks
+from node.storage.leveldb import is_locked
 from node.storage.sync_monitor import SLOW_SYNCS_MIN, STALLED_S, SlowDisk, get_slow_threshold_s
 from node.system.threads import in_thread, run_in_daemon_thread
 
@@ -51,31 +52,46 @@ _OTHER_KEY_REMEDY = (
 )
 
 
-async def check_running_node(config: Config) -> list[HealthCheck]:
-    """Return the checks of the running node, or why it does not respond."""
+NOT_RUNNING = HealthCheck("node", "failed", "it is not running", _START_REMEDY)
+
+
+async def check_running_node(config: Config, *, live: bool) -> list[HealthCheck]:
+    """Return the checks of the running node, or why it does not respond.
+
+    Args:
+        live: Also probe its HTTP port or, if it does not respond, its disk and peers.
+    """
+    if is_hosted(config):
+        text = "not queried: this department is served by its host's node"
+        return [HealthCheck("node", "warning", text, "Run this command for the host as well.")]
     try:
         identity = load_identity(config.path(config.node.keys))
         genesis = load_genesis(config.path(config.node.genesis))
-    except (NodeError, LedgerError):
+    except (NodeError, LedgerError, OSError):
         text = "it cannot be queried without its keys and the genesis"
         return [HealthCheck("node", "failed", text, "Fix the `keys` check first.")]
     probe = PeerProbe(identity, genesis)
     own_key = identity.description(rpc_address="").tls_key
     response = await probe.request(config.rpc.listen, own_key, HealthResponse, method=HEALTH_METHOD)
     if isinstance(response, HealthResponse):
-        return [await _check_http(config), *response.checks]
-    address_checks = _check_peer_address(config, genesis, identity.node_id)
+        return [await _check_http(config), *response.checks] if live else response.checks
     if response is NO_RESPONSE:
         node = HealthCheck("node", "failed", "it is running but does not respond", _RESTART_REMEDY)
     elif response is KEY_MISMATCH:
         text = f"a process with different keys is listening at {config.rpc.listen}"
         node = HealthCheck("node", "failed", text, _OTHER_KEY_REMEDY)
+    elif is_locked(config.path(config.node.data)):
+        text = f"its store is in use, but it cannot be queried at {config.rpc.listen}"
+        remedy = "If it has just started, wait a minute. If rpc.listen has changed, restart it."
+        node = HealthCheck("node", "failed", text, remedy)
     else:
-        node = HealthCheck("node", "failed", "it is not running", _START_REMEDY)
+        node = NOT_RUNNING
+    if not live:
+        return [node]
     disk, peers = await asyncio.gather(
         _probe_disk(config), _check_peers(config, probe, identity.node_id)
     )
-    return [*disk, node, *address_checks, *peers]
+    return [*disk, node, *_check_peer_address(config, genesis, identity.node_id), *peers]
 
 
 async def _probe_disk(config: Config) -> list[HealthCheck]:

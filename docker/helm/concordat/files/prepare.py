@@ -8,6 +8,7 @@ volume. It does not poll, because its exit would kill a command that is still ru
 import json
 import signal
 import sys
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -17,9 +18,9 @@ import tomlkit
 from ledger.errors import LedgerError
 from node.admin.commands.options import print_error
 from node.config import load_config
-from node.credentials.identity import load_genesis
 from node.errors import ConfigInvalid
 from node.replica.errors import NodeError
+from node.server.setup import validate_setup
 from node.system.files import write_atomically
 
 CONFIG = Path("node.toml")
@@ -51,18 +52,18 @@ def prepare() -> None:
             remedy="Run `concordat-node init` or `concordat-node restore` in this container.",
         )
     settings = SETTINGS.read_bytes()
-    previous = json.loads(LAST_APPLIED.read_bytes()) if LAST_APPLIED.exists() else {}
     try:
+        previous = json.loads(LAST_APPLIED.read_bytes()) if LAST_APPLIED.exists() else {}
         content = merge(CONFIG.read_text("utf-8"), previous, json.loads(settings)).encode()
-    except (ValueError, TypeError, AttributeError) as error:
+    except (OSError, ValueError, TypeError, AttributeError) as error:
         raise ConfigInvalid(f"the values cannot be merged into {CONFIG}: {error}") from None
     with TemporaryDirectory() as directory:
         candidate = Path(directory, CONFIG)
         candidate.write_bytes(content)
         config = load_config(candidate)
+    validate_setup(replace(config, file=CONFIG.absolute()), is_stopped=True)
     write_atomically(CONFIG, content, mode=0o600)
     write_atomically(LAST_APPLIED, settings, mode=0o600)
-    load_genesis(Path(config.node.genesis))
 
 
 if __name__ == "__main__":

@@ -98,6 +98,8 @@ def test_changed_symlink_is_resolved_again(tmp_path: Path, monkeypatch: pytest.M
             await until(lambda: department.node.config.http.reads_max == 7)
             later = tmp_path / "later"
             later.mkdir()
+            for name in ("genesis.json", "keys", "data", "spool"):
+                (later / name).symlink_to(folder / name)
             for name in ("node.toml", "apps.pem", "apps.key"):
                 (later / name).write_bytes((folder / name).read_bytes())
                 (later / name).chmod(0o600)
@@ -133,7 +135,7 @@ def test_failed_reload_does_not_prevent_later_reloads(
             await until(lambda: alarms.codes == ["reload-failed"])
             assert "guest: denied; the previous configuration remains" in alarms.messages[0]
             sighup.set()
-            await until(lambda: not failures)
+            await until(lambda: "RuntimeError: a fault" in alarms.messages[0])
             sighup.set()
             await until(lambda: not alarms.codes)
 

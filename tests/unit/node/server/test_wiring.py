@@ -17,7 +17,7 @@ from support.in_process_cluster import bootstrap_single_node, write_tls_config
 import node.server.main
 from node.config import Config, load_config
 from node.credentials.identity import mark_keys_disabled
-from node.errors import ConfigInvalid, Unavailable
+from node.errors import ConfigInvalid
 from node.health import runtime_checks
 from node.peers.tls import create_certificate
 from node.runtime.node import Node
@@ -63,8 +63,8 @@ def test_startup_fails_without_temporary_directory(
         raise FileNotFoundError(2, "No usable temporary directory found")
 
     monkeypatch.setattr(tempfile, "gettempdir", none)
-    with pytest.raises(Unavailable, match="temporary directory") as refused:
-        event_loop.run(get_responses(config))
+    with pytest.raises(ConfigInvalid, match="temporary directory") as refused:
+        event_loop.run(serve(config))
     assert "PrivateTmp=yes" in refused.value.remedy
 
 
