@@ -55,7 +55,7 @@ _OTHER_KEY_REMEDY = (
 NOT_RUNNING = HealthCheck("node", "failed", "it is not running", _START_REMEDY)
 
 
-async def check_running_node(config: Config, *, live: bool) -> list[HealthCheck]:
+async def check_running_node(config: Config, *, live: bool = True) -> list[HealthCheck]:
     """Return the checks of the running node, or why it does not respond.
 
     Args:

@@ -142,7 +142,7 @@ def test_failed_probe_raises_an_alarm_and_leaves_no_receipt(
 
 
 async def has_alarm(city: Departments, monitor: source_monitor.SourceMonitor) -> bool:
-    await monitor._check_due_sources()
+    await monitor.check_due_sources()
     return "source-incompatible" in json.dumps(await city.steward.get("/v1/status"))
 
 

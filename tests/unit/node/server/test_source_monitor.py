@@ -53,7 +53,7 @@ def test_crashing_or_hanging_source_check_blocks_nothing_else(
     monkeypatch.setattr(
         source_monitor, "published_fields", lambda *_: (SourceField("age", "integer"),)
     )
-    asyncio.run(source_monitor.SourceMonitor(cast("Any", service))._check_due_sources())
+    asyncio.run(source_monitor.SourceMonitor(cast("Any", service)).check_due_sources())
     assert alarms == ["second"]
     for source in sources.values():  # the default executor is needed for vault writes
         assert [name.partition("_")[0] for name in source.threads] == ["sample", "sample"]
