@@ -4,19 +4,21 @@ import http.client
 import socket
 import ssl
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import IO
 
 import httpx2
 from faults.load import wait_for
 
 from support.cluster import Department
 from support.private_ca import issue_certificates
-from support.requirements import needs_address
+from support.requirements import needs_address, needs_tool
 
 CONFIG = Path(__file__).resolve().parents[2] / "docker" / "nginx.conf"
+HAPROXY_CONFIG = CONFIG.with_name("haproxy.cfg")
 
 SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}
 
@@ -26,7 +28,7 @@ TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
 
 @dataclass
 class Proxy:
-    """A running nginx. Tests that exhaust a limit use a source address of their own."""
+    """A running proxy. Tests that exhaust a limit use a source address of their own."""
 
     node: Department
     port: int
@@ -94,15 +96,46 @@ def write_main_config(folder: Path, included: str) -> Path:
 
 
 @contextmanager
-def run_proxy(command: list[str], proxy: Proxy) -> Iterator[None]:
+def run_proxy(command: list[str], proxy: Proxy, stdout: IO[bytes] | None = None) -> Iterator[None]:
     """Run a proxy's process, and wait until it listens."""
-    with subprocess.Popen(command) as process:
+    with subprocess.Popen(command, stdout=stdout) as process:
         try:
             wait_for(lambda: process.poll() is not None or proxy.is_listening(), "the proxy")
             assert process.poll() is None, f"{command[0]} rejected the configuration"
             yield
         finally:
             process.terminate()
+
+
+@contextmanager
+def run_haproxy(
+    proxy: Proxy, second: Department, changes: Mapping[str, str] = {}
+) -> Iterator[None]:
+    """Run the shipped configuration, with local addresses and paths, beside its access log."""
+    needs_tool("haproxy")
+    folder = proxy.access_log.parent
+    issue_certificates(folder)
+    pem = (folder / "apps.pem").read_text() + (folder / "apps.key").read_text()
+    (folder / "haproxy.pem").write_text(pem)
+    replacements = {
+        "10.0.0.5:8400": f"{proxy.node.host}:{proxy.node.http_port}",
+        "10.0.0.6:8400": f"{second.host}:{second.http_port}",
+        "BASE_PATH /": f"BASE_PATH {proxy.root_path}/",
+        "bind :443": f"bind 127.0.0.1:{proxy.port}",
+        "abns@concordat": f"abns@{proxy.port}",
+        "/etc/concordat/tls": str(folder),
+        "log /dev/log": "log stdout",
+        "chroot /var/lib/haproxy\n    user haproxy\n    group haproxy": "",  # needs root
+        **changes,
+    }
+    shipped = HAPROXY_CONFIG.read_text()
+    for old, new in replacements.items():
+        assert old in shipped
+        shipped = shipped.replace(old, new)
+    (folder / "haproxy.cfg").write_text(shipped)
+    command = ["haproxy", "-db", "-f", str(folder / "haproxy.cfg")]
+    with proxy.access_log.open("ab") as log, run_proxy(command, proxy, log):
+        yield
 
 
 def status_of(connection: socket.socket) -> int:

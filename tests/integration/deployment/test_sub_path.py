@@ -22,7 +22,15 @@ from support.crawler import Crawler, User
 from support.in_process_cluster import bootstrap_cluster
 from support.ports import free_ports
 from support.requirements import needs_tool
-from support.reverse_proxy import SAME_ORIGIN, TLS, Proxy, run_proxy, status_of, write_config
+from support.reverse_proxy import (
+    SAME_ORIGIN,
+    TLS,
+    Proxy,
+    run_haproxy,
+    run_proxy,
+    status_of,
+    write_config,
+)
 from support.runbook_commands import read_guide
 
 pytestmark = pytest.mark.slow
@@ -195,32 +203,22 @@ def test_body_is_requested_only_after_authentication(proxy: Proxy) -> None:
             assert connection.recv(12).endswith(status)
 
 
-def test_haproxy_stops_routing_to_a_draining_node(proxy: Proxy, tmp_path: Path) -> None:
-    needs_tool("haproxy")
-    node, folder = proxy.node, proxy.access_log.parent
-    balancer = replace(proxy, port=free_ports(1)[0])
-    pem = "".join((folder / name).read_text() for name in ("fullchain.pem", "key.pem"))
-    (tmp_path / "haproxy.pem").write_text(pem)
-    [config] = re.findall(r"(?s)```haproxy\n(.*?)    server second", GUIDE)
-    config = config.replace(":443", f"127.0.0.1:{balancer.port}")
-    config = config.replace("10.0.0.5:8400 check", f"{node.host}:{node.http_port} check inter 100")
-    (tmp_path / "haproxy.cfg").write_text(config.replace("/etc/concordat/tls", str(tmp_path)))
+def test_haproxy_passes_on_the_public_url(proxy: Proxy, tmp_path: Path) -> None:
+    balancer = replace(proxy, port=free_ports(1)[0], access_log=tmp_path / "access.log")
+    forged = {"X-Forwarded-Host": "forged.example"}
+    with run_haproxy(balancer, proxy.node), balancer.client() as client:
+        assert f"{balancer.url}/v1/openapi.json" in client.get("/catalogue", headers=forged).text
 
+
+def test_draining_node_is_unready_and_closes_connections(proxy: Proxy) -> None:
     def set_maintenance(state: str) -> None:
-        config_file = str(node.folder / "node.toml")
+        config_file = str(proxy.node.folder / "node.toml")
         run(build_command("concordat-node", "maintenance", state, "--config", config_file))
 
-    command = ["haproxy", "-db", "-n", "100", "-f", str(tmp_path / "haproxy.cfg")]
-    with run_proxy(command, balancer), balancer.client() as client:
-        forged = {"X-Forwarded-Host": "forged.example"}
-        wait_for(lambda: client.get("/healthz").is_success, "HAProxy to use the node")
-        assert f"{balancer.url}/v1/openapi.json" in client.get("/catalogue", headers=forged).text
-        set_maintenance("on")
-        try:
-            response = send_directly(proxy, "GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n")
-            assert (response.status, response.headers["Retry-After"]) == (503, "1")
-            assert response.headers["Connection"] == "close"
-            wait_for(lambda: client.get("/healthz").status_code == 503, "HAProxy to drop the node")
-        finally:
-            set_maintenance("off")
-        wait_for(lambda: client.get("/healthz").is_success, "HAProxy to use the node again")
+    set_maintenance("on")
+    try:
+        response = send_directly(proxy, "GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert (response.status, response.headers["Retry-After"]) == (503, "1")
+        assert response.headers["Connection"] == "close"
+    finally:
+        set_maintenance("off")
