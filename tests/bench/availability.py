@@ -5,7 +5,8 @@ from pathlib import Path
 
 import click
 from faults.availability.deployment import deploy
-from faults.availability.scenarios import SCENARIOS, Outcome, play, warm_up
+from faults.availability.outcome import Outcome
+from faults.availability.scenarios import SCENARIOS, play, warm_up
 from faults.availability.traffic import count_errors, get_median_s, select
 
 from bench.machine import Primitives

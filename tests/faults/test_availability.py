@@ -17,6 +17,9 @@ SHORT_DURATIONS_S = {
     "frozen-node": 7,
     "database-reset": 3,
     "killed-node": 2,
+    "privilege-revoked": 2,
+    "api-rate-limited": 2,
+    "own-node-frozen": 8,
 }
 """The scenarios that `make faults` runs."""
 

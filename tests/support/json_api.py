@@ -25,6 +25,7 @@ class Call(NamedTuple):
     query: dict[str, str]
     headers: dict[str, str]
     body: bytes
+    client_address: str
 
 
 class Reply(NamedTuple):
@@ -67,7 +68,9 @@ class _Handler(BaseHTTPRequestHandler):
         path, _, query = self.path.partition("?")
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         parameters = dict(parse_qsl(query, keep_blank_values=True))
-        call = Call(self.command, path, parameters, dict(self.headers), body)
+        call = Call(
+            self.command, path, parameters, dict(self.headers), body, self.client_address[0]
+        )
         self.server.calls.append(call)
         reply = self.server.respond(call)
         content, status, headers = reply if isinstance(reply, Reply) else Reply(reply)

@@ -1,13 +1,15 @@
 """Node processes on separate hosts, with PostgreSQL, a service and an identity provider.
 
-    desk ──┬── registry ───┬── PostgreSQL, the service
-           └── registry-2 ─┘
+    desk ───┬─┬── registry ───┬── PostgreSQL, the service and its HTTP table
+    desk-2 ─┘ └── registry-2 ─┘
 
 `registry`, `tax` and `health` vote. `desk` is the consumer and the portal of My data. The sources
 and the applications run on the test's own switch port, which only a host's firewall can block.
+Applications use `desk-2` only through the load balancer.
 """
 
 import json
+import shutil
 import signal
 import ssl
 import subprocess
@@ -25,10 +27,10 @@ from support import id_tokens
 from support.cluster import Cluster, Department, build_command, run
 from support.databases import postgres
 from support.in_process_cluster import DAY_MS, bootstrap_cluster
-from support.json_api import Call, JsonApi, json_api
+from support.json_api import Call, JsonApi, Reply, json_api
 from support.private_ca import issue_certificates
 from support.proposals import admit_department, pass_proposal
-from support.requirements import needs_tool
+from support.requirements import needs_file, needs_tool
 
 from faults.load import wait_for
 from faults.network import Network, assign_hosts, temporary_network
@@ -38,13 +40,22 @@ from node.credentials.tokens import TokenStore
 
 PROVIDER_NODES = FIRST_NODE, SECOND_NODE = ("registry", "registry-2")
 PROVIDER, CONSUMER = "registry", "desk"
+CONSUMER_NODES = (CONSUMER, "desk-2")
 BYSTANDERS = ("tax", "health")
 VOTERS = (FIRST_NODE, *BYSTANDERS)
-NODES = (*PROVIDER_NODES, CONSUMER, *BYSTANDERS)
+NODES = (*PROVIDER_NODES, *CONSUMER_NODES, *BYSTANDERS)
 SPARE_HOST = "branch"
 
 PEOPLE, VEHICLES = REGISTERS = ("people", "vehicles")
 """Personal datasets. Each is a view of the same table, so that one can be slowed down alone."""
+
+API_TABLE, FILE_TABLE = "permits", "pupils"
+"""The same rows from the service's API, and from a file of which each node has a copy."""
+
+LOOKUP_TABLES = (*REGISTERS, API_TABLE, FILE_TABLE)
+FILE_NAME = f"{FILE_TABLE}.csv"
+DATABASE_NAME = "db.city.test"
+LIBFAKETIME = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1"
 
 ARCHIVE, SERVICE = "archive", "persons"
 START_TIMEOUT_S = 120.0
@@ -86,6 +97,7 @@ class Deployment:
         self.cluster = Cluster(folder, {name: name.title() for name in NODES})
         self.grants: dict[str, str] = {}
         self.service_delay_s = 0.0
+        self._service_errors: dict[str, Reply] = {}
         service.respond, issuer.respond = self._respond_as_service, self._respond_as_issuer
 
     def __getitem__(self, name: str) -> Department:
@@ -93,6 +105,8 @@ class Deployment:
 
     def close(self) -> None:
         self.cluster.close()
+        for name in PROVIDER_NODES:
+            shutil.rmtree(self._get_etc(name), ignore_errors=True)
 
     # Set-up.
 
@@ -100,9 +114,8 @@ class Deployment:
         """Found the consortium, start its nodes, and publish and grant all datasets."""
         assign_hosts(self.network, self.cluster)
         settings = [Setting("index-interval-ms", 10_000)]
-        bootstrap_cluster(
-            self.cluster, settings, voters=VOTERS, second_nodes={SECOND_NODE: PROVIDER}
-        )
+        second_nodes = {SECOND_NODE: PROVIDER, CONSUMER_NODES[1]: CONSUMER}
+        bootstrap_cluster(self.cluster, settings, voters=VOTERS, second_nodes=second_nodes)
         self._prepare_hosts()
         self._configure_nodes()
         self.restart(NODES)
@@ -111,7 +124,7 @@ class Deployment:
         pass_proposal(self.cluster, by=VOTERS, action="add-issuer", portal=CONSUMER, issuer=issuer)
         self._publish_service()
         self.catch_up()
-        for register in REGISTERS:
+        for register in LOOKUP_TABLES:
             self._grant(register, ["id", "name"], "lookup")
         self._grant(ARCHIVE, ["id", "name"], "export")
         self._grant(SERVICE, ["file_notice", "get_person"], "call")
@@ -127,21 +140,36 @@ class Deployment:
             # `forgetful_firewall` must have seen the start of every connection.
             self._load_rules(name, "tracking", "ct state new accept")
             self._set_tracking(name, "loose", 0)
+            etc = self._get_etc(name)
+            etc.mkdir(parents=True)
+            (etc / "hosts").write_text(f"{self.network.test_address} {DATABASE_NAME}\n")
+            (etc / "resolv.conf").write_text(f"nameserver {self.network.silent_address()}\n")
+
+    def _get_etc(self, host: str) -> Path:
+        """Return the directory whose files `ip netns exec` mounts over those in /etc."""
+        return Path("/etc/netns", self.network.namespaces[host])
 
     def _configure_nodes(self) -> None:
-        self.execute(SCHEMA)
-        for name in REGISTERS:
-            self.execute(
-                f"CREATE VIEW {name} AS SELECT * FROM residents WHERE (SELECT delay('{name}'))"
-            )
+        _fill_database(self.database_url)
+        rows = "".join(f"P{number},Made Up\n" for number in range(PERSON_COUNT))
+        api = {
+            "url": f"{self.service.url}/{API_TABLE}/{{id}}",
+            "single": True,
+            "sample": {"id": "P0"},
+        }
         for name in PROVIDER_NODES:
+            url = f"postgresql://{name}@{DATABASE_NAME}:{urlsplit(self.database_url).port}/postgres"
             for table in (*REGISTERS, ARCHIVE):
                 source = {"kind": "sql", "dataset": table, "table": table}
-                self.cluster.add_source(name, source | {"url": self.database_url})
+                self.cluster.add_source(name, source | {"url": url})
+            self.cluster.add_source(name, {"kind": "http", "dataset": API_TABLE, **api})
+            (self[name].folder / FILE_NAME).write_text(f"id,name\n{rows}")
+            self.cluster.add_source(name, {"kind": "csv", "dataset": FILE_TABLE, "path": FILE_NAME})
         authority = self.cluster.folder / "city.pem"
         for name in NODES:
             self._append_config(name, f'[outgoing]\nproxy = "none"\nca_file = "{authority}"')
         _add_token(self[CONSUMER], "portal")
+        shutil.copy(self[CONSUMER].folder / "tokens.json", self[CONSUMER_NODES[1]].folder)
 
     def _append_config(self, name: str, text: str) -> None:
         with (self[name].folder / "node.toml").open("a", encoding="utf-8") as file:
@@ -150,9 +178,9 @@ class Deployment:
     def _publish_tables(self) -> None:
         fields = [{"name": name, "type": "text", "meaning": name} for name in ("id", "name")]
         personal = {"classification": "personal", "subject_field": "id", "normalization": []}
-        for name in (*REGISTERS, ARCHIVE):
+        for name in (*LOOKUP_TABLES, ARCHIVE):
             offer = {"name": name, "title": name, "fields": fields, "sharing": "conditional"}
-            offer |= personal if name in REGISTERS else {"classification": "internal"}
+            offer |= personal if name in LOOKUP_TABLES else {"classification": "internal"}
             self[PROVIDER].client("steward").post("/v1/datasets", offer)
 
     def _publish_service(self) -> None:
@@ -191,7 +219,11 @@ class Deployment:
         steward.post(f"/v1/grants/{grant_id}/approve?version=1")
         self.grants[dataset] = grant_id
 
-    def _respond_as_service(self, call: Call) -> dict[str, str]:
+    def _respond_as_service(self, call: Call) -> Reply | dict[str, str]:
+        if error := self._service_errors.get(call.client_address):
+            return error
+        if call.path.startswith(f"/{API_TABLE}/"):
+            return {"id": call.path.rpartition("/")[2], "name": "Made Up"}
         time.sleep(self.service_delay_s)
         return {"id": call.path.removeprefix("/persons/").partition("/")[0]}
 
@@ -244,9 +276,59 @@ class Deployment:
 
     def drain(self, name: str) -> None:
         """Put a node into maintenance. Raises `DemoFailed` unless it drains within 30 s."""
+        self.administer(name, "maintenance", "on", "--timeout-seconds=30")
+
+    def administer(self, name: str, *arguments: str) -> str:
+        """Run `concordat-node` on a node's host, and return both of its output streams."""
         config = f"--config={self[name].folder / 'node.toml'}"
-        command = ("concordat-node", "maintenance", "on", "--timeout-seconds=30", config)
-        self.run_on(name, *build_command(*command))
+        command = build_command("concordat-node", *arguments, config)
+        return self.run_on(name, "sh", "-c", 'exec "$@" 2>&1', "sh", *command)
+
+    def count_releases(self, name: str) -> float:
+        """Return the number of exchanges that a provider's node has served since its start."""
+        lines = self[name].client("operator").request("GET", "/v1/metrics").text.splitlines()
+        served = [x for x in lines if x.startswith("concordat_exchanges_served_total")]
+        return sum(float(line.split()[-1]) for line in served)
+
+    def elect_bystander(self) -> str:
+        """Make sure that a third department leads, and return its node."""
+        while (leader := self.cluster.leader().name) not in BYSTANDERS:
+            self.drain(leader)
+            self.administer(leader, "maintenance", "off")
+            self.catch_up()
+        return leader
+
+    @contextmanager
+    def adjustable_clock(self, name: str) -> Iterator[Path]:
+        """Restart a node, and yield the file with its clock's offset in seconds, such as "+10"."""
+        needs_file(LIBFAKETIME)
+        offset = self.cluster.folder / "clock-offset"
+        offset.write_text("+0")
+        self[name].launcher += (
+            *("env", f"LD_PRELOAD={LIBFAKETIME}", f"FAKETIME_TIMESTAMP_FILE={offset}"),
+            *("FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"),
+        )
+        try:
+            self.restart([name])
+            yield offset
+        finally:
+            assign_hosts(self.network, self.cluster)
+            self.restart([name])
+
+    @contextmanager
+    def primary_database(self) -> Iterator[str]:
+        """Run another server, list it first in the nodes' database URLs, and yield its own URL."""
+        with postgres(address=self.network.test_address) as url, ExitStack() as stack:
+            _fill_database(url)
+            hosts = f"{self.network.test_address}:{urlsplit(url).port},{DATABASE_NAME}"
+            for name in PROVIDER_NODES:
+                config, steward = self[name].folder / "node.toml", self[name].client("steward")
+                stack.callback(steward.post, "/v1/sources/reload")
+                stack.enter_context(
+                    changed_file(config, config.read_text().replace(DATABASE_NAME, hosts))
+                )
+                steward.post("/v1/sources/reload")
+            yield url
 
     @contextmanager
     def new_department(self, name: str) -> Iterator[Department]:
@@ -294,6 +376,60 @@ class Deployment:
             yield
         finally:
             self.service_delay_s = 0.0
+
+    @contextmanager
+    def failing_api(self, names: Sequence[str], reply: Reply) -> Iterator[None]:
+        """Let the service and its HTTP table send this reply to some of the provider's nodes."""
+        self._service_errors = {self[name].host: reply for name in names}
+        try:
+            yield
+        finally:
+            self._service_errors = {}
+
+    def locked_account(self, name: str) -> AbstractContextManager[None]:
+        """Refuse a node's logins to the database, and end its sessions."""
+        return self._altered_database(
+            f'ALTER ROLE "{name}" NOLOGIN; COMMIT; '
+            f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{name}'",
+            repair=f'ALTER ROLE "{name}" LOGIN',
+        )
+
+    def revoked_privilege(self, name: str) -> AbstractContextManager[None]:
+        return self._altered_database(
+            f'REVOKE SELECT ON {PEOPLE} FROM "{name}"',
+            repair=f'GRANT SELECT ON {PEOPLE} TO "{name}"',
+        )
+
+    def full_database(self) -> AbstractContextManager[None]:
+        """Admit no new connection of a node. The open ones still work."""
+        statement = "ALTER DATABASE postgres CONNECTION LIMIT"
+        return self._altered_database(f"{statement} 0", repair=f"{statement} -1")
+
+    @contextmanager
+    def silent_dns(self) -> Iterator[None]:
+        """Leave the database's name to a name server that never responds."""
+        with ExitStack() as stack:
+            for name in PROVIDER_NODES:
+                stack.enter_context(changed_file(self._get_etc(name) / "hosts", ""))
+            yield
+
+    @contextmanager
+    def database_off(self, url: str) -> Iterator[None]:
+        """Drop both nodes' packets to a database server."""
+        rule = f"tcp dport {urlsplit(url).port} drop"
+        with self._firewall_rule(FIRST_NODE, rule), self._firewall_rule(SECOND_NODE, rule):
+            yield
+
+    @contextmanager
+    def stopped(self, name: str, *, is_drained: bool) -> Iterator[None]:
+        """Shut a node down in order."""
+        if is_drained:
+            self.drain(name)
+        self[name].stop()
+        try:
+            yield
+        finally:
+            self.start_node(name)
 
     @contextmanager
     def frozen(self, name: str) -> Iterator[None]:
@@ -413,6 +549,14 @@ class Deployment:
             self.restart(VOTERS)
 
     @contextmanager
+    def _altered_database(self, statement: str, *, repair: str) -> Iterator[None]:
+        self.execute(statement)
+        try:
+            yield
+        finally:
+            self.execute(repair)
+
+    @contextmanager
     def _healing(self) -> Iterator[None]:
         try:
             yield
@@ -437,6 +581,31 @@ class Deployment:
     def _set_tracking(self, host: str, setting: str, value: int) -> None:
         path = f"/proc/sys/net/netfilter/nf_conntrack_tcp_{setting}"
         self.run_on(host, "tee", path, text=str(value))
+
+
+@contextmanager
+def changed_file(path: Path, text: str) -> Iterator[None]:
+    """Overwrite a file in place, and restore it at the end."""
+    original = path.read_text()
+    path.write_text(text)
+    try:
+        yield
+    finally:
+        path.write_text(original)
+
+
+def _fill_database(url: str) -> None:
+    """Create the tables, and an account for each of the provider's nodes."""
+    statements = [SCHEMA]
+    for name in REGISTERS:
+        statements.append(
+            f"CREATE VIEW {name} AS SELECT * FROM residents WHERE (SELECT delay('{name}'))"
+        )
+    for name in PROVIDER_NODES:
+        statements.append(f'CREATE ROLE "{name}" LOGIN')
+        statements.append(f'GRANT SELECT ON ALL TABLES IN SCHEMA public TO "{name}"')
+    with psycopg.connect(url) as connection:
+        connection.execute(";".join(statements).encode())
 
 
 def _add_token(node: Department, role: str) -> None:

@@ -1,15 +1,15 @@
 """The situations of a bad day. Each injects one fault under load, and repairs it.
 
 A scenario reports what happened in an `Outcome`, and asserts no speed. Its duration is the time for
-which it keeps the fault, unless the situation dictates another.
+which it keeps the fault, unless the situation dictates another. `SCENARIOS` also lists those of
+`sick_nodes` and `own_nodes`.
 """
 
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from secrets import token_hex
 from urllib.request import ProxyHandler, build_opener
@@ -17,6 +17,7 @@ from urllib.request import ProxyHandler, build_opener
 from support.cluster import DemoFailed, Department
 
 from cli.output import CommandError
+from faults.availability import own_nodes, sick_nodes
 from faults.availability.deployment import (
     ARCHIVE,
     ARCHIVE_BYTES,
@@ -33,6 +34,13 @@ from faults.availability.deployment import (
     Deployment,
 )
 from faults.availability.invariants import find_violations
+from faults.availability.outcome import (
+    CONTROL_S,
+    DETECTION_S,
+    Outcome,
+    get_ordinary_rates,
+    run_fault,
+)
 from faults.availability.traffic import (
     Applications,
     OpenLoop,
@@ -40,47 +48,11 @@ from faults.availability.traffic import (
     count_errors,
     get_median_s,
     run_load,
-    select,
 )
 from faults.load import offer, wait_for
 
-CONTROL_S = 2.0
-"""Duration of the load before a fault, which gives the normal latency."""
-
 SYNC_TIMEOUT_S = 240.0
 FIREWALL_IDLE_S = 60
-
-DETECTION_S = 5.0
-"""Time within which the consumer must notice that a node has fallen silent."""
-
-
-@dataclass(slots=True)
-class Outcome:
-    """What happened in a scenario.
-
-    Attributes:
-        required: The requests that a healthy node and source could have served.
-        excused: The other requests under the fault, such as those for a register that hangs.
-        baseline: Requests to compare the latency with, which `baseline_name` describes.
-        recovery_s: Time from the fault until lookups had their normal latency for good.
-        violations: The broken invariants and requirements, other than failed requests.
-        note: Further measurements.
-        all_samples: Every request that was sent to the consumer's node.
-    """
-
-    required: list[Sample]
-    excused: list[Sample] = field(default_factory=list)
-    baseline: list[Sample] = field(default_factory=list)
-    baseline_name: str = "before"
-    recovery_s: float | None = None
-    violations: list[str] = field(default_factory=list)
-    note: str = ""
-    all_samples: list[Sample] = field(default_factory=list)
-
-    @property
-    def failures(self) -> list[Sample]:
-        return [sample for sample in self.required if sample.error]
-
 
 Scenario = Callable[[Applications, float], Outcome]
 
@@ -107,18 +79,6 @@ def warm_up(deployment: Deployment) -> None:
         return any(provider["index"] for provider in log.get("providers", ()))
 
     wait_for(has_index, "the first usage index")
-
-
-def _mix(
-    applications: Applications, lookups_per_s: float = 8
-) -> Mapping[Callable[[], Sample], float]:
-    """Return the rates of a portal's ordinary traffic."""
-    return {
-        applications.look_up: lookups_per_s,
-        applications.call: 2,
-        applications.write: 2,
-        applications.visit_my_data: 0.5,
-    }
 
 
 # Sources.
@@ -158,7 +118,7 @@ def hung_register(applications: Applications, duration_s: float) -> Outcome:
     with (
         applications.deployment.delayed_register(VEHICLES, 60),
         OpenLoop({partial(applications.look_up, VEHICLES): 10}) as hung,
-        OpenLoop(_mix(applications, 5)) as healthy,
+        OpenLoop(get_ordinary_rates(applications, 5)) as healthy,
     ):
         time.sleep(duration_s)
         hung.stop_sending()
@@ -202,61 +162,23 @@ def idle_connections_dropped(applications: Applications, duration_s: float) -> O
 # Nodes.
 
 
-def _run_fault(
-    applications: Applications,
-    duration_s: float,
-    fault: AbstractContextManager[None],
-    *,
-    loses_writes_s: float | None = None,
-) -> Outcome:
-    """Send the ordinary traffic before, during and after a fault.
-
-    Args:
-        loses_writes_s: Writes that are sent up to this long after the fault may fail, because the
-            faulty node may have run them. Later ones must go to the healthy node.
-    """
-    with OpenLoop(_mix(applications)) as load:
-        time.sleep(CONTROL_S)
-        started_s = time.monotonic()
-        with fault:
-            time.sleep(duration_s)
-            ended_s = time.monotonic()
-        time.sleep(CONTROL_S)
-    lookups = select(load.samples, "lookup")
-    before = [sample for sample in lookups if sample.sent_s + sample.latency_s < started_s]
-    outcome = Outcome([], baseline=before)
-    for sample in load.samples:
-        is_lost_write = (
-            loses_writes_s is not None
-            and sample.kind == "write"
-            and sample.sent_s < started_s + loses_writes_s
-        )
-        (outcome.excused if sample.error and is_lost_write else outcome.required).append(sample)
-    if before:
-        normal_s = 2 * get_median_s(before) + 0.2
-        during = [x for x in lookups if x.sent_s + normal_s < ended_s]  # a repair takes CPU time
-        slow = [x for x in during if x.error or x.latency_s > normal_s]
-        outcome.recovery_s = max([0.0, *(sample.sent_s - started_s for sample in slow)])
-    return outcome
-
-
 def frozen_node(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
     """A provider's node freezes."""
     fault = applications.deployment.frozen(node)
-    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+    return run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
 
 
 def power_loss(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
     """A provider's node loses power."""
     fault = applications.deployment.powered_off(node)
-    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+    return run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
 
 
 def killed_node(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
     """A provider's node is killed while it serves lookups."""
     deployment = applications.deployment
     with deployment.delayed_register(PEOPLE, 0.3):  # so that some are in progress
-        return _run_fault(applications, duration_s, deployment.killed(node), loses_writes_s=1)
+        return run_fault(applications, duration_s, deployment.killed(node), loses_writes_s=1)
 
 
 def database_reset(
@@ -264,7 +186,7 @@ def database_reset(
 ) -> Outcome:
     """A provider's node loses its database: connections are reset."""
     fault = applications.deployment.without_database(node, is_silent=False)
-    return _run_fault(applications, duration_s, fault)
+    return run_fault(applications, duration_s, fault)
 
 
 def database_silent(
@@ -272,25 +194,25 @@ def database_silent(
 ) -> Outcome:
     """A provider's node loses its database: packets are dropped."""
     fault = applications.deployment.without_database(node, is_silent=True)
-    return _run_fault(applications, duration_s, fault)
+    return run_fault(applications, duration_s, fault)
 
 
 def lost_quorum(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
     """A provider's node loses the quorum, but still reaches the consumer."""
     fault = applications.deployment.cut_off(node, tuple(x for x in VOTERS if x != node))
-    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+    return run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
 
 
 def broken_link(applications: Applications, duration_s: float) -> Outcome:
     """The link between the consumer and a provider's node fails. Neither is the leader."""
     fault = applications.deployment.cut_off(SECOND_NODE, (CONSUMER,))
-    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+    return run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
 
 
 def stalled_disk(applications: Applications, duration_s: float, node: str = FIRST_NODE) -> Outcome:
     """The disk of a provider's node stops responding."""
     fault = applications.deployment.stalled_disk(node)
-    return _run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
+    return run_fault(applications, duration_s, fault, loses_writes_s=DETECTION_S)
 
 
 def lost_leader(applications: Applications, duration_s: float) -> Outcome:
@@ -298,7 +220,7 @@ def lost_leader(applications: Applications, duration_s: float) -> Outcome:
     leader = applications.deployment.cluster.leader().name
     fault = applications.deployment.powered_off(leader)
     loses_writes_s = DETECTION_S if leader in PROVIDER_NODES else None
-    return _run_fault(applications, duration_s, fault, loses_writes_s=loses_writes_s)
+    return run_fault(applications, duration_s, fault, loses_writes_s=loses_writes_s)
 
 
 def rolling_restart(applications: Applications, _duration_s: float) -> Outcome:
@@ -306,7 +228,7 @@ def rolling_restart(applications: Applications, _duration_s: float) -> Outcome:
     deployment, violations = applications.deployment, []
     with deployment.wide_area(30):
         before = run_load({applications.look_up: 5}, CONTROL_S)
-        with OpenLoop(_mix(applications)) as load:
+        with OpenLoop(get_ordinary_rates(applications)) as load:
             for name in (*BYSTANDERS, SECOND_NODE, FIRST_NODE):
                 try:
                     deployment.drain(name)
@@ -323,12 +245,7 @@ def consumer_cut_off(applications: Applications, duration_s: float) -> Outcome:
     deployment = applications.deployment
 
     def count_releases() -> float:
-        operators = [deployment[name].client("operator") for name in PROVIDER_NODES]
-        metrics = "".join(each.request("GET", "/v1/metrics").text for each in operators)
-        lines = [
-            x for x in metrics.splitlines() if x.startswith("concordat_exchanges_served_total")
-        ]
-        return sum(float(line.split()[-1]) for line in lines)
+        return sum(map(deployment.count_releases, PROVIDER_NODES))
 
     with deployment.closed_peer_port(CONSUMER):
         time.sleep(duration_s)
@@ -467,7 +384,7 @@ def returning_voter(applications: Applications, _duration_s: float) -> Outcome:
 def lossy_network(applications: Applications, duration_s: float) -> Outcome:
     """30 ms round trips, and 1 % of the packets are lost."""
     with applications.deployment.wide_area(30, loss_percent=1):
-        return Outcome(run_load(_mix(applications), duration_s))
+        return Outcome(run_load(get_ordinary_rates(applications), duration_s))
 
 
 def lookup_cost(applications: Applications, duration_s: float) -> Outcome:
@@ -508,18 +425,28 @@ SCENARIOS: dict[str, Scenario] = {
     "idle-connections-dropped": idle_connections_dropped,
     "lossy-network": lossy_network,
     "consumer-cut-off": consumer_cut_off,
+    "clock-ahead": partial(sick_nodes.wrong_clock, offset_s=10),
+    "clock-behind": partial(sick_nodes.wrong_clock, offset_s=-10),
+    "account-locked": sick_nodes.account_locked,
+    "privilege-revoked": sick_nodes.privilege_revoked,
+    "api-table-401": partial(sick_nodes.failing_api_table, status=401),
+    "api-table-500": partial(sick_nodes.failing_api_table, status=500),
+    "service-401": partial(sick_nodes.failing_service, status=401),
+    "service-500": partial(sick_nodes.failing_service, status=500),
+    "leader-link-down": sick_nodes.leader_link_down,
+    "database-full": sick_nodes.database_full,
+    "dns-silent": sick_nodes.dns_silent,
+    "primary-off": sick_nodes.primary_off,
+    "api-rate-limited": sick_nodes.api_rate_limited,
+    "different-files": sick_nodes.different_files,
+    "token-revoked": sick_nodes.token_revoked,
+    "own-node-frozen": own_nodes.frozen,
+    "own-node-killed": own_nodes.killed,
+    "own-node-stopped": own_nodes.stopped,
+    "own-node-drained": own_nodes.drained,
+    "own-node-cut-off": own_nodes.cut_off,
+    "own-nodes-unready": own_nodes.both_unready,
     "returning-voter": returning_voter,
     "lookup-cost": lookup_cost,
 }
 """The joins come first, so that the size of their ledger does not depend on the others."""
-
-NODE_FAULTS = (
-    frozen_node,
-    power_loss,
-    killed_node,
-    database_reset,
-    database_silent,
-    lost_quorum,
-    stalled_disk,
-)
-"""The scenarios whose `node` can be either of the provider's nodes."""

@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from inspect import signature
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,7 +23,8 @@ from rich.table import Table
 
 from faults.availability.deployment import NODES, PROVIDER_NODES, Deployment, deploy
 from faults.availability.invariants import find_gaps_in_my_data
-from faults.availability.scenarios import NODE_FAULTS, SCENARIOS, Outcome, play, warm_up
+from faults.availability.outcome import Outcome
+from faults.availability.scenarios import SCENARIOS, play, warm_up
 from faults.availability.traffic import Applications, count_errors, select
 
 SUCCESS_RATIO_MIN = 0.999
@@ -30,15 +32,14 @@ FAULT_DURATIONS_S = (10, 25)
 SAMPLE_INTERVAL_S = 2.0
 REPORT_COLUMNS = 10
 
-RESTARTING = ("power-loss", "killed-node", "rolling-restart", "lost-leader")
+RESTARTING = (
+    *("power-loss", "killed-node", "rolling-restart", "lost-leader", "clock-ahead", "clock-behind"),
+    *("own-node-killed", "own-node-stopped", "own-node-drained"),
+)
 """Scenarios for the first half only, because a restart would hide a leak."""
 
-NOT_RESTARTING = (
-    *("slow-register", "slow-service", "hung-register", "overloaded-register"),
-    *("frozen-node", "database-reset", "database-silent", "lost-quorum", "consumer-cut-off"),
-    *("stalled-disk", "broken-link"),
-    *("export-on-slow-link", "idle-connections-dropped", "lossy-network"),
-)
+OMITTED = ("join-5-mbit", "join-1-mbit", "returning-voter", "lookup-cost")
+"""They restart all voters with other settings. Every other scenario is played."""
 
 
 class Resources(NamedTuple):
@@ -87,17 +88,27 @@ def main(minutes: float, seed: int | None) -> None:
         sys.exit(1)
 
 
+def _shuffle_scenarios(rng: random.Random) -> Iterator[str]:
+    """Yield every scenario once before any is repeated, the restarting ones early enough."""
+    others = [name for name in SCENARIOS if name not in RESTARTING + OMITTED]
+    while True:
+        names = [*RESTARTING, *rng.sample(others, len(others))]
+        early_count = len(names) // 3
+        yield from rng.sample(names[:early_count], early_count)
+        yield from names[early_count:]
+
+
 def _play_randomly(
     deployment: Deployment, rng: random.Random, duration_s: float
 ) -> Iterator[Outcome]:
-    started_s = time.monotonic()
+    started_s, names = time.monotonic(), _shuffle_scenarios(rng)
     while (elapsed_s := time.monotonic() - started_s) < duration_s:
-        name = rng.choice(NOT_RESTARTING + RESTARTING)
+        name = next(names)
         node, fault_s = rng.choice(PROVIDER_NODES), rng.uniform(*FAULT_DURATIONS_S)
         if name in RESTARTING and elapsed_s > duration_s / 2:
             continue
         scenario = SCENARIOS[name]
-        if scenario in NODE_FAULTS:
+        if "node" in signature(scenario).parameters:
             name, scenario = f"{name} at {node}", partial(scenario, node=node)
         outcome = play(deployment, scenario, fault_s)
         counts = f"{len(outcome.failures)} of {len(outcome.required)} failed"

@@ -14,6 +14,7 @@ from itertools import count, cycle
 from typing import Any, Literal, NamedTuple, Self
 
 from support import id_tokens
+from support.reverse_proxy import TLS, Proxy
 
 from faults.availability.deployment import (
     CONSUMER,
@@ -49,6 +50,7 @@ class Sample:
     case: str = ""
     error: str = ""
     detail: str = ""
+    retry_after: str = ""
     exchange_id: str = ""
     receipt_record: str = ""
     sent_s: float = 0.0
@@ -67,12 +69,16 @@ class Applications:
     """Sends requests to the consumer's node, without retries, and records them in `samples`.
 
     Each instance looks up persons that no earlier one did.
+
+    Attributes:
+        balancer: If set, requests go through it to either of the consumer's nodes.
     """
 
     _person_numbers = count()
 
     def __init__(self, deployment: Deployment) -> None:
         self.deployment = deployment
+        self.balancer: Proxy | None = None
         self.samples: list[Sample] = []
         persons = [self.new_person() for _ in range(PERSONS_PER_SCENARIO)]
         self._persons = cycle(persons)
@@ -126,8 +132,7 @@ class Applications:
         """Send a GET, or a POST if there is a body, on a new connection."""
         node = self.deployment[CONSUMER]
         headers = {"Authorization": f"Bearer {node.tokens[role]}", **headers}
-        # The standard library's client needs the least CPU time, which the nodes compete for.
-        connection = http.client.HTTPConnection(node.host, node.http_port, timeout=HTTP_TIMEOUT_S)
+        connection = self._connect()
         try:
             if body is None:
                 connection.request("GET", path, headers=headers)
@@ -136,6 +141,8 @@ class Applications:
                 connection.request("POST", path, json.dumps(body), headers)
             response = connection.getresponse()
             received = {name.lower(): value for name, value in response.getheaders()}
+            if received.get("content-type") == "text/html":
+                return Response(response.status, received, {"code": "from-balancer"})
             return Response(response.status, received, json.loads(response.read()))
         except (OSError, http.client.HTTPException) as error:
             return Response(0, {}, {"code": type(error).__name__, "detail": str(error)})
@@ -144,6 +151,15 @@ class Applications:
 
     def new_person(self) -> str:
         return f"P{next(self._person_numbers)}"
+
+    def _connect(self) -> http.client.HTTPConnection:
+        # The standard library's client needs the least CPU time, which the nodes compete for.
+        if self.balancer:
+            return http.client.HTTPSConnection(
+                "127.0.0.1", self.balancer.port, timeout=HTTP_TIMEOUT_S, context=TLS
+            )
+        node = self.deployment[CONSUMER]
+        return http.client.HTTPConnection(node.host, node.http_port, timeout=HTTP_TIMEOUT_S)
 
     def _new_sample(self, kind: Kind) -> Sample:
         return Sample(kind, next(self._persons), str(uuid.uuid4()))
@@ -158,7 +174,12 @@ class Applications:
             )
         else:
             code = body.get("code") or body.get("type", "").rpartition(":")[2]
-            sample = replace(sample, error=f"{status} {code}", detail=body.get("detail", ""))
+            sample = replace(
+                sample,
+                error=f"{status} {code}",
+                detail=body.get("detail", ""),
+                retry_after=headers.get("retry-after", ""),
+            )
         self.samples.append(sample)
         return sample
 
