@@ -55,7 +55,7 @@ API_TABLE, FILE_TABLE = "permits", "pupils"
 LOOKUP_TABLES = (*REGISTERS, API_TABLE, FILE_TABLE)
 FILE_NAME = f"{FILE_TABLE}.csv"
 DATABASE_NAME = "db.city.test"
-LIBFAKETIME = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1"
+LIBFAKETIME = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
 
 ARCHIVE, SERVICE = "archive", "persons"
 START_TIMEOUT_S = 120.0
