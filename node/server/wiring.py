@@ -117,6 +117,7 @@ def _set_up_department(
     bulk_imports = set_up_bulk_imports(lifecycle, config, bulk_signer, vault, provider)
     retention = set_up_retention(lifecycle, signer, vault, indexer, tag_keys, consumer.client)
     approver = set_up_auto_approval(lifecycle, signer)
+    tokens = TokenStore(config.base / config.node.tokens)
     comparison = SiblingComparison(node, signer.department, tokens, sources)
     lifecycle.add_rpc_handlers({DIGESTS_METHOD: comparison.serve}, department=signer.department)
     shared.health.add_department(
@@ -127,7 +128,7 @@ def _set_up_department(
         shared=shared,
         hosted_config=hosted_config,
         signer=signer,
-        tokens=TokenStore(config.base / config.node.tokens),
+        tokens=tokens,
         sources=sources,
         vault=vault,
         provider=provider,
