@@ -10,7 +10,6 @@ key file, so three mechanisms protect the event loop from a slow or unresponsive
 """
 
 import asyncio
-import os
 import re
 import secrets
 import stat
@@ -28,7 +27,7 @@ from urllib.parse import quote, unquote
 from ledger.signatures import PUBLIC_KEY_BYTES, verify
 from node.errors import ConfigInvalid, SigningUnavailable
 from node.replica.errors import NodeError
-from node.system.files import ENVIRONMENT_PREFIX, read_secret
+from node.system.files import ENVIRONMENT_PREFIX, INVOKING_UID, read_secret
 
 SCHEME = "pkcs11:"
 
@@ -144,7 +143,7 @@ def resolve_library(path: str) -> str:
     for part in (library, *library.parents):
         status = part.stat()
         is_shared = status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
-        if status.st_uid not in (0, os.geteuid()) or is_shared:
+        if status.st_uid not in (0, INVOKING_UID) or is_shared:
             raise SigningUnavailable(
                 f"the module {path} is not loaded, because another user can change {part}",
                 remedy="Install the module in a directory that only root can write to.",

@@ -30,6 +30,9 @@ _PERMISSION_REMEDY = (
     "Run this as root or as the node's user. If you did, make that user the file's owner with "
     "`chown`, and give it access to all parent directories."
 )
+INVOKING_UID = os.geteuid()
+"""The user who started this process. Its terminal and environment outlast `drop_privileges`."""
+
 _REMEDIES = {
     errno.ENOSPC: _DISK_FULL_REMEDY,
     errno.EDQUOT: _DISK_FULL_REMEDY,
@@ -83,10 +86,19 @@ def check_writable(path: Path) -> None:
         raise OSError(number, os.strerror(number), str(path))
 
 
-def become_owner(directory: Path) -> None:
-    """When run as root, become a directory's owner for good, with its groups. Raises `OSError`."""
-    if os.geteuid() != 0 or not directory.exists() or (status := directory.stat()).st_uid == 0:
+def drop_privileges(config_path: Path) -> None:
+    """When run as root, become the owner of a node's directory for good, with its groups.
+
+    If `config_path` is a link, the owner of the link's directory comes first: it chose the target.
+
+    Raises:
+        OSError: The directory cannot be entered.
+    """
+    directories = (config_path.parent, config_path.resolve().parent)
+    owned = [each for each in directories if each.exists() and each.stat().st_uid != 0]
+    if os.geteuid() != 0 or not owned:
         return
+    directory, status = owned[0], owned[0].stat()
     group, groups, home = status.st_gid, [], str(directory)
     with contextlib.suppress(KeyError):  # in a container, the user may have no name
         user = pwd.getpwuid(status.st_uid)

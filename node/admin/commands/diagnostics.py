@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from node.admin.commands.options import config_option, format_option, handle_errors
-from node.system.files import become_owner
+from node.system.files import drop_privileges
 
 
 @click.command()
@@ -48,7 +48,7 @@ def _report_and_exit(config_path: Path, output_format: str, *, live: bool) -> No
     from node.health.checks import is_healthy
 
     config_path = config_path.absolute()
-    become_owner(config_path.resolve().parent)
+    drop_privileges(config_path)
     checks = run_checks(config_path, live=live)
     healthy = is_healthy(checks)
     if output_format == "json":

@@ -14,7 +14,7 @@ import click
 from node.admin.commands.options import config_option, handle_errors
 from node.config import Config, load_config
 from node.system import logs
-from node.system.files import become_owner
+from node.system.files import drop_privileges
 
 
 @click.command()
@@ -50,7 +50,7 @@ def run(config_path: Path, log_level: Any) -> None:
     gc.enable()
     logs.configure(level=log_level)
     config_path = config_path.absolute()
-    become_owner(config_path.resolve().parent)
+    drop_privileges(config_path)
     config = load_config(config_path)
     with export_traces(f"concordat-{config.node.department}"):
         uvloop.run(serve(config, ready=_ready_callback(config)))

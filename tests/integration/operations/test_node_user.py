@@ -4,6 +4,8 @@ import json
 import os
 import signal
 import subprocess
+import sys
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -142,3 +144,23 @@ def test_file_in_a_home_directory_is_refused_and_its_copy_published(
     assert published.exit_code == 0, published.output
     (node.folder / name).unlink()
     assert [path for path in node.folder.rglob("*") if path.stat().st_uid != NODE_USER] == []
+
+
+def test_node_user_can_neither_keep_root_nor_have_it_load_a_module(tmp_path: Path) -> None:
+    needs_root()
+    script = """
+        import os, pathlib, sys
+        from node.credentials.pkcs11 import resolve_library
+        from node.system.files import drop_privileges
+        drop_privileges(pathlib.Path(sys.argv[1]))
+        print(os.geteuid())
+        resolve_library("module.so")
+    """
+    with public_directory() as base:
+        (base / "module.so").touch(0o600)
+        give_to_node_user(base)
+        (base / "node.toml").symlink_to(tmp_path / "node.toml")
+        command = [sys.executable, "-c", textwrap.dedent(script), str(base / "node.toml")]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert int(done.stdout) == base.stat().st_uid != 0
+    assert f"another user can change {base}/module.so" in done.stderr
