@@ -244,14 +244,15 @@ class UpstreamClient:
         self, build: Callable[[], httpx2.Request], deadline_s: float, *, may_repeat: bool
     ) -> Iterator[httpx2.Response]:
         self._http.set_deadline(deadline_s)
-        was_sent = is_authenticating = False
+        has_response = is_authenticating = False
         try:
             while True:
                 request = build()
                 is_authenticating = True
                 self._authenticate(request, deadline_s)
-                is_authenticating, was_sent = False, True
+                is_authenticating = False
                 with closing(self._send_traced(request)) as response:
+                    has_response = True
                     if response.status_code == 401 and self._oauth:
                         self._oauth.invalidate()
                         if may_repeat:
@@ -260,11 +261,16 @@ class UpstreamClient:
                     yield response
                     return
         except (httpx2.LocalProtocolError, UnicodeEncodeError):  # they quote the header
-            raise UpstreamUnavailable("a header or credential has invalid characters") from None
+            failure = UpstreamUnavailable("a header or credential has invalid characters")
+        except UpstreamUnavailable as error:
+            failure = error
         except httpx2.HTTPError as error:
             failure = _translate_error(error, is_token_request=is_authenticating)
-            failure.may_have_arrived = was_sent and not isinstance(error, CONNECTION_ERRORS)
-            raise failure from None
+            failure.may_have_arrived = not (
+                is_authenticating or isinstance(error, CONNECTION_ERRORS)
+            )
+        failure.may_have_arrived |= has_response  # even a 401 shows that the request was seen
+        raise failure from None
 
     def _send_traced(self, request: httpx2.Request) -> httpx2.Response:
         """Send a request in a span that ends when the response's headers have arrived."""

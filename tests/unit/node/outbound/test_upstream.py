@@ -93,8 +93,9 @@ def test_access_token_is_reused_until_it_expires_or_is_rejected(
         api.reply_with([], [], Reply(status=401), [], Reply(status=401))
         for _ in range(3):
             assert read(source) == []
-        with pytest.raises(SourceUnavailable, match="token endpoint sent status 401"):
+        with pytest.raises(SourceUnavailable, match="token endpoint sent status 401") as caught:
             read(source)
+        assert not isinstance(caught.value, SourceNotReached), "the API has seen the query"
     assert [call.headers["Authorization"][-1] for call in api.calls] == list("12233")
     assert issuer.calls[0].body == b"grant_type=client_credentials&scope=read"
     assert issuer.calls[0].headers["Authorization"] == "Basic bm9kZTphJTJCYg=="  # node:a%2Bb
