@@ -9,7 +9,7 @@ from sqlalchemy import exc
 from node.outbound.failures import FailureCause
 from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
 from node.sources.coercion import UnconvertibleText
-from node.sources.drivers.pool import ConnectionFailed
+from node.sources.drivers.pool import LOGIN_REJECTED, ConnectionFailed
 
 _NOT_FOUND_SQLSTATES = frozenset(["42P01", "42703", "42501", "3F000"])
 _MYSQL_NOT_FOUND = frozenset([1054, 1142, 1143, 1146])
@@ -52,7 +52,7 @@ _ADVICE = {
     "certificate verify failed|does not match host name": (
         "The database's TLS certificate was rejected. Check its expiry date, names and issuer."
     ),
-    r"password authentication failed|no password supplied|^\(1045,": (
+    LOGIN_REJECTED: (
         "The database rejects the user or password. Correct `url` or `password_file`."
     ),
     r"pg_hba\.conf|not permitted to log in|^\((1130|3118|4151),": (

@@ -10,6 +10,7 @@
 The pool has no limit of its own, because the source's bulkhead bounds its callers.
 """
 
+import re
 import threading
 import time
 from bisect import insort
@@ -35,6 +36,9 @@ BUSY_WAIT_S_MAX = 4.0
 
 POLL_S = 0.1
 """Interval at which a waiting caller checks its deadlines."""
+
+LOGIN_REJECTED = r"authentication failed|no password supplied|\(1045,"
+"""Matches errors that do not open the breaker, because its attempts could lock the account."""
 
 _Operation = Callable[[sqlalchemy.Connection], None]
 
@@ -89,14 +93,14 @@ class ConnectionPool:
         started_s = time.monotonic()
         while True:
             entry = self._take(busy_until_s=started_s + min(timeout_s, BUSY_WAIT_S_MAX))
-            if entry.returned_s > started_s or self._survives(entry, self._ping):
+            if entry.returned_s > started_s or self._run_or_discard(entry, self._ping):
                 break
             self._ping_idle()  # all at once, or each would time out in turn
         try:
             yield entry.connection
         finally:
             entry.used_s = time.monotonic()
-            if self._survives(entry, _roll_back):
+            if self._run_or_discard(entry, _roll_back):
                 self._return(entry)
 
     def renew(self) -> None:
@@ -157,7 +161,8 @@ class ConnectionPool:
             with self._changed:
                 self._attempts -= 1
                 self.failure, self._failed_s = error, time.monotonic()
-                self._is_breaker_open = self._failed_s - started_s >= SLOW_FAILURE_S
+                is_slow = self._failed_s - started_s >= SLOW_FAILURE_S
+                self._is_breaker_open = is_slow and not re.search(LOGIN_REJECTED, str(error))
                 if self._is_breaker_open and not self._attempts and not self._is_closed:
                     self._start_attempt()
                 self._changed.notify_all()
@@ -169,7 +174,7 @@ class ConnectionPool:
             self._return(_Entry(connection, started_s))
         return None
 
-    def _survives(self, entry: _Entry, operation: _Operation) -> bool:
+    def _run_or_discard(self, entry: _Entry, operation: _Operation) -> bool:
         with suppress(Exception):  # whatever the error, the connection's state is unknown
             if not entry.connection.invalidated:
                 operation(entry.connection)
@@ -179,7 +184,7 @@ class ConnectionPool:
 
     def _ping_and_return(self, entry: _Entry) -> None:
         # Some libraries' ping begins a transaction, whose snapshot the next caller would read.
-        if self._survives(entry, self._ping) and self._survives(entry, _roll_back):
+        if self._run_or_discard(entry, self._ping) and self._run_or_discard(entry, _roll_back):
             self._return(entry)
 
     def _return(self, entry: _Entry) -> None:
@@ -214,7 +219,8 @@ class ConnectionPool:
 
     def _sweep(self) -> None:
         since_s = time.monotonic() - IDLE_S_MAX
-        self._close_idle(lambda idle: [each for each in idle[:-1] if each.used_s < since_s])
+        if self.failure is None:  # otherwise they could not be replaced
+            self._close_idle(lambda idle: [each for each in idle[:-1] if each.used_s < since_s])
         self._ping_idle()
 
 

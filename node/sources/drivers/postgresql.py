@@ -277,6 +277,9 @@ def parse_url(text: str) -> sqlalchemy.URL:
     match = re.fullmatch(r"[\w+]+://([^:/?]*(?::[^@]*)?@)?([^/?]*)(.*)", text, re.DOTALL)
     assert match is not None
     login, hosts, rest = match.groups("")
+    # Otherwise a part of the password could be sent to DNS as a host name, and be logged.
+    if "@" in rest or re.search(r"/.*\?.*=", login):
+        raise ValueError("the URL has an @ that does not end the user or password; write it as %40")
     url = sqlalchemy.make_url(f"postgresql://{login}{rest}")
     if not all(re.fullmatch(r"(\[[^]]+]|[^][:@]*)(:\d*)?", each) for each in hosts.split(",")):
         raise ValueError(_INVALID_HOSTS)
