@@ -18,6 +18,8 @@ from support.ports import free_ports
 from support.reverse_proxy import Proxy, run_haproxy, status_of
 from support.services import Received, RegistryService, Reply, registry_service
 
+from node.handlers.problems import CLASS_HEADER, Problem
+
 pytestmark = pytest.mark.slow
 
 LOOKUP, CALL = "/v1/exchanges", "/v1/services/a/b/c"
@@ -160,6 +162,7 @@ def test_errors_of_a_ready_node_are_not_retried(balancer: Balancer) -> None:
     errors = [
         build_error(503, "source-overloaded"),
         build_error(503, "source-rate-limited"),
+        build_error(502, "out-of-service"),  # a provider's
         build_error(503, "busy"),
         build_error(502, "provider-unavailable"),
         build_error(504, "deadline-exceeded"),
@@ -256,6 +259,8 @@ def test_request_flood_is_rate_limited_per_address(balancer: Balancer) -> None:
         rejected = next(response for response in responses if response.status_code != 200)
         assert (rejected.status_code, rejected.headers["Retry-After"]) == (429, "1")
         assert rejected.json()["type"] == "urn:concordat:problem:too-many-requests"
+        own_headers = Problem("too-many-requests", "").response().headers
+        assert rejected.headers[CLASS_HEADER] == own_headers[CLASS_HEADER]
         assert flooder.get("/v1/status").status_code == 200
     assert balancer.client.get("/console").status_code == 200
 

@@ -22,6 +22,8 @@ from support.reverse_proxy import (
 )
 from support.services import Reply, registry_service
 
+from node.handlers.problems import CLASS_HEADER, Problem
+
 pytestmark = pytest.mark.slow
 
 
@@ -121,6 +123,8 @@ def test_request_flood_is_rate_limited_per_address(proxy: Proxy) -> None:
         assert (rejected.status_code, rejected.headers["Retry-After"]) == (429, "1")
         assert rejected.headers["Content-Type"] == "application/problem+json"
         assert rejected.json()["type"] == "urn:concordat:problem:too-many-requests"
+        own_headers = Problem("too-many-requests", "").response().headers
+        assert rejected.headers[CLASS_HEADER] == own_headers[CLASS_HEADER]
         assert other.get("/healthz").status_code == 200
 
 
