@@ -308,6 +308,6 @@ def is_failure(code: str) -> bool:
 
 
 def is_provider_fault(code: str) -> bool:
-    """Return True for a failure that shows a lasting fault, and not overload or a restart."""
+    """Return True for a failure that shows a lasting fault, and not shedding or a restart."""
     error = get_error_code(code)
     return isinstance(error, Failure) and error.ejects is not None and not error.is_transient

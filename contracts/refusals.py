@@ -105,7 +105,10 @@ REFUSALS: dict[str, ErrorCode] = {
         "The body is not a canonical encoding for this record kind.", _RESEND
     ),
     "quota-exceeded": Failure(
-        "The department has exceeded its quota of records for this block.", "Try again shortly."
+        "The department has exceeded its quota of records for this block.",
+        "Try again shortly.",
+        is_transient=True,
+        ejects=None,
     ),
     "internal-error": Failure(
         "A contract failed on this record.", "Report the record to the Concordat maintainers."
@@ -445,6 +448,7 @@ REFUSALS: dict[str, ErrorCode] = {
     "epoch-mismatch": Failure(
         "The specified epoch does not match the grant's current subject tag key.",
         "Retry the request: the provider's node will use the latest key.",
+        is_transient=True,
         ejects=None,
     ),
     "epochs-exhausted": Failure(

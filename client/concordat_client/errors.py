@@ -62,7 +62,7 @@ class ConcordatError(Exception):
         error_class: "denial", "invalid-request" or "failure", as the node states it. The client's
             own errors are failures.
         is_transient: Whether the error usually ends within seconds, so that the client retries.
-        may_have_run: False if the last attempt has certainly not reached a source or service.
+        may_have_run: False if the node states that the last attempt reached no source or service.
     """
 
     error_class = "failure"

@@ -7,7 +7,7 @@
 3. The node states the class of each error. A transient one gets the whole retry period, because a
    node may be restarting. So does a node that does not respond.
 4. Any other failure is retried only if it did not reach the source, and `EXCHANGE_RETRIES_MAX`
-   times. If it did, the node has already tried the provider's other node.
+   times. If it did, only the node repeats it, at another node of the provider.
 5. Nothing else is retried.
 """
 
@@ -55,8 +55,8 @@ class Backoff:
         self.failures += 1
         if not error.is_transient:
             self._failed_exchanges += 1
-            is_harmless = error.error_class == "failure" and not error.may_have_run
-            if not is_harmless or self._failed_exchanges > EXCHANGE_RETRIES_MAX:
+            is_safe_to_retry = error.error_class == "failure" and not error.may_have_run
+            if not is_safe_to_retry or self._failed_exchanges > EXCHANGE_RETRIES_MAX:
                 raise error
         now_s = monotonic()
         if self._deadline_s is None:

@@ -22,7 +22,7 @@ from ledger.types import NodeId
 from node.consent.sync import ConsentSync
 from node.errors import LocalizedText, join_localized
 from node.exchange.consumer.balancer import LoadBalancer
-from node.exchange.provider.readiness import find_clock_reason
+from node.exchange.provider.readiness import find_clock_skew_reason
 from node.health.checks import (
     HealthCheck,
     LocalStats,
@@ -501,7 +501,7 @@ class Health:
                 "this node has not been admitted to the consortium, or has not learned of it yet"
             )
             return NotReadyReason(text, remedy)
-        if wrong_clock := find_clock_reason(node, node.config.node.department):
+        if wrong_clock := find_clock_skew_reason(node, node.config.node.department):
             return NotReadyReason(wrong_clock, ALARMS["clock-wrong"].remedy)
         if on_hold := self._voters_on_hold():
             return on_hold

@@ -46,7 +46,7 @@ class LagMonitor:
         # be that of `_target`. Under load, a healthy node may never have the very latest block.
         self._caught_up_s = -math.inf
         self._target: tuple[int, float] | None = None
-        self._level_with_peer_s = -math.inf
+        self._synced_with_peer_s = -math.inf
 
     def observe(self, *, height: int, leader_height: int | None) -> None:
         """Record this node's height and its leader's, which is None without contact."""
@@ -64,12 +64,12 @@ class LagMonitor:
         elif height >= self._target[0]:
             self._caught_up_s, self._target = self._target[1], (leader_height, now_s)
 
-    def observe_level_with_peer(self) -> None:
+    def observe_sync_with_peer(self) -> None:
         """Record that this node has fetched all certified blocks of some member."""
-        self._level_with_peer_s = self._clock()
+        self._synced_with_peer_s = self._clock()
 
     @property
-    def needs_peer(self) -> bool:
+    def needs_block_sync(self) -> bool:
         """True if this node should fetch blocks from members other than the leader.
 
         A link that fails in one direction looks like lag until its connection times out. Lag that
@@ -80,10 +80,10 @@ class LagMonitor:
         return self.has_lost_contact or has_just_fallen_behind
 
     @property
-    def follows_peer(self) -> bool:
+    def is_synced_with_peer(self) -> bool:
         """True if this node has recently had all certified blocks of some member."""
         limit_s = LAG_TIMEOUTS_MAX * self._election_timeout_s
-        return self._clock() - self._level_with_peer_s <= limit_s
+        return self._clock() - self._synced_with_peer_s <= limit_s
 
     @property
     def has_lost_contact(self) -> bool:

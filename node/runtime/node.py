@@ -425,7 +425,7 @@ class Node:
     @property
     def follows_ledger(self) -> bool:
         """True if new certified blocks reach this node, from the leader or from another member."""
-        return self.lag.follows_peer or self.cut_off_reason is None
+        return self.lag.is_synced_with_peer or self.cut_off_reason is None
 
     def _describe_lost_contact(self) -> str:
         network = self.network

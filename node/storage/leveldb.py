@@ -10,6 +10,7 @@ store that has silently lost its latest writes (`node.storage.watermark`).
 
 import os
 import re
+import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
@@ -85,6 +86,8 @@ def open_database(path: Path, *, corruption_remedy: str, **options: Any) -> Any:
     """
     try:
         make_private_directory(path)
+        for copy in path.glob("copy-*"):  # left by a process that was killed in `copy_database`
+            shutil.rmtree(copy, ignore_errors=True)
         _check_current_file(path)
         for truncation in truncate_torn_writes(path):
             log.warning("truncated a torn write", **asdict(truncation))

@@ -153,7 +153,7 @@ class BlockFetcher:
     async def _poll_member(self) -> None:
         """Fetch the next blocks from a member. It is random, because any one may lag or lie."""
         node, network = self._node, self._node.network
-        if network is None or not node.lag.needs_peer:
+        if network is None or not node.lag.needs_block_sync:
             return
         others = set(network.connected) - {node.replica.raft.leader}
         members = [each for each in others if network.is_responsive(each)]
@@ -168,7 +168,7 @@ class BlockFetcher:
             response = await self._execute(data)
             height = parse_certificate(response.certificate).height if response.blocks else 0
             if node.replica.chain.tip.height >= height:
-                node.lag.observe_level_with_peer()
+                node.lag.observe_sync_with_peer()
 
     async def _save_members_shielded(self) -> None:
         self._save_task = asyncio.create_task(self._save_members())

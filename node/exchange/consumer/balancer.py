@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from cachetools import LRUCache
 
-from common.error_codes import get_error_code, is_failure
+from common.error_codes import ERROR_CODES, get_error_code
 from contracts.consortium import list_serving_nodes
 from contracts.error_classes import Failure
 from contracts.grants import Grant
@@ -120,7 +120,8 @@ class LoadBalancer:
         error = get_error_code(code)
         node_key, dataset_key = keys = _list_keys(node_id, grant)
         if isinstance(error, Failure) and error.ejects is not None:
-            self._eject(node_key if error.ejects == "node" else dataset_key, grant, code)
+            key = node_key if error.ejects == "node" else dataset_key
+            self._eject(key, grant, code if code in ERROR_CODES else "exchange-failed")
             return
         # A denial or a shed request proves nothing, so the next request may test the node.
         for key in keys:
@@ -221,11 +222,13 @@ class Failover:
         if refusal.code == "deadline-exceeded":
             # If a source used up the time at another node, that is the cause.
             raise next((each for each in self._refusals if each.code == "source-timeout"), refusal)
-        if not is_failure(refusal.code):
-            raise refusal
-        if is_sent and get_error_code(refusal.code).may_have_run:
-            if not self.can_repeat:
-                raise refusal
+        error = get_error_code(refusal.code)
+        may_have_run = is_sent and error.may_have_run
+        if not isinstance(error, Failure) or (may_have_run and not self.can_repeat):
+            # Such an error would invite a retry, although an earlier attempt may have run.
+            is_misleading = error.is_transient or not error.may_have_run
+            raise self._repeated_after if self._repeated_after and is_misleading else refusal
+        if may_have_run:
             self._repeated_after = refusal
         self._refusals.append(refusal)
 

@@ -14,7 +14,7 @@ POLL_S = 0.1
 """Interval at which a waiting exchange checks whether it should give up."""
 
 
-def find_clock_reason(node: Node, department: str) -> str | None:
+def find_clock_skew_reason(node: Node, department: str) -> str | None:
     """Say that this node's clock is wrong, if a sibling with a better one can take its requests.
 
     With a wrong clock, a node misjudges a grant's hours, and the ledger may refuse its receipts.
@@ -53,7 +53,9 @@ class Readiness:
                 if network.is_responsive(sibling) and not (is_on_hold or is_skewed):
                     return "the provider's node is in maintenance"
         return (
-            node.out_of_service or node.cut_off_reason or find_clock_reason(node, self._department)
+            node.out_of_service
+            or node.cut_off_reason
+            or find_clock_skew_reason(node, self._department)
         )
 
     async def wait_for_ledger(self, outcome: asyncio.Future[Any]) -> bool:

@@ -182,7 +182,7 @@ class WriteExecutor:
             return await self._certifier.certify(prepared, on_stall)
         except RpcError as error:
             if is_failure(error.code):
-                raise RpcError("not-ready", error.detail) from None
+                raise RpcError("not-ready", f"{error.detail} ({error.code})") from None
             raise
 
     async def _certify_request(self, preparation: Preparation, write: WriteRequest) -> None:

@@ -4,7 +4,7 @@ import pytest
 from support.failover import A, B, C, FakeBalancer, send
 
 from audit.reports.request_counter import classify_unserved
-from common.error_codes import ERROR_CODES, get_error_code
+from common.error_codes import ERROR_CODES
 from contracts.error_classes import Denied, Failure, InvalidRequest
 from contracts.exchanges import Denial
 from node.exchange.errors import ExchangeRefused
@@ -13,6 +13,19 @@ from node.handlers.problems import CLASS_HEADER, PROBLEMS, Problem, refusal_prob
 FAILURES = [code for code, error in ERROR_CODES.items() if isinstance(error, Failure)]
 OTHERS = [code for code in ERROR_CODES if code not in FAILURES]
 FAILURES += ["invented-by-a-provider", "unknown-token"]  # no provider may claim the latter
+
+RAISED_BEFORE_THE_READ = (
+    "issuer-unavailable",
+    "malformed-request",
+    "no-source",
+    "not-ready",
+    "source-overloaded",
+    "source-unavailable",
+    "stale-request",
+    "tag-key-unavailable",
+    "unknown-method",
+)
+"""A wrong guarantee would execute a call twice, so the test does not take it from the product."""
 
 
 def count_in_reports(code: str) -> str | None:
@@ -55,7 +68,7 @@ def test_failure_moves_a_read_but_never_repeats_a_write(code: str) -> None:
     assert send(FakeBalancer(A, B, C), {A: [code]}) == ([A, B], "served")
     read = send(FakeBalancer(A, B, C), {A: [code], B: [code]})
     write = send(FakeBalancer(A, B, C), {A: [code], B: [code]}, is_repeatable=False)
-    if get_error_code(code).may_have_run:
+    if code not in RAISED_BEFORE_THE_READ:
         assert (read, write) == (([A, B], code), ([A], code))
     else:
         assert read == write == ([A, B, C], "served")
@@ -65,7 +78,8 @@ def test_failure_moves_a_read_but_never_repeats_a_write(code: str) -> None:
 def test_failure_ejects_unless_the_node_is_not_at_fault(code: str) -> None:
     nodes = FakeBalancer(A, B)
     send(nodes, {A: [code]})
-    is_blameless = code in ("busy", "cancelled", "epoch-mismatch", "no-leader", "source-overloaded")
+    is_overload = code in ("busy", "quota-exceeded", "source-overloaded")
+    is_blameless = is_overload or code in ("cancelled", "epoch-mismatch", "no-leader")
     assert [each.node_id for each in nodes.list_ejections()] == ([] if is_blameless else [A])
     if "source" in code:
         assert all(each.dataset == "people" for each in nodes.list_ejections())

@@ -67,19 +67,19 @@ def test_height_that_a_former_leader_invented_is_forgotten() -> None:
 def test_other_members_are_polled_after_a_stall_but_not_during_lasting_lag() -> None:
     node = Follower()
     node.step(5, 5)
-    needs_peer = []
+    needs_block_sync = []
     for _ in range(3):
         node.step(5, 6, after_s=4)
-        needs_peer.append(node.monitor.needs_peer)
-    assert needs_peer == [False, True, False]
+        needs_block_sync.append(node.monitor.needs_block_sync)
+    assert needs_block_sync == [False, True, False]
 
 
 def test_node_without_a_leader_follows_a_member_only_while_it_keeps_up() -> None:
     node = Follower()
-    assert node.monitor.needs_peer
-    follows = [node.monitor.follows_peer]
-    node.monitor.observe_level_with_peer()
+    assert node.monitor.needs_block_sync
+    follows = [node.monitor.is_synced_with_peer]
+    node.monitor.observe_sync_with_peer()
     for _ in range(2):
         assert node.step(5, None, after_s=4)
-        follows.append(node.monitor.follows_peer)
+        follows.append(node.monitor.is_synced_with_peer)
     assert follows == [False, True, False]

@@ -83,8 +83,9 @@ def test_refused_test_request_does_not_renew_an_ejection(code: str) -> None:
     assert nodes.list_ejections() == []
 
 
-def test_shed_repetition_does_not_claim_that_nothing_was_executed() -> None:
-    errors = {A: ["source-interrupted"], B: ["source-overloaded"]}
+@pytest.mark.parametrize("code", ["source-overloaded", "invalid-call", "busy"])
+def test_second_error_does_not_hide_that_the_source_has_failed(code: str) -> None:
+    errors = {A: ["source-interrupted"], B: [code]}
     assert send(FakeBalancer(A, B), errors) == ([A, B], "source-interrupted")
 
 
