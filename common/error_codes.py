@@ -41,6 +41,7 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
         "The request's timestamp differs from the provider's clock by more than five minutes.",
         "Synchronize the clocks of both nodes.",
         may_have_run=False,
+        is_transient=True,  # the node with the wrong clock soon defers to its sibling
     ),
     "repeated-exchange": Failure(
         "The provider has already received a request with this exchange id.", "Send a new request."

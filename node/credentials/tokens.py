@@ -220,7 +220,12 @@ class TokenStore:
                 )
                 for entry in entries
             ]
-        except (OSError, ValueError, KeyError, TypeError) as error:
+        except OSError as error:
+            raise ConfigInvalid(
+                f"{self.path} is unreadable: {error.strerror}; a running node keeps its old tokens",
+                remedy=unavailable(error).remedy,
+            ) from None
+        except (ValueError, KeyError, TypeError) as error:
             raise ConfigInvalid(f"{self.path} is unreadable: {error}") from None
         self._replace({token.sha256: token for token in tokens}, file_version)
 

@@ -94,7 +94,7 @@ ALARMS: dict[str, Explanation] = {
     "source-incompatible": Explanation(
         "A source cannot serve its dataset: it cannot be opened, or its rows do not match the "
         "published fields. The node keeps running and rechecks the source periodically.",
-        "Fix the problem described in the alarm. If that changes node.toml, reload the node.",
+        "Fix the problem that is described. If that changes node.toml, reload the node.",
     ),
     "usage-index-mismatch": Explanation(
         "This node recounted another department's usage index and got a different result. Both "
@@ -111,7 +111,7 @@ ALARMS: dict[str, Explanation] = {
     "reload-failed": Explanation(
         "A changed configuration, token file or certificate is invalid. The node keeps using the "
         "version that it loaded before.",
-        "Correct the file specified in the alarm, then run `systemctl reload`. The alarm describes "
+        "Correct the file specified in the alarm, then reload the node. The alarm describes "
         "the last attempt, and remains until a reload succeeds.",
     ),
 }

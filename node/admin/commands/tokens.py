@@ -129,7 +129,7 @@ def token_list(config_path: Path, output_format: str) -> None:
 @click.argument("name")
 @handle_errors
 def token_revoke(config_path: Path, name: str) -> None:
-    """Revoke the token NAME. This node rejects it immediately; other nodes are not affected."""
+    """Revoke the token NAME immediately, but only at this node."""
     config = load_config(config_path)
     was_found = TokenStore(config.path(config.node.tokens)).revoke(name)
     _warn_about_other_nodes(config, "still accept this token if they have it")

@@ -65,10 +65,16 @@ def _merge(
 ) -> list[HealthCheck]:
     """Keep every problem of both lists. Those in `others` that overrule an "ok" get `prefix`."""
     names = {check.name for check in checks}
+    # The running node reports its sources' errors and remedies as a single text.
+    known = " ".join(
+        f"{check.text}. {check.remedy}".strip() for check in checks if check.state == "failed"
+    )
     added = [
         check
         for check in others
-        if check not in checks and (check.state != "ok" or check.name not in names)
+        if check not in checks
+        and check.text not in known
+        and (check.state != "ok" or check.name not in names)
     ]
     overruled = {each.name for each in added} & {each.name for each in checks if each.state == "ok"}
     return [

@@ -108,7 +108,7 @@ class RequestAuthorizer:
                 "bad-signature", "the request is not signed by its consumer for this ledger"
             )
         if abs(self._node.clock.now_ms() - request.created_ms) > REQUEST_AGE_MS_MAX:
-            raise RpcError("stale-request", "the request's timestamp is too far from this clock")
+            raise RpcError("stale-request", "the consumer's and the provider's clocks differ")
         derived_id = derive_exchange_id(
             grant_id=request.grant_id,
             node_id=self._node.identity.node_id,

@@ -644,6 +644,8 @@ def test_oversized_query_is_rejected_before_sending(cluster: Cluster) -> None:
     wanted |= {"purpose": "dpv:RequestedServiceProvision"}
     node = cluster["housing"]
     verdict = call_api(node, "POST", "/v1/exchanges?dry_run=true", json=wanted).json()
-    refused = assert_problem(call_api(node, "POST", "/v1/exchanges", json=wanted), "denied")
+    refused = assert_problem(
+        call_api(node, "POST", "/v1/exchanges", json=wanted), "invalid-request"
+    )
     assert verdict["code"] == refused["code"] == "query-refused" and not verdict["allowed"]
     assert verdict["detail"] == refused["detail"] and str(QUERY_BYTES_MAX) in refused["detail"]

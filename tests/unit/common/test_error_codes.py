@@ -92,7 +92,7 @@ def test_failure_ejects_unless_the_node_is_not_at_fault(code: str) -> None:
         ("query-refused", "invalid-request"),
         ("not-yet-valid", "failure"),
         ("source-rate-limited", "failure"),
-        ("stale-request", "failure; not-executed"),
+        ("no-source", "failure; not-executed"),
         ("not-ready", "failure; transient; not-executed"),
         ("invented-by-a-provider", "failure"),
     ],

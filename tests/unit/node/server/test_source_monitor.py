@@ -69,7 +69,7 @@ def test_source_is_checked_as_soon_as_it_refuses_connections_or_recovers(
     for error in (None, SourceUnavailable("too many connections"), None):
         source.is_refusing_connections.return_value = error is not None
         source.check_access.side_effect = error
-        asyncio.run(monitor._check_due_sources())
+        asyncio.run(monitor.check_due_sources())
     calls = [name for name, *_ in department.node.alarms.method_calls]
     assert calls == ["clear", "activate", "clear"]
 
