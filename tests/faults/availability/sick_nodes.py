@@ -70,7 +70,9 @@ def wrong_clock(
     """The clock of a provider's node jumps."""
     with applications.deployment.adjustable_clock(node) as offset:
         _wait_for_both_nodes(applications.deployment, applications.look_up)
-        return run_fault(applications, duration_s, changed_file(offset, f"{offset_s:+d}"))
+        # The clock jumps within two seconds. A write that is running then cannot be certified.
+        fault = changed_file(offset, f"{offset_s:+d}")
+        return run_fault(applications, duration_s, fault, loses_writes_s=2)
 
 
 def account_locked(
