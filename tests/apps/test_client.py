@@ -345,7 +345,8 @@ def test_client_requests_no_data_if_it_cannot_verify_receipt(
             headers = {"X-Request-Id": request.headers["X-Request-Id"]}
             return httpx2.Response(200, text=note, headers=headers)
         problem = {"type": f"urn:concordat:{kind}", "detail": kind, "remedy": "Try again."}
-        return httpx2.Response(503, json=problem)
+        headers = {"Concordat-Error-Class": "failure; transient"}
+        return httpx2.Response(503, json=problem, headers=headers)
 
     http = httpx2.Client(transport=httpx2.MockTransport(answer))
     with (

@@ -283,7 +283,7 @@ def test_reports_are_tagged_recounted_and_enforced_beforehand(tmp_path: Path) ->
         )
         assert sorted(each.json()["accepted"] for each in responses) == [0, 0, 1]
         for change, status, code in (
-            ({"subjects": [BEN]}, 403, "content-mismatch"),
+            ({"subjects": [BEN]}, 422, "content-mismatch"),
             ({"id": "2", "fields": ["born"]}, 403, "field-not-granted"),
             ({"id": "2", "subjects": {"name": [BEN]}}, 422, "invalid-report"),
             ({"id": "2", "subjects": [], "mode": "lookup"}, 422, "invalid-report"),
