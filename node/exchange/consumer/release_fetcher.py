@@ -302,8 +302,7 @@ class ReleaseFetcher:
             return ExchangeRefused("provider-unavailable", detail)
         if attempt.transfer.header is not None:
             return ExchangeRefused("release-interrupted", "the response arrived too slowly")
-        if not self._node.follows_ledger:
-            reason = self._node.cut_off_reason
+        if (reason := self._node.cut_off_reason) is not None:  # the quorum may be lost
             detail = f"the request was sent, but no receipt arrived in time; {reason}"
             return ExchangeRefused("no-leader", detail)
         setting = "this node's operator can raise `limits.export_timeout_ms`"
