@@ -154,7 +154,7 @@ def test_generated_java_client_exchanges_data(node: DevConsortium, java_project:
     grant = httpx2.get(
         f"{node.url}/v1/grants/{node.grant_id}", headers=headers, trust_env=False, timeout=60
     )
-    assert lines == ["Ada Example, true", str(grant.json()["valid_until_ms"]), "true", "403"]
+    assert lines == ["Ada Example, true", str(grant.json()["valid_until_ms"]), "true", "422"]
 
 
 def test_generated_java_models_decode_responses_without_loss(

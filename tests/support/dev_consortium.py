@@ -138,7 +138,8 @@ class LeaderlessTransport(httpx2.HTTPTransport):
         if "consistent" not in request.url.params:
             return super().handle_request(request)
         problem = {"type": "urn:concordat:no-leader", "detail": "nobody", "remedy": "Try again."}
-        return httpx2.Response(503, json=problem)
+        headers = {"Concordat-Error-Class": "failure; transient"}
+        return httpx2.Response(503, json=problem, headers=headers)
 
 
 class TamperingTransport(httpx2.HTTPTransport):
