@@ -28,6 +28,11 @@ EXCHANGE_RETRIES_MAX = 2
 _RANDOM = SystemRandom()
 
 
+def is_retryable(error: ConcordatError) -> bool:
+    """Return True if `Backoff` retries this kind of error (rules 3 and 4)."""
+    return error.is_transient or (error.error_class == "failure" and not error.may_have_run)
+
+
 class Backoff:
     """Schedules the retries of one request.
 
@@ -55,8 +60,7 @@ class Backoff:
         self.failures += 1
         if not error.is_transient:
             self._failed_exchanges += 1
-            is_safe_to_retry = error.error_class == "failure" and not error.may_have_run
-            if not is_safe_to_retry or self._failed_exchanges > EXCHANGE_RETRIES_MAX:
+            if not is_retryable(error) or self._failed_exchanges > EXCHANGE_RETRIES_MAX:
                 raise error
         now_s = monotonic()
         if self._deadline_s is None:

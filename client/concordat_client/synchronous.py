@@ -56,7 +56,7 @@ from .models import (
 )
 from .proofs import VerifiedProof, check_proof
 from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
-from .retries import RETRY_PERIOD_S, Backoff
+from .retries import RETRY_PERIOD_S, Backoff, is_retryable
 from .trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
 
 Result = TypeVar("Result")
@@ -450,7 +450,8 @@ class Client:
             try:
                 return request()
             except ConcordatError as error:
-                if error.code not in LAG_CODES:
+                # `_send` has already used up the retries of a retryable error.
+                if error.code not in LAG_CODES or is_retryable(error):
                     raise
             sleep(LAG_DELAY_S)
         return request()

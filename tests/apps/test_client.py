@@ -36,6 +36,7 @@ from support.dev_consortium import (
     LeaderlessTransport,
     TamperingTransport,
     TruncatingTransport,
+    build_problem_response,
 )
 from support.mutations import find_misleading_mutations
 
@@ -43,6 +44,7 @@ from apps.differential import VerifierComparison, flip_bits
 from cli.main import main
 from contracts.catalogue import QueryRefused
 from ledger.genesis import parse_genesis_file
+from node.handlers.problems import blocks_missing
 
 pytestmark = pytest.mark.slow
 
@@ -329,7 +331,7 @@ def test_failure_to_persist_checkpoint_is_reported(node: DevConsortium, tmp_path
 
 
 @pytest.mark.parametrize(
-    ("kind", "remedy"), [("blocks-missing", "Try again"), ("another ledger", "current ledger")]
+    ("kind", "remedy"), [("blocks-missing", "another node"), ("another ledger", "current ledger")]
 )
 def test_client_requests_no_data_if_it_cannot_verify_receipt(
     kind: str, remedy: str, project: Path, monkeypatch: pytest.MonkeyPatch
@@ -344,9 +346,7 @@ def test_client_requests_no_data_if_it_cannot_verify_receipt(
             note = f"concordat/{'0' * 64}\n1\n{'A' * 43}=\nheight 1\n\n"
             headers = {"X-Request-Id": request.headers["X-Request-Id"]}
             return httpx2.Response(200, text=note, headers=headers)
-        problem = {"type": f"urn:concordat:{kind}", "detail": kind, "remedy": "Try again."}
-        headers = {"Concordat-Error-Class": "failure; transient"}
-        return httpx2.Response(503, json=problem, headers=headers)
+        return build_problem_response(blocks_missing(7))
 
     http = httpx2.Client(transport=httpx2.MockTransport(answer))
     with (

@@ -2,17 +2,20 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain, repeat
+from pathlib import Path
 from typing import Any
 
 import httpx2
 import pytest
 from concordat_client import Client, ConcordatError, NodeUnreachable, Problem, retries, synchronous
+from support.dev_consortium import build_problem_response
 
 from common.error_codes import ERROR_CODES
 from contracts.error_classes import Failure
 from node.exchange.errors import ExchangeRefused
-from node.handlers.problems import refusal_problem
+from node.handlers import problems
 
 Reply = Callable[[], httpx2.Response]
 
@@ -73,11 +76,13 @@ def fail_at_proxy() -> httpx2.Response:
 
 def problem(code: str, retry_after: str = "") -> Reply:
     """Reply as a node does when an exchange ends with this code."""
-    response = refusal_problem(ExchangeRefused(code, "failed")).response()
-    headers = {**response.headers, "retry-after": retry_after}
-    return lambda: httpx2.Response(
-        response.status_code, content=bytes(response.body), headers=headers
-    )
+
+    def reply() -> httpx2.Response:
+        response = build_problem_response(problems.refusal_problem(ExchangeRefused(code, "failed")))
+        response.headers["Retry-After"] = retry_after
+        return response
+
+    return reply
 
 
 @pytest.mark.parametrize(
@@ -202,6 +207,26 @@ def test_class_of_an_error_decides_the_retries(fake: FakeNode, code: str) -> Non
         assert len(fake.requests) == 3
     else:
         assert len(fake.requests) == 1
+
+
+@pytest.mark.parametrize("stated_class", [None, "failure; transient", "failure; not-executed"])
+def test_retries_after_replication_lag_do_not_multiply_other_retries(
+    fake: FakeNode, project: Path, stated_class: str | None
+) -> None:
+    genesis = (project / "tests" / "vectors" / "proofs" / "genesis.json").read_bytes()
+
+    def reply(kind: str) -> httpx2.Response:
+        response = build_problem_response(problems.Problem(kind, "failed", retry_after_ms=10_000))
+        if stated_class:
+            response.headers[problems.CLASS_HEADER] = stated_class
+        return response
+
+    for kind in problems.PROBLEMS:
+        fake.pauses_s.clear()
+        client = fake.connect(repeat(partial(reply, kind)), genesis=genesis)
+        with client, pytest.raises(Problem):
+            client.get_checkpoint()
+        assert sum(fake.pauses_s) <= retries.RETRY_PERIOD_S, kind
 
 
 def test_error_without_problem_details_keeps_its_class(fake: FakeNode) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import httpx2
 from faults.load import wait_for
 
+from node.handlers.problems import Problem
 from support.ports import free_ports
 from support.runbook_commands import page_command
 
@@ -126,6 +127,14 @@ class _TruncatedStream(httpx2.SyncByteStream):
         self._stream.close()
 
 
+def build_problem_response(problem: Problem) -> httpx2.Response:
+    """Return the response that a node sends for a problem, with all its headers."""
+    response = problem.response()
+    return httpx2.Response(
+        response.status_code, content=bytes(response.body), headers=response.raw_headers
+    )
+
+
 class LeaderlessTransport(httpx2.HTTPTransport):
     """Simulates a node without a leader. `count` is the number of requests so far."""
 
@@ -137,9 +146,7 @@ class LeaderlessTransport(httpx2.HTTPTransport):
         self.count += 1
         if "consistent" not in request.url.params:
             return super().handle_request(request)
-        problem = {"type": "urn:concordat:no-leader", "detail": "nobody", "remedy": "Try again."}
-        headers = {"Concordat-Error-Class": "failure; transient"}
-        return httpx2.Response(503, json=problem, headers=headers)
+        return build_problem_response(Problem("no-leader", "the election has not ended"))
 
 
 class TamperingTransport(httpx2.HTTPTransport):
