@@ -6,7 +6,6 @@ SHELL := /bin/bash
 VENV := .venv
 STAMP := $(VENV)/.ready
 DEMO_STAMP := $(VENV)/.demo-ready
-BENCH_STAMP := $(VENV)/.bench-ready
 API_TOOLS := $(VENV)/api-tools
 REAL_SERVERS := $(VENV)/real-servers
 FIREBIRD := $(VENV)/firebird
@@ -115,11 +114,7 @@ fuzz: $(STAMP) ## Fuzz the peer protocol (SECONDS=60; CORPUS=directory saves the
 mutants: $(STAMP) ## Run mutation tests on the consensus package (PATTERN="consensus.log*")
 	WORKERS=$(WORKERS) bash scripts/run_mutation_tests.sh $(PATTERN)
 
-$(BENCH_STAMP): $(STAMP) tests/bench/requirements.txt
-	@if $(BIN)/python -m pip install -qq --no-deps --require-hashes -r tests/bench/requirements.txt; \
-	then touch $(BENCH_STAMP); else echo "Some optional benchmark dependencies could not be installed; continuing without them."; fi
-
-bench: $(BENCH_STAMP) ## Benchmark a local cluster (AGAINST=commit, QUICK=1, WORKLOAD=ageing, ROW=expiry, SCENARIO=frozen-node, JSON=file, PROFILE=directory, FLAMES=directory)
+bench: $(STAMP) ## Benchmark a local cluster (AGAINST=commit, QUICK=1, WORKLOAD=ageing, ROW=expiry, SCENARIO=frozen-node, JSON=file, PROFILE=directory, FLAMES=directory)
 ifdef AGAINST
 	PYTHONPATH=tests:examples $(BIN)/python -m bench.compare '$(AGAINST)' $(addprefix --workload=,$(WORKLOAD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(JSON),--json $(JSON))
 else

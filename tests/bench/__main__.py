@@ -55,8 +55,6 @@ WORKLOADS: dict[str, Workload] = {
     "approvals": exchanges.approvals,
     "reads": reads.reads,
     "etcd": baselines.etcd,
-    "nats": baselines.nats,
-    "pysyncobj": baselines.pysyncobj,
     "verification": ledgers.verification,
     "restarts": ledgers.restarts,
     "growth": growth.growth,
