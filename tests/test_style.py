@@ -246,7 +246,6 @@ def find_importers(paths: list[Path], packages: set[str]) -> set[str]:
 
 
 DEMO_IMPORTERS = {
-    "tests/bench/city_traffic.py",  # also runs in commits that have no `support.cluster`
     "tests/integration/getting_started/test_demo.py",
     "tests/support/cluster.py",
     "tests/support/demo_scenes.py",

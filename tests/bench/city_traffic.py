@@ -4,7 +4,7 @@ Three consumers use 300 grants of three providers, and a seventh node only keeps
 node of each role votes. Arrivals are a Poisson process, and the grants' popularity follows Zipf's
 law. The load is open-loop: a latency counts from the time at which its request was due.
 
-`bench.compare` also runs this file in older commits, so it imports only what 0.2.0 has.
+Two providers read PostgreSQL, and the third an HTTP table (`bench.registers`).
 """
 
 import asyncio
@@ -12,9 +12,6 @@ import itertools
 import json
 import math
 import random
-import sqlite3
-import sys
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -22,14 +19,15 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from demo.cluster import Cluster
+from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
 from audit.sources.directory import DirectorySource
 from bench.driver import Run, drive
 from bench.http_client import Connection
 from bench.machine import process_cpu_s
-from bench.settings import QUICK, Settings
+from bench.registers import DATASET, FIELDS, RESIDENTS, build_row, run_api, run_database
+from bench.settings import Settings
 from contracts.calendars import DAY_MS
 from ledger import store_keys
 
@@ -39,15 +37,20 @@ UNINVOLVED = "tourism"
 ROLES = {"provider": PROVIDERS, "consumer": CONSUMERS, "uninvolved node": (UNINVOLVED,)}
 
 GRANTS = 300
-RESIDENTS = 100_000
 PURPOSE = "dpv:RequestedServiceProvision"
 
 ORDINARY_RATE = 3.0
 """Lookups per second at the peak of a city with a million residents."""
 
+RUN_S = 70.0
+"""Long enough to include the job that adds each minute's receipts to the access table."""
+
 P99_MS_MAX = 1_000
-SEARCH_STEPS = 6
 SATURATING_CLIENTS = 128
+SATURATION_S = 15.0
+
+SEARCH_STEP = 0.9
+"""The ratio of each rate that is tried to the one before it."""
 
 SETTLE_S = 2.5
 """Time after the last lookup within which its acknowledgement is recorded."""
@@ -99,13 +102,20 @@ class Traffic:
         with closing(self):
             return await drive(clients, lambda _: self._look_up(self._choose()), seconds=seconds)
 
-    async def run_rate(self, rate: float, seconds: float) -> Run:
-        """Send lookups at a mean rate. One that is shed or times out has an infinite latency."""
+    async def run_rate(self, rate: float, seconds: float, *, late_max: float = math.inf) -> Run:
+        """Send lookups at a mean rate. One that is shed or times out has an infinite latency.
+
+        Args:
+            late_max: The run ends early once more lookups than this have exceeded `P99_MS_MAX`.
+        """
+        late = 0
         times_ms: list[float] = []
 
         async def look_up(due_s: float) -> None:
+            nonlocal late
             is_served = await self._look_up(self._choose())
             times_ms.append(1e3 * (time.monotonic() - due_s) if is_served else math.inf)
+            late += times_ms[-1] >= P99_MS_MAX
 
         # Given their number, the arrivals of a Poisson process are uniformly distributed.
         offsets_s = sorted(self._random.uniform(0, seconds) for _ in range(round(rate * seconds)))
@@ -114,26 +124,20 @@ class Traffic:
             async with asyncio.TaskGroup() as group:
                 for offset_s in offsets_s:
                     await asyncio.sleep(started_s + offset_s - time.monotonic())
+                    if late > late_max:
+                        break
                     group.create_task(look_up(started_s + offset_s))
         return Run(sum(map(math.isfinite, times_ms)), seconds, sorted(times_ms))
 
-    async def find_sustained_rate(self, seconds: float) -> float:
-        """Return the highest rate at which p99 stays below `P99_MS_MAX`, by bisection.
-
-        A short run hides a slight overload, so the result can be too high by 1 / `seconds`.
-        """
-        saturated = await self.run_clients(SATURATING_CLIENTS, seconds / 2)
-        low, high = 0.0, 1.6 * saturated.rate
-        for _ in range(SEARCH_STEPS):
-            rate = (low + high) / 2
-            run = await self.run_rate(rate, seconds)
+    async def find_sustained_rate(self) -> float:
+        """Lower the rate from saturation until p99 stays below `P99_MS_MAX` for `RUN_S`."""
+        rate = (await self.run_clients(SATURATING_CLIENTS, SATURATION_S)).rate
+        while rate >= ORDINARY_RATE:
+            run = await self.run_rate(rate, RUN_S, late_max=0.01 * rate * RUN_S)
             if run.percentile_ms(0.99) < P99_MS_MAX:
-                low = rate
-            else:
-                high = rate
-        if not low:
-            raise RuntimeError(f"not even {high:.1f} lookups per second were sustained")
-        return low
+                return rate
+            rate *= SEARCH_STEP
+        raise RuntimeError(f"not even {ORDINARY_RATE} lookups per second were sustained")
 
     def _choose(self) -> UsedGrant:
         return self._random.choices(self._grants, cum_weights=self._weights)[0]
@@ -143,9 +147,9 @@ class Traffic:
         node, idle = self._cluster[grant.consumer], self._idle[grant.consumer]
         # Taking the oldest keeps all of them from reaching the node's idle timeout.
         app = idle.pop(0) if idle else Connection(node.host, node.http_port, node.tokens["app"])
-        row = _build_row(next(self._residents))
-        query = {"where": {"id_number": row[0]}}
-        body = {"grant_id": grant.grant_id, "purpose": PURPOSE, "case": row[0], "query": query}
+        row = build_row(next(self._residents))
+        query = {"where": {"id_number": row[1]}}
+        body = {"grant_id": grant.grant_id, "purpose": PURPOSE, "case": row[1], "query": query}
         response = await app.request("POST", "/v1/exchanges", json.dumps(body).encode())
         idle.append(app)
         if response.status in (429, 503, 504):
@@ -159,12 +163,13 @@ def city_traffic(directory: Path, settings: Settings, *_: object) -> Iterator[di
     """Lookups from three consumers to three providers: the sustained rate, and their cost."""
     cluster = Cluster(directory, {name: name.title() for name in itertools.chain(*ROLES.values())})
     bootstrap_cluster(cluster, voters=[names[0] for names in ROLES.values()])
-    for name in PROVIDERS:
-        add_register(cluster, name)
-    with closing(cluster):
+    with run_database(directory) as database, run_api(directory) as api, closing(cluster):
+        for name, register in zip(PROVIDERS, (database, api, database), strict=True):
+            cluster.add_source(name, register.source)
         cluster.start()
         grants = share_registers(cluster, PROVIDERS, CONSUMERS)
-        yield asyncio.run(_measure(cluster, grants, seconds=2 * settings.seconds))
+        figures = asyncio.run(_measure(cluster, grants, seconds=2 * settings.seconds))
+    yield {f"{database.name} and HTTP, {label}": value for label, value in figures.items()}
 
 
 async def _measure(cluster: Cluster, grants: list[UsedGrant], seconds: float) -> dict[str, float]:
@@ -173,8 +178,8 @@ async def _measure(cluster: Cluster, grants: list[UsedGrant], seconds: float) ->
     await city.warm_up()
     lone = await one_consumer.run_clients(1, seconds / 2)
     ordinary = await _measure_cost(cluster, one_consumer, ORDINARY_RATE, 2 * seconds)
-    rate = await city.find_sustained_rate(seconds)
-    peak = await _measure_cost(cluster, city, rate, seconds)
+    rate = await city.find_sustained_rate()
+    peak = await _measure_cost(cluster, city, rate, RUN_S)
     return {
         "sustained rate, lookups/s": rate,
         **{f"at that rate: {label}": value for label, value in peak.items()},
@@ -216,45 +221,21 @@ def _read_ledger_size(cluster: Cluster) -> dict[str, float]:
     return {"blocks": height, "ledger bytes": size_bytes}
 
 
-def _build_row(resident: int) -> list[str]:
-    return [f"SYN-{resident:07}", "A Resident"]
-
-
-def add_register(cluster: Cluster, name: str) -> None:
-    """Give a provider's node a table of residents. Call before it starts."""
-    with closing(sqlite3.connect(cluster[name].folder / "residents.db")) as database, database:
-        database.execute("CREATE TABLE residents (id_number TEXT PRIMARY KEY, name TEXT)")
-        rows = map(_build_row, range(RESIDENTS))
-        database.executemany("INSERT INTO residents VALUES (?, ?)", rows)
-    source = {"kind": "sql", "url": "sqlite:///residents.db", "table": "residents"}
-    cluster.add_source(name, source | {"dataset": "residents"})
-
-
 def share_registers(
-    cluster: Cluster, providers: Sequence[str], consumers: Sequence[str]
+    cluster: Cluster, providers: Sequence[str], consumers: Sequence[str], *, grants: int = GRANTS
 ) -> list[UsedGrant]:
-    """Publish each provider's register, and spread `GRANTS` over all pairs of departments."""
-    fields = ["id_number", "name"]
-    dataset = {
-        "name": "residents",
-        "title": "Residents",
-        "fields": [{"name": name, "type": "text", "meaning": name} for name in fields],
-        "subject_field": "id_number",
-        "normalization": [],
-        "classification": "personal",
-        "sharing": "conditional",
-    }
+    """Publish each provider's register, and spread the grants over all pairs of departments."""
     for provider in providers:
-        cluster[provider].client("steward").post("/v1/datasets", dataset)
+        cluster[provider].client("steward").post("/v1/datasets", DATASET)
     _catch_up(cluster)
     now_ms = time.time_ns() // 1_000_000
     pairs = itertools.cycle(itertools.product(consumers, providers))
     requested = {}
-    for number, (consumer, provider) in enumerate(itertools.islice(pairs, GRANTS)):
+    for number, (consumer, provider) in enumerate(itertools.islice(pairs, grants)):
         request = {
             "provider": provider,
             "dataset": "residents",
-            "fields": fields,
+            "fields": FIELDS,
             "modes": ["lookup"],
             "purpose": PURPOSE,
             "description": f"public service {number}",
@@ -275,9 +256,3 @@ def share_registers(
 def _catch_up(cluster: Cluster) -> None:
     for node in cluster.departments.values():
         node.client("steward").get("/v1/datasets", consistent="true")
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory(prefix="concordat-bench-") as temporary:
-        [figures] = city_traffic(Path(temporary), QUICK)
-    Path(sys.argv[1]).write_text(json.dumps(figures), encoding="utf-8")

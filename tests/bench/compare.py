@@ -2,8 +2,8 @@
 
 A machine's speed drifts, so the two versions run in alternation, and each ratio is the median over
 the rounds. Formats differ between versions, so each one runs its own benchmarks in its own
-environment. A run is one `python -m bench --quick --workload NAME`. The exception is
-`city-traffic`: both versions run the working tree's copy, so that older commits can be compared.
+environment. A run is one `python -m bench --quick --workload NAME`. The exceptions are the
+`SHARED_WORKLOADS`.
 """
 
 import json
@@ -19,7 +19,6 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from bench import city_traffic
 from bench.__main__ import WORKLOADS
 from bench.report import Figures, format_figure
 
@@ -29,6 +28,22 @@ CHECKOUTS = ROOT / ".venv" / "bench-commits"
 
 DEFAULT_WORKLOADS = ("city-traffic", "exchanges", "personal-data", "throughput")
 
+SHARED_WORKLOADS = ("city-traffic", "personal-data", "scale-out")
+"""Both versions run the working tree's copy of these, so that they read the same registers."""
+
+_RUN_SHARED_WORKLOAD = """
+import importlib, json, pathlib, sys, tempfile
+import bench
+package, name, output = sys.argv[1:]
+bench.__path__ = [package]
+from bench.settings import QUICK
+workload = getattr(importlib.import_module(f"bench.{name}"), name)
+figures = {}
+with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
+    for each in workload(pathlib.Path(directory), QUICK):
+        figures |= each
+pathlib.Path(output).write_text(json.dumps(figures))
+"""
 
 _LIST_WORKLOADS = """
 import json
@@ -53,7 +68,6 @@ def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path |
     """Run the working tree and COMMIT in alternation, and print the ratios of their figures."""
     other = check_out(commit)
     other_names = json.loads(_run_python(other, "-c", _LIST_WORKLOADS))
-    other_names["city_traffic"] = "city-traffic"
     runs: dict[str, dict[str, list[Figures]]] = {}
     for workload in workloads:
         contenders = {"working tree": (ROOT, workload)}
@@ -124,8 +138,9 @@ def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[
 
 def _measure(tree: Path, workload: str) -> Figures:
     with tempfile.NamedTemporaryFile(suffix=".json") as output:
-        if workload == "city-traffic":
-            _run_python(tree, "-P", city_traffic.__file__, output.name)
+        if workload in SHARED_WORKLOADS:
+            package, name = str(Path(__file__).resolve().parent), WORKLOADS[workload].__name__
+            _run_python(tree, "-c", _RUN_SHARED_WORKLOAD, package, name, output.name)
             return json.load(output)
         _run_python(tree, "-m", "bench", "--quick", "--workload", workload, "--json", output.name)
         report = json.load(output)

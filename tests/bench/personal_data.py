@@ -6,108 +6,78 @@ the proof. Each lookup is about another resident, so no cache of tags helps.
 """
 
 import asyncio
-import itertools
-import json
-import sqlite3
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from support.cluster import Cluster
 
-from bench.cluster import BenchCluster, run_cluster
-from bench.driver import drive
-from bench.exchanges import (
-    CONCURRENCY_LEVELS,
-    PROVIDER,
-    PURPOSE,
-    connect_to_consumer,
-    grant_access,
-)
-from bench.http_client import Connection
-from bench.machine import Primitives
-from bench.measure import measure
-from bench.report import Result
+from bench.city_traffic import RUN_S, Traffic, share_registers
+from bench.cluster import NAMES, BenchCluster, run_cluster
+from bench.delayed_link import DelayedLink
+from bench.machine import process_cpu_s
+from bench.registers import Register, run_api, run_database
+from bench.report import Figures
 from bench.settings import Settings
-from node.sources.lookup_keys import build_key_expression
 
-RESIDENTS = 200_000
-FIRST_NUMBER = 11010519490000000
-FIELDS = ["address", "id_number", "name"]
+PROVIDER, CONSUMER = NAMES[:2]
+CLIENTS = 64
 
-
-def personal_data(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
-    """Lookups of one resident each, 1 and 64 in flight."""
-    with run_cluster(directory, settings, before_start=_add_source) as cluster:
-        grant_id = _share(cluster.cluster)
-        residents = itertools.cycle(range(RESIDENTS))
-        return [
-            asyncio.run(_measure_lookups(cluster, settings, grant_id, residents, count))
-            for count in CONCURRENCY_LEVELS
-        ]
+ROUND_TRIP_MS = 2
+"""The delay between a node and a database in another data centre of the same city."""
 
 
-def _build_row(resident: int) -> list[str]:
-    return [f"人民路{resident}号", f"{FIRST_NUMBER + resident}X", "王芳"]
+def personal_data(directory: Path, settings: Settings, *_: object) -> Iterator[Figures]:
+    """Lookups of one resident each in PostgreSQL and in an HTTP table, 1 and 64 in flight."""
+    with run_database(directory) as database:
+        yield _measure(directory / "database", settings, database)
+        if database.name == "PostgreSQL":
+            yield _measure_remote(directory / "remote-database", settings, database)
+    with run_api(directory) as api:
+        yield _measure(directory / "api", settings, api)
 
 
-def _add_source(cluster: Cluster) -> None:
-    """Create the provider's register, with the index that the node recommends."""
-    path = cluster[PROVIDER].folder / "residents.db"
-    key = build_key_expression("sqlite", "id_number")
-    with closing(sqlite3.connect(path)) as database, database:
-        database.execute("CREATE TABLE residents (address TEXT, id_number TEXT, name TEXT)")
-        rows = map(_build_row, range(RESIDENTS))
-        database.executemany("INSERT INTO residents VALUES (?, ?, ?)", rows)
-        database.execute(f"CREATE INDEX lookup_key ON residents (({key}))")
-    url = f"sqlite:///{path.name}"
-    source = {"kind": "sql", "dataset": "residents", "url": url, "table": "residents"}
-    cluster.add_source(PROVIDER, source)
-
-
-def _share(cluster: Cluster) -> str:
-    """Publish the register, and return the ID of a grant for lookups."""
-    dataset = {
-        "name": "residents",
-        "title": "Residents",
-        "fields": [{"name": name, "type": "text", "meaning": name} for name in FIELDS],
-        "subject_field": "id_number",
-        "normalization": ["trim", "uppercase"],
-        "classification": "personal",
-        "sharing": "conditional",
+def _measure(directory: Path, settings: Settings, register: Register) -> Figures:
+    with _share(directory, settings, register) as (nodes, traffic):
+        lone = asyncio.run(traffic.run_clients(1, settings.seconds))
+        nodes.begin()
+        pids = dict(zip(nodes.names, nodes.cluster.pids(), strict=True))
+        before_s = {name: process_cpu_s(pid) for name, pid in pids.items()}
+        busy = asyncio.run(traffic.run_clients(CLIENTS, RUN_S))
+        cpu_ms = {
+            name: 1e3 * (process_cpu_s(pid) - before_s[name]) / busy.operations
+            for name, pid in pids.items()
+        }
+    figures = {
+        "1 client: median latency, ms": lone.percentile_ms(0.5),
+        f"{CLIENTS} clients: lookups/s": busy.rate,
+        f"{CLIENTS} clients: p99, ms": busy.percentile_ms(0.99),
+        f"CPU ms per lookup, {len(pids)} nodes": sum(cpu_ms.values()),
+        "CPU ms per lookup, provider": cpu_ms[PROVIDER],
     }
-    cluster[PROVIDER].client("steward").post("/v1/datasets", dataset)
-    return grant_access(cluster, "residents", FIELDS, "lookup")
+    return {f"{register.name}, {label}": value for label, value in figures.items()}
 
 
-async def _look_up(app: Connection, grant_id: str, resident: int) -> None:
-    """Fetch a resident's row. Raises RuntimeError on any other response."""
-    row = _build_row(resident)
-    body = {
-        "grant_id": grant_id,
-        "purpose": PURPOSE,
-        "case": f"case-{resident}",
-        "query": {"where": {"id_number": row[1]}},
-    }
-    response = await app.request("POST", "/v1/exchanges", json.dumps(body).encode())
-    if response.status != 200 or response.json()["rows"] != [row]:
-        raise RuntimeError(f"{response.status}: {response.body[:300]!r}")
+def _measure_remote(directory: Path, settings: Settings, database: Register) -> Figures:
+    with closing(DelayedLink(database.source["url"], round_trip_s=ROUND_TRIP_MS / 1000)) as link:
+        name = f"{database.name} {ROUND_TRIP_MS} ms away"
+        remote = Register(name, database.source | {"url": link.url})
+        with _share(directory, settings, remote) as (_, traffic):
+            lone = asyncio.run(traffic.run_clients(1, settings.seconds))
+    return {f"{name}, 1 client: median latency, ms": lone.percentile_ms(0.5)}
 
 
-async def _measure_lookups(
-    cluster: BenchCluster, settings: Settings, grant_id: str, residents: Iterator[int], count: int
-) -> Result:
-    apps = [connect_to_consumer(cluster, "app") for _ in range(count)]
+@contextmanager
+def _share(
+    directory: Path, settings: Settings, register: Register
+) -> Iterator[tuple[BenchCluster, Traffic]]:
+    """Run new nodes that share a register under one grant."""
 
-    async def operation(number: int) -> int:
-        await _look_up(apps[number], grant_id, next(residents))
-        return 1
+    def add_source(cluster: Cluster) -> None:
+        cluster.add_source(PROVIDER, register.source)
 
-    return await measure(
-        cluster,
-        settings,
-        workload="personal-data",
-        setting=f"{len(cluster.names)} nodes, {count} in flight",
-        run=lambda seconds: drive(count, operation, seconds=seconds),
-        connections=apps,
-    )
+    with run_cluster(directory, settings, before_start=add_source) as nodes:
+        grants = share_registers(nodes.cluster, [PROVIDER], [CONSUMER], grants=1)
+        traffic = Traffic(nodes.cluster, grants)
+        asyncio.run(traffic.warm_up())
+        yield nodes, traffic

@@ -1,10 +1,7 @@
-"""Workload `scale-out`: a provider's capacity with one, two and three nodes.
+"""Workload `scale-out`: a provider's capacity with one node and with three.
 
 One machine stands in for several. Each of the provider's nodes is limited to `NODE_CORES`, so that
 they are the bottleneck. The traffic is that of `bench.city_traffic`, and the consumers vote.
-
-It reports the throughput of saturated nodes, and no latency. Background jobs are throttled to a
-third of a core, which is more than these nodes have, so they delay lookups by seconds.
 """
 
 import asyncio
@@ -15,35 +12,31 @@ from pathlib import Path
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
-from bench.city_traffic import CONSUMERS, Traffic, add_register, share_registers
+from bench.city_traffic import CONSUMERS, Traffic, share_registers
 from bench.control_groups import ControlGroup
-from bench.machine import Primitives
+from bench.registers import Register, run_database
 from bench.report import Figures
-from bench.settings import Settings
 
 PROVIDER_NODES = ("police", "police-2", "police-3")
 NODE_CORES = 0.25
-CLIENTS_PER_NODE = 40
-
-RUN_S = 100.0
-"""Long enough to include the job that adds every receipt to each node's access table."""
 
 
-def scale_out(directory: Path, _settings: Settings, _: Primitives) -> Iterator[Figures]:
-    """The capacity of one, two and three provider nodes with limited CPU time. Needs root."""
-    for count in range(1, len(PROVIDER_NODES) + 1):
-        rate = _measure_rate(directory / str(count), PROVIDER_NODES[:count])
-        yield {f"{count} × provider node, lookups/s": rate}
+def scale_out(directory: Path, *_: object) -> Iterator[Figures]:
+    """The sustained rate of one and of three provider nodes with limited CPU time. Needs root."""
+    with run_database(directory) as database:
+        for count in (1, len(PROVIDER_NODES)):
+            rate = _measure_rate(directory / str(count), PROVIDER_NODES[:count], database)
+            yield {f"{database.name}, {count} × provider node: sustained rate, lookups/s": rate}
 
 
-def _measure_rate(directory: Path, nodes: tuple[str, ...]) -> float:
+def _measure_rate(directory: Path, nodes: tuple[str, ...], register: Register) -> float:
     provider, *siblings = nodes
     cluster = Cluster(directory, {name: name.title() for name in (*nodes, *CONSUMERS)})
     bootstrap_cluster(cluster, voters=CONSUMERS, second_nodes=dict.fromkeys(siblings, provider))
     with ExitStack() as stack:
         groups = [stack.enter_context(closing(ControlGroup("cpu"))) for _ in nodes]
         for name, group in zip(nodes, groups, strict=True):
-            add_register(cluster, name)
+            cluster.add_source(name, register.source)
             cluster[name].launcher = group.launcher
         stack.enter_context(closing(cluster)).start()
         traffic = Traffic(cluster, share_registers(cluster, [provider], CONSUMERS))
@@ -51,4 +44,4 @@ def _measure_rate(directory: Path, nodes: tuple[str, ...]) -> float:
             asyncio.run(traffic.warm_up())
         for group in groups:
             group.limit_cpu(NODE_CORES)
-        return asyncio.run(traffic.run_clients(CLIENTS_PER_NODE * len(nodes), RUN_S)).rate
+        return asyncio.run(traffic.find_sustained_rate())

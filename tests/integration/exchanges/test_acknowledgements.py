@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bench import city_traffic
+from bench import city_traffic, registers
 from faults.load import wait_for
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
@@ -96,18 +96,15 @@ def test_saved_acknowledgement_is_recorded_exactly_once(
     run(tmp_path, scenario)
 
 
-def test_bundle_and_stop_do_not_wait_for_the_batch(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(city_traffic, "GRANTS", 1)
+def test_bundle_and_stop_do_not_wait_for_the_batch(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, {"police": "Police", "housing": "Housing"})
     provider, consumer = cluster.departments.values()
     bootstrap_cluster(cluster)
-    city_traffic.add_register(cluster, "police")
+    cluster.add_source("police", registers.create_sqlite_register(tmp_path, residents=1).source)
     with closing(cluster):
         cluster.start()
-        [(grant_id, _)] = city_traffic.share_registers(cluster, ["police"], ["housing"])
-        app, query = consumer.client("app"), {"where": {"id_number": "SYN-0000001"}}
+        [(grant_id, _)] = city_traffic.share_registers(cluster, ["police"], ["housing"], grants=1)
+        app, query = consumer.client("app"), {"where": {"id_number": registers.build_row(0)[1]}}
         body = {"grant_id": grant_id, "purpose": city_traffic.PURPOSE, "case": "A", "query": query}
 
         def count_acknowledged() -> int:
