@@ -27,7 +27,6 @@ from node.sources.charsets import Charset
 from node.sources.coercion import (
     UnconvertibleText,
 )
-from node.sources.drivers.base import LOCK_TIMEOUT_RATIO, RESPONSE_TIMEOUT_S
 from node.sources.lookup_keys import KEY_NAME
 
 ColumnKind = Literal[
@@ -156,11 +155,6 @@ def reflect_table(
     """
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", exc.SAWarning)  # a type that SQLAlchemy does not know
-        if dialect == "postgresql":  # other reads wait for the schema
-            connection.exec_driver_sql(
-                f"SET LOCAL statement_timeout = '{RESPONSE_TIMEOUT_S}s';"
-                f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_RATIO * RESPONSE_TIMEOUT_S}s'"
-            )
         inspector = sqlalchemy.inspect(connection)
         try:
             if dialect == "mysql":

@@ -88,12 +88,18 @@ class ConnectionPool:
         self._next_sweep = DelayedCall(self._sweep, delay_s=IDLE_S_MAX)
 
     @contextmanager
-    def connect(self, timeout_s: float) -> Iterator[sqlalchemy.Connection]:
-        """Provide a working connection, and roll it back afterwards. Raises ConnectionFailed."""
+    def connect(
+        self, timeout_s: float, *, ping: _Operation | None = None
+    ) -> Iterator[sqlalchemy.Connection]:
+        """Provide a working connection, and roll it back afterwards. Raises ConnectionFailed.
+
+        Args:
+            ping: Replaces the pool's ping, which only a connection that has been idle gets.
+        """
         started_s = time.monotonic()
         while True:
             entry = self._take(busy_until_s=started_s + min(timeout_s, BUSY_WAIT_S_MAX))
-            if entry.returned_s > started_s or self._run_or_discard(entry, self._ping):
+            if entry.returned_s > started_s or self._run_or_discard(entry, ping or self._ping):
                 break
             self._ping_idle()  # all at once, or each would time out in turn
         try:

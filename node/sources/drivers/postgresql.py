@@ -1,14 +1,21 @@
 """Reads PostgreSQL databases with psycopg: by cursor for queries, and by COPY for exports.
 
+A lookup takes three round trips, and leaves nothing in the session, which PgBouncer may share:
+
+1. BEGIN and the settings. They also show that the pooled connection still works.
+2. The table's lock, the cursor and its first page, in pipeline mode.
+3. ROLLBACK, which closes the cursor.
+
 Values without an exact Python equivalent (`infinity`, enum, inet, json, arrays ...) are loaded in
 PostgreSQL's own text representation.
 """
 
+import logging
 import re
 import selectors
 import time
 from collections.abc import Generator, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from itertools import chain, takewhile
 from operator import itemgetter
@@ -24,6 +31,7 @@ from node.sources.base import SourceDataError, fetch_pages
 from node.sources.drivers.base import (
     CANCEL_POLL_S,
     LOCK_TIMEOUT_RATIO,
+    PING_TIMEOUT_S,
     RESPONSE_TIMEOUT_S,
     Driver,
     Password,
@@ -74,6 +82,9 @@ _TEXT_OIDS = [
     *(info.array_oid for info in psycopg.adapters.types if info.array_oid),
 ]
 
+# After an error in a pipeline, psycopg warns about each statement that the server has skipped.
+logging.getLogger("psycopg").setLevel(logging.ERROR)
+
 
 class PostgresqlDriver(Driver):
     """A PostgreSQL database."""
@@ -100,6 +111,7 @@ class PostgresqlDriver(Driver):
         options = {
             "connect_timeout": get_connect_timeout_s(url),
             "keepalives_idle": url.query.get("keepalives_idle", KEEPALIVE_IDLE_S),
+            "autocommit": True,  # otherwise BEGIN would take a round trip of its own
             "client_encoding": "utf8",
             "prepare_threshold": None,  # prepared statements would outlive the transaction
         }
@@ -114,37 +126,63 @@ class PostgresqlDriver(Driver):
         self._settings = {**_SETTINGS, "row_security": "on" if allow_row_security else "off"}
 
     @contextmanager
+    def connect(self, timeout_s: float = RESPONSE_TIMEOUT_S) -> Iterator[sqlalchemy.Connection]:
+        """Provide a connection in a read-only transaction, with a timeout for each statement."""
+        timeout_ms = min(max(1, int(timeout_s * 1000)), TIMEOUT_MS_MAX)
+        settings = {**self._settings, "statement_timeout": timeout_ms}
+        settings["lock_timeout"] = int(LOCK_TIMEOUT_RATIO * timeout_ms)
+        begin = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY"
+        begin += "".join(f"; SET LOCAL {name} = {value}" for name, value in settings.items())
+
+        def ping(connection: sqlalchemy.Connection) -> None:
+            native = get_native(connection)
+            native.response_timeout_s = PING_TIMEOUT_S
+            native.execute(begin)
+
+        with self.pool.connect(timeout_s, ping=ping) as connection:
+            native = get_native(connection)
+            native.response_timeout_s = timeout_s + 1.0
+            try:
+                if native.info.transaction_status == pq.TransactionStatus.IDLE:  # it got no ping
+                    native.execute(begin)
+                yield connection
+            finally:
+                native.response_timeout_s = TimeoutConnection.response_timeout_s
+                is_busy = native.info.transaction_status == pq.TransactionStatus.ACTIVE
+                if native.closed or is_busy or native.info.pipeline_status != pq.PipelineStatus.OFF:
+                    connection.invalidate()
+
+    @contextmanager
     def execute(self, select: Select) -> Iterator[RawRows]:
         """See `Driver.execute`. Raises SourceDataError if the server warns about the result."""
-        with self._transaction(select) as native, closing(native.cursor("rows")) as cursor:
-            cursor.execute(select.text, select.parameters)
-            yield chain.from_iterable(fetch_pages(cursor.fetchmany))
+        with self._transaction(select) as native:
+            is_declared = False
+
+            def fetch(count: int) -> Any:
+                nonlocal is_declared
+                with native.pipeline():
+                    if not is_declared:
+                        _lock_table(native, select)
+                        native.execute(f"DECLARE rows CURSOR FOR {select.text}", select.parameters)
+                        is_declared = True
+                    page = native.execute(f"FETCH {count} FROM rows")
+                return page.fetchall()
+
+            yield chain.from_iterable(fetch_pages(fetch))
 
     def copy(self, select: Select) -> Generator[bytes, None, None]:
         """See `Driver.copy`."""
         statement = f"COPY ({select.text}) TO STDOUT (FORMAT csv)"
         deadline_s = time.monotonic() + select.timeout_s + 1.0
-        with (
-            self._transaction(select) as native,
-            psycopg.ClientCursor(native) as cursor,
-            cursor.copy(cursor.mogrify(statement, select.parameters)),
-        ):
-            native.response_timeout_s = RESPONSE_TIMEOUT_S  # for aborting the statement
-            yield from _read_copy(native.pgconn, deadline_s)
+        with self._transaction(select) as native, psycopg.ClientCursor(native) as cursor:
+            _lock_table(native, select)
+            with cursor.copy(cursor.mogrify(statement, select.parameters)):
+                native.response_timeout_s = RESPONSE_TIMEOUT_S  # for aborting the statement
+                yield from _read_copy(native.pgconn, deadline_s)
 
     @contextmanager
     def _transaction(self, select: Select) -> Iterator[Any]:
-        """Provide a connection in a read-only transaction, which the pool rolls back."""
-        timeout_ms = min(max(1, int(select.timeout_s * 1000)), TIMEOUT_MS_MAX)
-        settings = {**self._settings, "statement_timeout": timeout_ms}
-        settings["lock_timeout"] = int(LOCK_TIMEOUT_RATIO * timeout_ms)
-        statements = [
-            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY",
-            *(f"SET LOCAL {name} = {value}" for name, value in settings.items()),
-            # COPY and cursors take their snapshot before they wait for locks. A table that is
-            # reloaded with TRUNCATE meanwhile would appear empty, so the locks are taken first.
-            f"SELECT FROM {select.table} LIMIT 0",
-        ]
+        """Provide psycopg's connection, and raise SourceDataError afterwards if it was warned."""
         warning_codes: set[str] = set()
 
         def on_notice(notice: psycopg.errors.Diagnostic) -> None:
@@ -153,16 +191,11 @@ class PostgresqlDriver(Driver):
 
         with self._connect(select) as connection:
             native = get_native(connection)
-            native.response_timeout_s = select.timeout_s + 1.0
             native.add_notice_handler(on_notice)
             try:
-                native.execute("; ".join(statements), ())
                 yield native
             finally:
                 native.remove_notice_handler(on_notice)
-                native.response_timeout_s = TimeoutConnection.response_timeout_s
-                if native.closed or native.info.transaction_status == pq.TransactionStatus.ACTIVE:
-                    connection.invalidate()
         if warning_codes:  # the message is omitted, because it may quote data
             raise SourceDataError(
                 f"{self._source}: the database gave warning {min(warning_codes)}, so the result "
@@ -191,6 +224,15 @@ class PostgresqlDriver(Driver):
 
     def _interrupt(self, native: Any) -> None:
         native.cancel_safe(timeout=RESPONSE_TIMEOUT_S)
+
+
+def _lock_table(native: Any, select: Select) -> None:
+    """Take the locks that a statement needs.
+
+    COPY and cursors take their snapshot before they wait for locks. A table that is reloaded with
+    TRUNCATE meanwhile would appear empty.
+    """
+    native.execute(f"SELECT FROM {select.table} LIMIT 0", ())
 
 
 def _read_copy(connection: pq.abc.PGconn, deadline_s: float) -> Iterator[bytes]:

@@ -12,8 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import duckdb
+import psycopg
 import pytest
 import sqlalchemy
+from bench.delayed_link import DelayedLink
 from support import databases
 from support.incremental_exports import export_warning
 
@@ -27,6 +29,8 @@ from node.sources.base import (
     convert_and_filter,
 )
 from node.sources.config import load_sources
+from node.sources.drivers.base import Select
+from node.sources.drivers.postgresql import PostgresqlDriver
 from node.sources.export import ExportCancelled, FileFormat, write_export
 
 pytestmark = pytest.mark.slow
@@ -294,6 +298,83 @@ def test_table_that_is_being_reloaded_does_not_appear_empty(
         postgresql.wait_for("SELECT 1 FROM pg_locks WHERE NOT granted")
         loader.exec_driver_sql("COMMIT")
         assert as_csv(rows.result()) == [("1",)]
+
+
+@pytest.fixture(params=["direct", pytest.param("pgbouncer", marks=pytest.mark.interop)])
+def postgresql_url(request: pytest.FixtureRequest, postgresql: Database) -> Iterator[str]:
+    if request.param == "direct":
+        yield postgresql.url
+    else:
+        with databases.pgbouncer(postgresql.url) as url:
+            yield url
+
+
+def test_lookup_takes_three_round_trips(postgresql: Database, postgresql_url: str) -> None:
+    postgresql.run("CREATE TABLE IF NOT EXISTS remote AS SELECT 1 AS id, ' a1' AS name")
+    identifier = SourceField("name", "text", True, ("trim", "uppercase"))
+    counts = []
+    with (
+        closing(DelayedLink(postgresql_url, round_trip_s=0.02)) as link,
+        postgresql.source("remote", url=link.url) as source,
+    ):
+        for _ in range(4):
+            link.round_trips = 0
+            assert read(source, [ID], Condition(identifier, "=", "A1")) == [(1,)]
+            counts.append(link.round_trips)
+    assert min(counts) == 3  # the first lookup also connects and reads the schema
+
+
+def test_lookup_is_read_only_with_timeouts_and_bound_parameters(
+    postgresql: Database, postgresql_url: str
+) -> None:
+    postgresql.run(
+        "CREATE OR REPLACE VIEW own_state AS SELECT 4711 AS id, unnest(ARRAY["
+        "current_setting('transaction_read_only'), current_setting('statement_timeout'),"
+        " current_setting('lock_timeout'), (SELECT statement FROM pg_cursors WHERE name = 'rows')"
+        "]) AS name"
+    )
+    with postgresql.source("own_state", url=postgresql_url) as source:
+        *settings, (statement,) = read(source, [NAME], Condition(ID, "=", 4711))
+    assert settings == [("on",), ("30s",), ("27s",)]
+    assert "$1" in statement and "4711" not in statement
+
+
+@pytest.mark.parametrize(
+    ("value", "error", "message"),
+    [
+        ("(SELECT 1 FROM pg_sleep(999))", SourceUnavailable, "timed out"),
+        ("('SYN-' || id)::int", SourceDataError, "data error"),
+    ],
+)
+def test_failed_lookup_leaves_its_connection_usable(
+    postgresql: Database, postgresql_url: str, value: str, error: type[Exception], message: str
+) -> None:
+    postgresql.run(
+        f"CREATE OR REPLACE VIEW failing AS SELECT id, CASE id WHEN 2 THEN {value}"
+        " ELSE pg_backend_pid() END::text AS name FROM generate_series(1, 2) AS id"
+    )
+    with postgresql.source("failing", url=postgresql_url) as source:
+        backend = read(source, [NAME], Condition(ID, "=", 1))
+        with pytest.raises(error, match=message):
+            source.read(fields=[NAME], query=Query(), rows_max=9, bytes_max=99, timeout_s=0.3)
+        assert read(source, [NAME], Condition(ID, "=", 1)) == backend
+
+
+def test_error_is_reported_whenever_it_arrives_in_the_pipeline(
+    postgresql: Database, caplog: pytest.LogCaptureFixture
+) -> None:
+    """An error aborts the statements after it, some of which may not have been sent yet."""
+    driver = PostgresqlDriver(sqlalchemy.make_url(postgresql.url), source="s")
+
+    def find_sqlstate(select: Select) -> str | None:
+        with pytest.raises(psycopg.Error) as found, driver.execute(select) as rows:
+            list(rows)
+        return found.value.sqlstate
+
+    selects = [Select("SELECT 1", (), "missing", 30), Select("TABLE missing", (), "pg_am", 30)]
+    with closing(driver), ThreadPoolExecutor(4) as threads:
+        assert set(threads.map(find_sqlstate, 100 * selects)) == {"42P01"}
+    assert not caplog.records
 
 
 @pytest.mark.interop
