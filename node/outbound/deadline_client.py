@@ -86,7 +86,11 @@ class _Deadline(threading.local):
 
 
 class _Stream(httpcore2.NetworkStream):
-    """A connection whose reads, writes and handshake time out at the deadline."""
+    """A connection whose reads, writes and handshake time out at the deadline.
+
+    The library polls every idle socket twice per request, to find those that the server has closed.
+    This class skips that, and polls only the socket on which a request is about to be sent.
+    """
 
     def __init__(
         self, stream: httpcore2.NetworkStream, deadline: _Deadline, on_timeout: Callable[[], None]
@@ -94,8 +98,10 @@ class _Stream(httpcore2.NetworkStream):
         self._stream = stream
         self._deadline = deadline
         self._on_timeout = on_timeout
+        self._has_response = False
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
+        self._has_response = True
         try:
             return self._stream.read(max_bytes, self._deadline.remaining_s())
         except httpcore2.ReadTimeout:
@@ -103,6 +109,9 @@ class _Stream(httpcore2.NetworkStream):
             raise
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
+        if self._has_response and self._stream.get_extra_info("is_readable"):
+            raise httpcore2.ConnectionNotAvailable  # the pool closes it and takes another
+        self._has_response = False
         self._stream.write(buffer, self._deadline.remaining_s())
 
     def close(self) -> None:
@@ -124,7 +133,7 @@ class _Stream(httpcore2.NetworkStream):
         return _Stream(secured, self._deadline, self._on_timeout)
 
     def get_extra_info(self, info: str) -> Any:
-        return self._stream.get_extra_info(info)
+        return False if info == "is_readable" else self._stream.get_extra_info(info)
 
 
 class _Backend(httpcore2.SyncBackend):

@@ -67,9 +67,8 @@ class Outgoing:
 
     def select_proxy(self, url: httpx2.URL) -> httpx2.Proxy | None:
         """Return the proxy for a URL, or None for a direct connection."""
-        if is_exempt(url, self._no_proxy):
-            return None
-        return self._proxies.get(url.scheme)
+        proxy = self._proxies.get(url.scheme)
+        return None if proxy is None or is_exempt(url, self._no_proxy) else proxy
 
     def create_ssl_context(
         self, *, ca_file: Path | None = None, certificate: tuple[Path, Path] | None = None

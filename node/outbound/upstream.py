@@ -30,7 +30,7 @@ from node.outbound.deadline_client import CONNECTION_ERRORS, SEND_ONCE, Deadline
 from node.outbound.failures import FailureCause, UpstreamUnavailable
 from node.outbound.http import Outgoing
 from node.system import tracing
-from node.system.files import read_secret
+from node.system.files import get_file_version, read_secret
 
 TOKEN_RESPONSE_BYTES_MAX = 64 * 1024
 
@@ -418,7 +418,7 @@ def read_body(response: httpx2.Response, bytes_max: int) -> bytes | None:
 
 
 def create_secret_reader(name: str, file: str | None, base: Path) -> Callable[[], str] | None:
-    """Return a function that re-reads a password or token, so that its file can be rotated.
+    """Return a function that provides a password or token, and re-reads its file after a change.
 
     If the file becomes unusable later, the function returns the last value that it read.
 
@@ -427,13 +427,17 @@ def create_secret_reader(name: str, file: str | None, base: Path) -> Callable[[]
     """
     if file is None:
         return None
-    last = read_secret(name, file, base)
+    path = base / file
+    cached = get_file_version(path), read_secret(name, file, base)
 
     def read_current() -> str:
-        nonlocal last
-        with suppress(ConfigInvalid):
-            last = read_secret(name, file, base)
-        return last
+        nonlocal cached
+        (cached_version, secret), version = cached, get_file_version(path)
+        if version is None or version != cached_version:
+            with suppress(ConfigInvalid):
+                secret = read_secret(name, file, base)
+                cached = version, secret
+        return secret
 
     return read_current
 

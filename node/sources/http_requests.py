@@ -74,7 +74,7 @@ class Request:
         if self.body is not None:
             return Request(self.url, self.body | dict(parameters))
         kept = [pair for pair in self.url.params.multi_items() if pair[0] not in dict(parameters)]
-        return Request(_with_query(self.url, [*kept, *parameters]))
+        return Request(self.url.copy_with(query=_encode_query([*kept, *parameters])))
 
 
 class RequestTemplate:
@@ -179,7 +179,7 @@ class RequestTemplate:
         values = self.get_placeholder_values(conditions)
         path = _PLACEHOLDER.sub(lambda match: quote(_to_text(values[match[1]]), ""), self._path)
         query = [(name, _fill(value, values)) for name, value in self._query]
-        url = _with_query(self.url.copy_with(path=path or "/"), query)
+        url = self.url.copy_with(path=path or "/", query=_encode_query(query))
         request = Request(url, _fill(self._body, values))
         filters = [c for c in conditions if c.operator != "in" or c.field.name not in values]
         fixed = dict(query) if request.body is None else request.body
@@ -333,10 +333,10 @@ def _to_text(value: object) -> str:
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
 
 
-def _with_query(url: httpx2.URL, parameters: Parameters) -> httpx2.URL:
+def _encode_query(parameters: Parameters) -> bytes | None:
     # Spaces become %20, because OData services need not read + as a space.
     pairs = [(name, _to_text(value)) for name, value in parameters]
-    return url.copy_with(query=urlencode(pairs, safe="$", quote_via=quote).encode() or None)
+    return urlencode(pairs, safe="$", quote_via=quote).encode() or None
 
 
 def _find_placeholders(template: object) -> Iterator[str]:

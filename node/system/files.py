@@ -10,6 +10,7 @@ import contextlib
 import errno
 import os
 import pwd
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
@@ -18,6 +19,9 @@ from common.files import copy_owner, find_temporary_files, open_replacement, syn
 from common.permissions import is_private
 from node.errors import ConfigInvalid, Unavailable
 from node.replica.errors import NodeError
+
+FILE_TIME_RESOLUTION_S = 2.0
+"""Worst-case resolution of file timestamps (FAT). Changes closer together may look like one."""
 
 ENVIRONMENT_PREFIX = "env:"
 """Marks the value of a secret setting as the name of an environment variable instead of a path."""
@@ -69,6 +73,17 @@ def remedy_for_message(message: str) -> str:
         if os.strerror(number) in message:
             return remedy
     return _DEFAULT_REMEDY
+
+
+def get_file_version(path: str | Path) -> tuple[int, ...] | None:
+    """Return a value that any later change will alter, or None if that is not guaranteed."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    if time.time() - status.st_ctime < FILE_TIME_RESOLUTION_S:
+        return None
+    return status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns
 
 
 def check_private(path: Path, error: type[NodeError]) -> None:

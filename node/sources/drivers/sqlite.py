@@ -13,13 +13,12 @@ from sqlalchemy import exc
 
 from node.sources.drivers.base import RESPONSE_TIMEOUT_S, Driver, RawRows, Select, get_native
 from node.sources.drivers.pool import IDLE_S_MAX, ConnectionFailed
+from node.system.files import get_file_version
 from node.system.threads import DelayedCall
 
 PROGRESS_STEPS = 10_000
 """Number of SQLite virtual machine instructions between two deadline checks."""
 
-FILE_TIME_RESOLUTION_S = 2.0
-"""Worst-case resolution of file timestamps (FAT). Changes closer together may look like one."""
 
 SQLITE_RECYCLE_S = 1
 """Maximum age of a pooled SQLite connection. A network file system may report changes late."""
@@ -98,25 +97,17 @@ def _invalidate_on_file_change(engine: sqlalchemy.Engine, file: str) -> None:
     a write-ahead log alive that other applications expect to be checkpointed.
     """
 
-    def get_file_state() -> tuple[int, ...] | None:
-        """Return a value that any later change will alter, or None if that is not guaranteed."""
-        try:
-            status = os.stat(file)
-        except OSError:
-            return None
-        if time.time() - status.st_ctime < FILE_TIME_RESOLUTION_S:
-            return None
-        return status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns
-
     def connect(dialect: Any, record: Any, arguments: Any, options: Any) -> Any:
-        record.info.update(file=get_file_state(), log=f"{os.path.realpath(file)}-wal", is_new=True)
+        record.info.update(
+            file=get_file_version(file), log=f"{os.path.realpath(file)}-wal", is_new=True
+        )
         try:
             return dialect.connect(*arguments, **options)
         except sqlite3.OperationalError as error:
             raise sqlite3.OperationalError(f"{error}: {file}") from None
 
     def check_out(_: object, record: Any, __: object) -> None:
-        if not record.info.pop("is_new", False) and record.info["file"] != get_file_state():
+        if not record.info.pop("is_new", False) and record.info["file"] != get_file_version(file):
             raise exc.DisconnectionError("the file has changed")
 
     def check_in(_: object, record: Any) -> None:

@@ -121,7 +121,7 @@ def test_sqlite_file_overwritten_in_place_is_read_immediately(
 def test_sqlite_file_stays_open_until_it_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_link: bool
 ) -> None:
-    monkeypatch.setattr(sqlite, "FILE_TIME_RESOLUTION_S", 0.0)
+    monkeypatch.setattr("node.system.files.FILE_TIME_RESOLUTION_S", 0.0)
     monkeypatch.setattr(sqlite, "SQLITE_RECYCLE_S", 3600)
     file = tmp_path / "r.db"
     if is_link:

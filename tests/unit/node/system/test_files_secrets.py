@@ -3,6 +3,7 @@
 import os
 import pwd
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from support.in_process_cluster import bootstrap_single_node
@@ -100,3 +101,16 @@ def test_check_reports_a_missing_client_secret(
     monkeypatch.setenv("SOME_SECRET", SECRET)
     checks = run_checks(path, live=False)
     assert all(check.state != "failed" and SECRET not in check.text for check in checks)
+
+
+def test_secret_is_read_again_only_after_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.system.files.FILE_TIME_RESOLUTION_S", 0.0)
+    monkeypatch.setattr("node.outbound.upstream.read_secret", spy := Mock(wraps=read_secret))
+    write_secret(tmp_path / "token", 0o600, "first")
+    read = create_secret_reader("setting", "token", tmp_path)
+    assert read is not None
+    assert (read(), read(), spy.call_count) == ("first", "first", 1)
+    write_secret(tmp_path / "token", 0o600, "second")
+    assert (read(), read(), spy.call_count) == ("second", "second", 2)
