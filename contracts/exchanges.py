@@ -769,7 +769,7 @@ class SubjectTree:
         tagged = [(tag, group) for group in groups for tag in group.tags]
         assert 0 < count >= len(tagged), "every tag needs a leaf"
         tagged.sort(key=lambda each: each[0])
-        seeds = [_derive_seed(blinding, number) for number in range(count)]
+        seeds = _derive_seeds(blinding, count)
         leaves = [
             commitment(first_ledger_id, role="subject", blinding=seed, content=b"")
             for seed in seeds[len(tagged) :]
@@ -815,6 +815,11 @@ def subjects_root(
     return SubjectTree(first_ledger_id, blinding, groups, count=count).root()
 
 
-def _derive_seed(blinding: bytes, number: int) -> bytes:
-    message = b"concordat/subject/seed/v1\x00" + number.to_bytes(8, "big")
-    return hmac.digest(blinding, message, "sha256")
+def _derive_seeds(blinding: bytes, count: int) -> list[bytes]:
+    prefix = hmac.new(blinding, b"concordat/subject/seed/v1\x00", "sha256")
+    seeds = []
+    for number in range(count):
+        keyed = prefix.copy()  # unlike `hmac.digest`, this does not release the GIL
+        keyed.update(number.to_bytes(8, "big"))
+        seeds.append(keyed.digest())
+    return seeds

@@ -88,7 +88,7 @@ class TokenStore:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._file_version: tuple[int, int, int] | None = None
+        self._file_version: tuple[int, ...] | None = None
         self._tokens: dict[str, Token] = {}
         self._last_error = ""
         self.removed: set[Token] = set()
@@ -198,15 +198,15 @@ class TokenStore:
     def _refresh(self) -> None:
         try:
             status = self.path.stat()
+            file_version = (status.st_ctime_ns, status.st_size, status.st_ino, status.st_mode)
+            if file_version == self._file_version:
+                return
             check_private(self.path, ConfigInvalid)
         except FileNotFoundError:
             self._replace({}, None)
             return
         except OSError as error:
             raise ConfigInvalid(f"{self.path} is unreadable: {error.strerror}") from None
-        file_version = (status.st_mtime_ns, status.st_size, status.st_ino)
-        if file_version == self._file_version:
-            return
         try:
             entries = json.loads(self.path.read_text(encoding="utf-8"))
             tokens = [
@@ -229,7 +229,7 @@ class TokenStore:
             raise ConfigInvalid(f"{self.path} is unreadable: {error}") from None
         self._replace({token.sha256: token for token in tokens}, file_version)
 
-    def _replace(self, tokens: dict[str, Token], file_version: tuple[int, int, int] | None) -> None:
+    def _replace(self, tokens: dict[str, Token], file_version: tuple[int, ...] | None) -> None:
         self.removed |= set(self._tokens.values()).difference(tokens.values())
         self._tokens, self._file_version = tokens, file_version
 

@@ -227,7 +227,7 @@ class TagKeys:
         return seed
 
     def _current_period(self) -> int:
-        return period_of(self._node.view(), self._node.ledger_clock.now_ms())
+        return period_of(self._node.executed_view(), self._node.ledger_clock.now_ms())
 
     async def _start_epoch(self, grant_id: bytes, epoch: int, period: int) -> None:
         """Generate, distribute and record an epoch's key, unless another node is first."""

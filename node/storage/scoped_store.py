@@ -84,12 +84,14 @@ class Cipher:
 
     def __init__(self, secret: bytes, corruption: tuple[str, str]) -> None:
         self._aead = ChaCha20Poly1305(hmac.digest(secret, b"encrypt", "sha256"))
-        self._hash_key = hmac.digest(secret, b"hash", "sha256")
+        self._hmac = hmac.new(hmac.digest(secret, b"hash", "sha256"), digestmod="sha256")
         self._corruption = corruption
 
     def hash(self, name: bytes) -> bytes:
         """Return a 16-byte keyed hash."""
-        return hmac.digest(self._hash_key, name, "sha256")[:_HASH_BYTES]
+        keyed = self._hmac.copy()  # unlike `hmac.digest`, this does not release the GIL
+        keyed.update(name)
+        return keyed.digest()[:_HASH_BYTES]
 
     def encrypt(self, location: bytes, content: bytes) -> bytes:
         """Encrypt a value, and bind it to the location where it is stored."""

@@ -379,7 +379,7 @@ class Consumer:
 
     async def _run_attempt(self, attempt: Attempt, entry: ConsumerEntry) -> DataResponse:
         """Run one exchange. If it fails, keep its openings: the provider may have a receipt."""
-        period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
+        period = period_of(self._node.executed_view(), self._node.ledger_clock.now_ms())
         try:
             return await self._fetch_and_verify(attempt, entry, period)
         except BaseException as error:

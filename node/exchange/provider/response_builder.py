@@ -21,6 +21,7 @@ import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -56,7 +57,7 @@ from node.exchange.provider.export_adapter import ExportAdapter
 from node.exchange.provider.query_adapter import AccessLogAdapter, QueryAdapter
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
-from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
+from node.exchange.subject_tags import INLINE_PROOFS_MAX, NO_SUBJECTS, TagKeys
 from node.exchange.vault import (
     PendingEntry,
     ProviderEntry,
@@ -272,6 +273,7 @@ class ResponseBuilder:
         # receipt. The concurrency slots bound their number, and each is small enough for memory.
         self._refusals = Spool(Path(), bytes_max=sys.maxsize)
         self._limits = node.config.limits
+        self._tagging_lock = threading.Lock()
 
     async def create_adapter(self, authorized: AuthorizedRequest) -> Adapter:
         """Parse and check the query, and select the source and the adapter for it.
@@ -451,8 +453,11 @@ class ResponseBuilder:
         """
         (request, grant, dataset), adapter = job.authorized, job.adapter
         adapter.check()
-        job.acquire_claim()
-        self._tag_subjects(grant, job.key, job)
+        # Each curve operation and store read releases the GIL, so threads that tag at the same time
+        # would mostly hand it back and forth. Many subjects would hold the lock for too long.
+        with self._tagging_lock if 0 < len(job.named) <= INLINE_PROOFS_MAX else nullcontext():
+            job.acquire_claim()
+            self._tag_subjects(grant, job.key, job)
         job.read_started_s = time.monotonic()
         job.claim.release()
         try:
@@ -543,8 +548,10 @@ class ResponseBuilder:
         blinding = secrets.token_bytes(32)
         subjects_blinding = secrets.token_bytes(32)
         groups = () if subjects is None else subjects.groups
-        epoch = 0 if subjects is None else subjects.key.epoch
-        period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
+        if subjects is None:
+            epoch, period = 0, period_of(self._node.view(), self._node.ledger_clock.now_ms())
+        else:
+            epoch, period = subjects.key.epoch, subjects.key.period
         subject_count, root, subject_proofs = self._commit_to_subjects(subjects, subjects_blinding)
         response = response_commitment(
             self._node.first_ledger_id,
@@ -579,7 +586,7 @@ class ResponseBuilder:
                 request.application,
                 prepared_height=self._node.events.height,
             ),
-            period if subjects is None else subjects.key.period,
+            period,
             request.created_ms,
         )
         terms = ReceiptTerms(

@@ -164,6 +164,15 @@ def test_world_readable_token_file_is_rejected(tmp_path: Path) -> None:
         TokenStore(path).all()
 
 
+def test_token_file_that_becomes_world_readable_is_rejected(tmp_path: Path) -> None:
+    tokens = TokenStore(tmp_path / "tokens.json")
+    tokens.add(name="desk", role="app", expires_at_ms=5)
+    assert len(tokens.all()) == 1
+    tokens.path.chmod(0o644)
+    with pytest.raises(ConfigInvalid, match="read by others"):
+        tokens.all()
+
+
 def test_openings_stream_ends_when_token_is_revoked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
