@@ -13,7 +13,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from functools import cache, partial
 from threading import Event
 from typing import Any, TypeVar
@@ -82,6 +82,12 @@ THROTTLE_FACTOR = 2
 THROTTLE_STEP_S = 0.002
 """CPU time between two sleeps. It is less than an exchange takes, so none is delayed for long."""
 
+LOOP_LAG_S_MAX = 0.005
+"""The event loop's lag counts as work, up to this much for each step.
+
+The thread thus gets a third of a core on an idle node, and about a tenth on a saturated one.
+"""
+
 Result = TypeVar("Result")
 
 
@@ -106,6 +112,9 @@ class IndexBuilder:
 
     They raise `RpcError` or `PeerUnavailable` if a node of the provider fails, `Malformed` if its
     response is invalid, and `Unavailable` if this node is stopping or cannot access the store.
+
+    Attributes:
+        has_priority: Set while a request waits for this builder's work (`prioritized`).
     """
 
     def __init__(self, node: Node, department: str, vault: Vault, stores: IndexStores) -> None:
@@ -120,6 +129,20 @@ class IndexBuilder:
         self._outages_s: dict[bytes, tuple[float, float]] = {}  # by node: first and last failure
         self._started_s = 0.0
         self._resumed_cpu_s = 0.0
+        self._waiting_requests = 0
+        self.has_priority = asyncio.Event()
+
+    @contextmanager
+    def prioritized(self) -> Iterator[None]:
+        """Keep the thread from yielding to a busy event loop, because a request waits for it."""
+        self._waiting_requests += 1
+        self.has_priority.set()
+        try:
+            yield
+        finally:
+            self._waiting_requests -= 1
+            if not self._waiting_requests:
+                self.has_priority.clear()
 
     async def run(self, function: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function in the indexing thread, as one time slice."""
@@ -349,6 +372,15 @@ class IndexBuilder:
         """Sleep if the thread has worked for `THROTTLE_STEP_S` since it last did."""
         worked_s = time.thread_time() - self._resumed_cpu_s
         if worked_s >= THROTTLE_STEP_S:
-            if self._stopping.wait(THROTTLE_FACTOR * worked_s):
+            lag_s = 0.0 if self._waiting_requests else self._measure_loop_lag_s()
+            if self._stopping.wait(THROTTLE_FACTOR * (worked_s + lag_s)):
                 raise Unavailable("the node is stopping")
             self._resumed_cpu_s = time.thread_time()
+
+    def _measure_loop_lag_s(self) -> float:
+        """Return how long the event loop takes to run a callback, at most `LOOP_LAG_S_MAX`."""
+        assert self._loop is not None, "`run` has set the loop"
+        has_run, started_s = Event(), time.monotonic()
+        self._loop.call_soon_threadsafe(has_run.set)
+        has_run.wait(LOOP_LAG_S_MAX)
+        return min(time.monotonic() - started_s, LOOP_LAG_S_MAX)

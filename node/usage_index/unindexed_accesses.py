@@ -10,17 +10,21 @@ projection of the ledger, and these rules keep it exact:
 3. Each node adds the receipts of all nodes of its department. While another node is down, it adds
    its own, and returns to the others later.
 4. A receipt that no node can open is counted, so that its loss is stated before the next index.
-5. The table is updated every `UPDATE_INTERVAL_S` and before each search, even if the next index is
-   late. A search therefore reads only the latest receipts, and the person's own rows. Updates and
-   searches both pause while a lost index is rebuilt.
+5. The table is updated periodically and before each search, even if the next index is late. A
+   search therefore reads only the latest receipts, and the person's own rows. Updates and searches
+   both pause while a lost index is rebuilt.
 6. Disclosed and deferred grants are updated in separate partitions, each with its own thread and
    lock. My data waits only for the first, so a deferred receipt can neither delay it nor make it
    incomplete. A grant changes its partition only between two updates of the deferred one.
+7. An update of the disclosed grants is spread over its whole interval, so that it does not delay
+   lookups, unless a search waits for it. Spreading the others would delay disclosures (rule 6).
 
 The periodic update also fetches the tag keys that this node has missed.
 """
 
 import asyncio
+import math
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -62,7 +66,14 @@ from node.storage.ledger_view import LedgerView
 from node.usage_index.builder import IndexBuilder
 from node.usage_index.publisher import IndexPublisher, PublishedIndex
 
-UPDATE_INTERVAL_S = 60.0
+UPDATE_INTERVAL_S, DEFERRED_INTERVAL_S = 15.0, 60.0
+"""Seconds between the starts of two updates, of the disclosed and of the deferred grants."""
+
+BATCH_PAUSE_S = 0.25
+"""The pause after each batch of an update that is spread. A batch costs a sync or two."""
+
+BATCH_LINES_MIN = 8
+"""The smallest batch, in receipt lines. It keeps a node with few lookups from syncing for each."""
 
 RETRY_S = 2.0
 """The interval while the node catches up, or waits for its vault or an index, after a restore."""
@@ -77,6 +88,10 @@ class _Step(NamedTuple):
     grant: Grant
     pending: PendingReceipt | None
     reached: GrantProgress
+
+    @property
+    def ends_line(self) -> bool:
+        return self.reached.offset == 0
 
 
 @dataclass(slots=True)
@@ -134,7 +149,7 @@ class AccessTableUpdater:
         self._periods_with_keys: set[int] = set()  # ended, and no key is left to fetch
 
     async def run(self) -> None:
-        """Poll each partition every `UPDATE_INTERVAL_S`."""
+        """Poll each partition periodically."""
         async with asyncio.TaskGroup() as tasks:
             for each in self._partitions:
                 poll = partial(self._poll, each)
@@ -148,12 +163,14 @@ class AccessTableUpdater:
     async def poll(self) -> None:
         """Poll each partition once."""
         for each in self._partitions:
-            await self._poll(each)
+            with each.builder.prioritized():
+                await self._poll(each)
 
-    async def _poll(self, partition: _Partition) -> float | None:
-        """Update the table of each retained period. Return `RETRY_S` if one is not ready."""
+    async def _poll(self, partition: _Partition) -> float:
+        """Update the table of each retained period. Return the seconds until the next update."""
+        interval_s = UPDATE_INTERVAL_S if partition.is_disclosed else DEFERRED_INTERVAL_S
+        next_s = time.monotonic() + interval_s
         is_ready = await self.catch_up() and self._settled_ms() and not self._vault.is_locked
-        pause_s = None if is_ready else RETRY_S
         retained = get_provider_periods(self._node.view(), self.department).retained
         self._periods_with_keys.intersection_update(retained)
         for by_period in (partition.finished, partition.lost):
@@ -165,9 +182,11 @@ class AccessTableUpdater:
                     await self._fetch_keys(period)
                 await self._update(partition, period)
             except Unavailable:  # the indexer and the stores report their own faults
-                pause_s = RETRY_S
-        partition.has_counted |= pause_s is None
-        return pause_s
+                is_ready = False
+        if not is_ready:
+            return RETRY_S
+        partition.has_counted = True
+        return max(BATCH_PAUSE_S, next_s - time.monotonic())
 
     def disclosed_ms(self) -> int:
         """Return the Unix time as of which grants count as disclosed (rule 6)."""
@@ -224,12 +243,14 @@ class AccessTableUpdater:
             Unavailable: The vault or the period's published index cannot be read at the moment.
         """
         # In this order, a grant that is disclosed in between is updated twice, and not skipped.
-        has_deferred = await self._update(self._deferred, period)
+        with self._deferred.builder.prioritized():
+            has_deferred = await self._update(self._deferred, period)
         return await self.update_disclosed(period) and has_deferred
 
     async def update_disclosed(self, period: Period) -> bool:
         """Like `update`, but only for the grants that are disclosed at `disclosed_ms`."""
-        return await self._update(self._disclosed, period)
+        with self._disclosed.builder.prioritized():
+            return await self._update(self._disclosed, period)
 
     async def _update(self, partition: _Partition, period: Period) -> bool:
         await self._node.wait_for_backfill()
@@ -267,15 +288,21 @@ class AccessTableUpdater:
         grants, cursors = await partition.builder.run(self._load_cursors, partition, period, table)
         ledger = partition.builder.throttled(self._node.store.get)
 
+        starts = {
+            grant_id: GrantProgress(*(cursor.local_position if local_only else cursor.position))
+            for grant_id, cursor in cursors.items()
+        }
+
         def iter_steps() -> Iterator[_Step]:
             for grant, used in grants:
-                cursor = cursors[grant.grant_id]
-                start = GrantProgress(*(cursor.local_position if local_only else cursor.position))
+                start = starts[grant.grant_id]
                 for each in iter_grant_receipts(ledger, grant, used, start, period.end_ms):
                     yield _Step(grant, *each)
 
-        def add_batch(steps: Iterator[_Step]) -> bool:
-            batch = _take_batch(steps)
+        steps = iter_steps()
+
+        def add_batch(lines_max: float) -> list[_Step]:
+            batch = _take_batch(steps, lines_max)
             receipts = [step.pending for step in batch if step.pending is not None]
             openings = partition.builder.open_receipts(
                 self.department, period.number, receipts, local_only=local_only
@@ -285,10 +312,13 @@ class AccessTableUpdater:
                 changed = _advance_cursors(cursors, batch, opened, local_only=local_only)
                 table.append(self._iter_rows(partition, batch, opened), changed)
                 cursors.update(changed)
-            return bool(batch)
+            return batch
 
-        steps = iter_steps()
-        while await partition.builder.run(add_batch, steps):
+        # After a start, the alarm about lost tags waits for the first update.
+        if partition.is_disclosed and partition.has_counted:
+            lines = sum(grant.receipts.count - starts[grant.grant_id].line for grant, _ in grants)
+            await _spread_batches(partition.builder, add_batch, lines)
+        while await partition.builder.run(add_batch, math.inf):
             pass
         partition.lost[period.number] = {
             key: each for key, each in cursors.items() if each.unopened
@@ -346,12 +376,31 @@ def count_unindexed_losses(
     return max(0, cursor.unopened - count_unopened(index, grant_id, used.epochs))
 
 
-def _take_batch(steps: Iterator[_Step]) -> list[_Step]:
-    batch, subjects = [], 0
+async def _spread_batches(
+    builder: IndexBuilder, add_batch: Callable[[float], list[_Step]], lines: int
+) -> None:
+    """Add receipt lines at a steady rate, until the interval ends or a search waits for them."""
+    started_s, added = time.monotonic(), 0
+    while lines - added > BATCH_LINES_MIN and not builder.has_priority.is_set():
+        progress = (time.monotonic() + BATCH_PAUSE_S - started_s) / UPDATE_INTERVAL_S
+        if progress >= 1:
+            return
+        batch = await builder.run(add_batch, max(BATCH_LINES_MIN, progress * lines - added))
+        if not batch:  # the other lines belong to later periods
+            return
+        added += sum(step.ends_line for step in batch)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(BATCH_PAUSE_S):
+                await builder.has_priority.wait()
+
+
+def _take_batch(steps: Iterator[_Step], lines_max: float) -> list[_Step]:
+    batch, subjects, lines = [], 0, 0
     for step in steps:
         batch.append(step)
         subjects += 0 if step.pending is None else step.pending.receipt.subjects
-        if len(batch) == RECEIPTS_MAX or subjects >= SUBJECTS_MAX:
+        lines += step.ends_line
+        if len(batch) == RECEIPTS_MAX or subjects >= SUBJECTS_MAX or lines >= lines_max:
             break
     return batch
 

@@ -43,7 +43,7 @@ ORDINARY_RATE = 3.0
 """Lookups per second at the peak of a city with a million residents."""
 
 RUN_S = 70.0
-"""Long enough to include the job that adds each minute's receipts to the access table."""
+"""Long enough to include several updates of the access table."""
 
 P99_MS_MAX = 1_000
 SATURATING_CLIENTS = 128
