@@ -40,7 +40,10 @@ _CONNECTION_FAILURES: dict[FailureCause, str] = {
         "(No route|No such file|Network is|Connection timed out|server closed)"
     ),
     "timeout": "timed out|stopped responding",
-    "interrupted": "Lost connection|gone away|closed the connection|terminating connection",
+    "interrupted": (
+        "Lost connection|gone away|closed the connection|terminating connection"
+        "|closed unexpectedly|EOF detected"
+    ),
 }
 """Patterns of the drivers' messages, in order of precedence. libpq has no codes for these."""
 

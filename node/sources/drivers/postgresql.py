@@ -83,7 +83,7 @@ _TEXT_OIDS = [
 ]
 
 # After an error in a pipeline, psycopg warns about each statement that the server has skipped.
-logging.getLogger("psycopg").setLevel(logging.ERROR)
+logging.getLogger("psycopg").addFilter(lambda record: "pipeline" not in record.getMessage().lower())
 
 
 class PostgresqlDriver(Driver):
@@ -134,12 +134,12 @@ class PostgresqlDriver(Driver):
         begin = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY"
         begin += "".join(f"; SET LOCAL {name} = {value}" for name, value in settings.items())
 
-        def ping(connection: sqlalchemy.Connection) -> None:
+        def begin_as_ping(connection: sqlalchemy.Connection) -> None:
             native = get_native(connection)
             native.response_timeout_s = PING_TIMEOUT_S
             native.execute(begin)
 
-        with self.pool.connect(timeout_s, ping=ping) as connection:
+        with self.pool.connect(timeout_s, ping=begin_as_ping) as connection:
             native = get_native(connection)
             native.response_timeout_s = timeout_s + 1.0
             try:
@@ -155,12 +155,12 @@ class PostgresqlDriver(Driver):
     @contextmanager
     def execute(self, select: Select) -> Iterator[RawRows]:
         """See `Driver.execute`. Raises SourceDataError if the server warns about the result."""
-        with self._transaction(select) as native:
+        with self._reject_warnings(select) as native:
             is_declared = False
 
             def fetch(count: int) -> Any:
                 nonlocal is_declared
-                with native.pipeline():
+                with _pipeline(native):
                     if not is_declared:
                         _lock_table(native, select)
                         native.execute(f"DECLARE rows CURSOR FOR {select.text}", select.parameters)
@@ -174,14 +174,14 @@ class PostgresqlDriver(Driver):
         """See `Driver.copy`."""
         statement = f"COPY ({select.text}) TO STDOUT (FORMAT csv)"
         deadline_s = time.monotonic() + select.timeout_s + 1.0
-        with self._transaction(select) as native, psycopg.ClientCursor(native) as cursor:
+        with self._reject_warnings(select) as native, psycopg.ClientCursor(native) as cursor:
             _lock_table(native, select)
             with cursor.copy(cursor.mogrify(statement, select.parameters)):
                 native.response_timeout_s = RESPONSE_TIMEOUT_S  # for aborting the statement
                 yield from _read_copy(native.pgconn, deadline_s)
 
     @contextmanager
-    def _transaction(self, select: Select) -> Iterator[Any]:
+    def _reject_warnings(self, select: Select) -> Iterator[Any]:
         """Provide psycopg's connection, and raise SourceDataError afterwards if it was warned."""
         warning_codes: set[str] = set()
 
@@ -224,6 +224,18 @@ class PostgresqlDriver(Driver):
 
     def _interrupt(self, native: Any) -> None:
         native.cancel_safe(timeout=RESPONSE_TIMEOUT_S)
+
+
+@contextmanager
+def _pipeline(native: Any) -> Iterator[None]:
+    """Send statements together. If leaving pipeline mode fails too, raise the original error."""
+    try:
+        with native.pipeline():
+            yield
+    except psycopg.OperationalError as error:
+        if isinstance(error.__context__, psycopg.OperationalError) and "pipeline" in str(error):
+            raise error.__context__ from None
+        raise
 
 
 def _lock_table(native: Any, select: Select) -> None:

@@ -19,7 +19,6 @@ from node.system.threads import DelayedCall
 PROGRESS_STEPS = 10_000
 """Number of SQLite virtual machine instructions between two deadline checks."""
 
-
 SQLITE_RECYCLE_S = 1
 """Maximum age of a pooled SQLite connection. A network file system may report changes late."""
 

@@ -360,6 +360,18 @@ def test_failed_lookup_leaves_its_connection_usable(
         assert read(source, [NAME], Condition(ID, "=", 1)) == backend
 
 
+def test_terminated_backend_interrupts_a_lookup(postgresql: Database, postgresql_url: str) -> None:
+    postgresql.run("CREATE OR REPLACE VIEW asleep AS SELECT 1 AS id FROM pg_sleep(999)")
+    with postgresql.source("asleep", url=postgresql_url) as source, ThreadPoolExecutor(1) as pool:
+        lookup = pool.submit(read, source, [ID])
+        postgresql.wait_for(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+        )
+        with pytest.raises(SourceUnavailable) as found:
+            lookup.result()
+    assert found.value.cause == "interrupted", found.value
+
+
 def test_error_is_reported_whenever_it_arrives_in_the_pipeline(
     postgresql: Database, caplog: pytest.LogCaptureFixture
 ) -> None:
