@@ -98,10 +98,10 @@ class _Stream(httpcore2.NetworkStream):
         self._stream = stream
         self._deadline = deadline
         self._on_timeout = on_timeout
-        self._has_response = False
+        self._was_reading = False
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        self._has_response = True
+        self._was_reading = True
         try:
             return self._stream.read(max_bytes, self._deadline.remaining_s())
         except httpcore2.ReadTimeout:
@@ -109,9 +109,9 @@ class _Stream(httpcore2.NetworkStream):
             raise
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        if self._has_response and self._stream.get_extra_info("is_readable"):
+        if self._was_reading and self._stream.get_extra_info("is_readable"):
             raise httpcore2.ConnectionNotAvailable  # the pool closes it and takes another
-        self._has_response = False
+        self._was_reading = False
         self._stream.write(buffer, self._deadline.remaining_s())
 
     def close(self) -> None:

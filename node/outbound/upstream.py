@@ -37,6 +37,9 @@ TOKEN_RESPONSE_BYTES_MAX = 64 * 1024
 SECRET_LENGTH_MIN = 12
 """A shorter credential is not looked for in responses, because it could occur by chance."""
 
+SECRET_TTL_S = 1.0
+"""An unchanged secret is read again after this time, because NFS caches a file's metadata."""
+
 TOKEN_LEEWAY_S = 10
 """An access token is renewed this long before it expires."""
 
@@ -428,15 +431,16 @@ def create_secret_reader(name: str, file: str | None, base: Path) -> Callable[[]
     if file is None:
         return None
     path = base / file
-    cached = get_file_version(path), read_secret(name, file, base)
+    cached = get_file_version(path), time.monotonic(), read_secret(name, file, base)
 
     def read_current() -> str:
         nonlocal cached
-        (cached_version, secret), version = cached, get_file_version(path)
-        if version is None or version != cached_version:
+        cached_version, read_s, secret = cached
+        version, now_s = get_file_version(path), time.monotonic()
+        if version is None or version != cached_version or now_s - read_s > SECRET_TTL_S:
             with suppress(ConfigInvalid):
                 secret = read_secret(name, file, base)
-                cached = version, secret
+                cached = version, now_s, secret
         return secret
 
     return read_current

@@ -103,10 +103,11 @@ def test_check_reports_a_missing_client_secret(
     assert all(check.state != "failed" and SECRET not in check.text for check in checks)
 
 
-def test_secret_is_read_again_only_after_a_change(
+def test_secret_is_read_again_only_after_a_change_or_its_ttl(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.system.files.FILE_TIME_RESOLUTION_S", 0.0)
+    monkeypatch.setattr("node.outbound.upstream.SECRET_TTL_S", 3_600)
     monkeypatch.setattr("node.outbound.upstream.read_secret", spy := Mock(wraps=read_secret))
     write_secret(tmp_path / "token", 0o600, "first")
     read = create_secret_reader("setting", "token", tmp_path)
@@ -114,3 +115,5 @@ def test_secret_is_read_again_only_after_a_change(
     assert (read(), read(), spy.call_count) == ("first", "first", 1)
     write_secret(tmp_path / "token", 0o600, "second")
     assert (read(), read(), spy.call_count) == ("second", "second", 2)
+    monkeypatch.setattr("node.outbound.upstream.SECRET_TTL_S", -1)
+    assert (read(), spy.call_count) == ("second", 3)
