@@ -140,7 +140,8 @@ def _measure(tree: Path, workload: str) -> Figures:
     with tempfile.NamedTemporaryFile(suffix=".json") as output:
         if workload in SHARED_WORKLOADS:
             package, name = str(Path(__file__).resolve().parent), WORKLOADS[workload].__name__
-            _run_python(tree, "-c", _RUN_SHARED_WORKLOAD, package, name, output.name)
+            messages = _run_python(tree, "-c", _RUN_SHARED_WORKLOAD, package, name, output.name)
+            click.echo(messages, nl=False)
             return json.load(output)
         _run_python(tree, "-m", "bench", "--quick", "--workload", workload, "--json", output.name)
         report = json.load(output)

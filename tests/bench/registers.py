@@ -49,7 +49,7 @@ def build_row(resident: int) -> list[str]:
 
 @contextmanager
 def run_database(directory: Path) -> Iterator[Register]:
-    """Run PostgreSQL with the register. If that is not possible here, say so and use SQLite."""
+    """Run PostgreSQL with the register. Without it or without root, say so and use SQLite."""
     with ExitStack() as stack:
         try:
             url = stack.enter_context(postgres())
