@@ -57,7 +57,7 @@ from node.exchange.provider.export_adapter import ExportAdapter
 from node.exchange.provider.query_adapter import AccessLogAdapter, QueryAdapter
 from node.exchange.request_query import parse_request_query
 from node.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
-from node.exchange.subject_tags import INLINE_PROOFS_MAX, NO_SUBJECTS, TagKeys
+from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.exchange.vault import (
     PendingEntry,
     ProviderEntry,
@@ -83,6 +83,9 @@ log = structlog.get_logger("concordat.exchange")
 
 CHECK_TIMEOUT_S_MIN = PROBE_TIMEOUT_S + 1.0
 """`Adapter.check` may take as long as the read, and always long enough for a probe."""
+
+SERIAL_TAGS_MAX = 4
+"""Requests that name up to this many persons are tagged one at a time. More would delay others."""
 
 TAGGING_POLL_S = 0.05
 """Interval at which a read that is to be abandoned is checked while it tags subjects."""
@@ -453,10 +456,10 @@ class ResponseBuilder:
         """
         (request, grant, dataset), adapter = job.authorized, job.adapter
         adapter.check()
+        job.acquire_claim()
         # Each curve operation and store read releases the GIL, so threads that tag at the same time
-        # would mostly hand it back and forth. Many subjects would hold the lock for too long.
-        with self._tagging_lock if 0 < len(job.named) <= INLINE_PROOFS_MAX else nullcontext():
-            job.acquire_claim()
+        # would mostly hand it back and forth.
+        with self._tagging_lock if 0 < len(job.named) <= SERIAL_TAGS_MAX else nullcontext():
             self._tag_subjects(grant, job.key, job)
         job.read_started_s = time.monotonic()
         job.claim.release()
