@@ -114,7 +114,7 @@ class IndexBuilder:
     response is invalid, and `Unavailable` if this node is stopping or cannot access the store.
 
     Attributes:
-        has_priority: Set while a request waits for this builder's work (`prioritized`).
+        priority_requested: An event that is set within `prioritized`.
     """
 
     def __init__(self, node: Node, department: str, vault: Vault, stores: IndexStores) -> None:
@@ -129,20 +129,20 @@ class IndexBuilder:
         self._outages_s: dict[bytes, tuple[float, float]] = {}  # by node: first and last failure
         self._started_s = 0.0
         self._resumed_cpu_s = 0.0
-        self._waiting_requests = 0
-        self.has_priority = asyncio.Event()
+        self._priority_requests = 0
+        self.priority_requested = asyncio.Event()
 
     @contextmanager
     def prioritized(self) -> Iterator[None]:
-        """Keep the thread from yielding to a busy event loop, because a request waits for it."""
-        self._waiting_requests += 1
-        self.has_priority.set()
+        """Keep the thread from yielding to a busy event loop, because its work is urgent."""
+        self._priority_requests += 1
+        self.priority_requested.set()
         try:
             yield
         finally:
-            self._waiting_requests -= 1
-            if not self._waiting_requests:
-                self.has_priority.clear()
+            self._priority_requests -= 1
+            if not self._priority_requests:
+                self.priority_requested.clear()
 
     async def run(self, function: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function in the indexing thread, as one time slice."""
@@ -372,7 +372,7 @@ class IndexBuilder:
         """Sleep if the thread has worked for `THROTTLE_STEP_S` since it last did."""
         worked_s = time.thread_time() - self._resumed_cpu_s
         if worked_s >= THROTTLE_STEP_S:
-            lag_s = 0.0 if self._waiting_requests else self._measure_loop_lag_s()
+            lag_s = 0.0 if self._priority_requests else self._measure_loop_lag_s()
             if self._stopping.wait(THROTTLE_FACTOR * (worked_s + lag_s)):
                 raise Unavailable("the node is stopping")
             self._resumed_cpu_s = time.thread_time()

@@ -318,8 +318,9 @@ class AccessTableUpdater:
         if partition.is_disclosed and partition.has_counted:
             lines = sum(grant.receipts.count - starts[grant.grant_id].line for grant, _ in grants)
             await _spread_batches(partition.builder, add_batch, lines)
-        while await partition.builder.run(add_batch, math.inf):
-            pass
+        with partition.builder.prioritized():  # or a saturated node would fall further behind
+            while await partition.builder.run(add_batch, math.inf):
+                pass
         partition.lost[period.number] = {
             key: each for key, each in cursors.items() if each.unopened
         }
@@ -381,7 +382,7 @@ async def _spread_batches(
 ) -> None:
     """Add receipt lines at a steady rate, until the interval ends or a search waits for them."""
     started_s, added = time.monotonic(), 0
-    while lines - added > BATCH_LINES_MIN and not builder.has_priority.is_set():
+    while lines - added > BATCH_LINES_MIN and not builder.priority_requested.is_set():
         progress = (time.monotonic() + BATCH_PAUSE_S - started_s) / UPDATE_INTERVAL_S
         if progress >= 1:
             return
@@ -391,7 +392,7 @@ async def _spread_batches(
         added += sum(step.ends_line for step in batch)
         with suppress(TimeoutError):
             async with asyncio.timeout(BATCH_PAUSE_S):
-                await builder.has_priority.wait()
+                await builder.priority_requested.wait()
 
 
 def _take_batch(steps: Iterator[_Step], lines_max: float) -> list[_Step]:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import AsyncMock
 
 import pytest
 from support import event_loop
@@ -34,6 +35,7 @@ from node.server.wiring import run_node
 from node.usage_index import builder
 from node.usage_index import indexer as usage_index
 from node.usage_index.schedule import list_due_recounters
+from node.usage_index.unindexed_accesses import AccessTableUpdater
 
 pytestmark = pytest.mark.slow
 
@@ -143,6 +145,8 @@ def test_late_closing_root_is_recounted_from_scratch(
     earlier, period = plan.periods
     assert list(list_stores(tmp_path / RECOUNTER)) == [period], "it followed the open period"
     requested: list[bytes] = []
+
+    monkeypatch.setattr(AccessTableUpdater, "run", AsyncMock(return_value=None))
 
     async def scenario(nodes: Nodes) -> None:
         await nodes.publish()

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -17,8 +18,14 @@ from support.sibling_cluster import DESK, FIRST, SECOND_DESK, Siblings, run
 from contracts.grants import GrantAmend, GrantApprove
 from node.admin.dev import _submit
 from node.runtime.node import Node
+from node.usage_index.unindexed_accesses import AccessTableUpdater
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def no_background_read_barriers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(AccessTableUpdater, "run", AsyncMock(return_value=None))
 
 
 def lag_until_read_barrier(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
