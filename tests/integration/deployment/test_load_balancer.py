@@ -187,6 +187,18 @@ def test_only_a_lookup_is_repeated_after_a_lost_connection(balancer: Balancer) -
     assert balancer.count_requests() == (len(requests) + 2, 0)
 
 
+def test_repeated_lookup_waits_until_a_killed_node_has_closed_its_port(balancer: Balancer) -> None:
+    """A killed process may accept connections for a moment after it has lost its first ones."""
+    arrivals_s: list[float] = []
+
+    def respond() -> Reply | None:
+        arrivals_s.append(time.monotonic())
+        return None if arrivals_s[-1] < arrivals_s[0] + 0.1 else Reply()
+
+    balancer.own.respond = respond
+    assert balancer.client.post(LOOKUP, json={}).status_code == 200
+
+
 def test_write_moves_if_its_node_refuses_the_connection(balancer: Balancer) -> None:
     balancer.own.server.shutdown()
     balancer.own.server.server_close()
