@@ -18,6 +18,7 @@ from support.access_logs import (
     build_sample_register,
 )
 from support.mutations import mutate
+from support.paths import VECTORS
 from support.reference_vrf import (
     BASE,
     add,
@@ -39,7 +40,7 @@ from ledger.vrf import VrfKey, verify_proof
 
 pytestmark = pytest.mark.slow
 
-VECTORS = Path(__file__).resolve().parent.parent / "vectors" / "ledger.json"
+LEDGER_VECTORS = VECTORS / "ledger.json"
 
 
 def run_scripts(project: Path, asked: list[dict[str, str]]) -> list[Any]:
@@ -96,7 +97,7 @@ def test_browser_and_node_accept_same_vrf_proofs(project: Path) -> None:
 
 
 def test_browser_computes_subject_tag_of_test_vectors(project: Path) -> None:
-    vectors = json.loads(VECTORS.read_text())
+    vectors = json.loads(LEDGER_VECTORS.read_text())
     given = next(each for each in vectors if each["name"] == "subject-tag/person")
     message = b"concordat/subject/v1\0" + bytes.fromhex(given["grant_id"])
     message += given["identifier"].encode()

@@ -8,6 +8,7 @@ import pytest
 from concordat_client import Client
 from support.browser_verifier import compare
 from support.dev_consortium import ADA, PURPOSE, DevConsortium
+from support.paths import VECTORS
 
 from apps.differential import flip_bits, mutate_json
 from apps.simulated_ledgers import sample_proofs, simulate_ledgers
@@ -15,7 +16,7 @@ from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs
 
 pytestmark = pytest.mark.slow
 
-GOLDEN = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
+GOLDEN = VECTORS / "proofs"
 KINDS = ("record", "receipt", "grant")
 SIZE_BYTES_MAX = 26_000
 

@@ -32,6 +32,7 @@ from city.town.members import (
 )
 from city.town.registers import days_ago, generate_people
 from city.town.simulation import SimulatedDay
+from support.paths import PROJECT
 from support.ports import free_ports
 from support.runbook_commands import code_blocks, page_section
 
@@ -54,7 +55,7 @@ from apps.city_figures import (
 from apps.investigation import Investigation, investigate, list_documented_words, list_words
 from audit.reports.metrics import Totals
 
-APP = Path(__file__).resolve().parents[2] / "examples" / "city"
+APP = PROJECT / "examples" / "city"
 
 EXCHANGES = """
     SELECT consumer, dataset, sum(exchanges)::INTEGER AS exchanges

@@ -13,13 +13,14 @@ from concordat_client.hashing import is_valid_signature
 from concordat_client.receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
 from hypothesis import given
 from hypothesis import strategies as st
+from support.paths import VECTORS
 
 from audit.proofs.format import InvalidProof as AuditRefuses
 from audit.proofs.verify import check_proof as audit_proof
 from ledger.genesis import parse_genesis_file
 from ledger.signatures import verify
 
-GOLDEN = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
+GOLDEN = VECTORS / "proofs"
 GENESIS = (GOLDEN / "genesis.json").read_bytes()
 TRUST = TrustRoot(GENESIS)
 

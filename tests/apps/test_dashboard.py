@@ -17,6 +17,7 @@ from city.town.bootstrap import VISITOR, Town
 from city.town.members import DEPARTMENTS_MIN, NODES
 from concordat_client import Client, ConcordatError
 from faults.load import wait_for
+from support.paths import PROJECT
 from support.ports import free_ports
 from support.requirements import needs_tool
 from support.town import run_town
@@ -25,7 +26,7 @@ from node.health.checks import BACKUP_FILE
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
-MONITORING = Path(__file__).resolve().parents[2] / "docker" / "monitoring"
+MONITORING = PROJECT / "docker" / "monitoring"
 PANELS = {
     panel["title"]: panel["targets"][0]["expr"]
     for panel in json.loads((MONITORING / "dashboard.json").read_text("utf-8"))["panels"]

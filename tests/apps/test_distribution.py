@@ -14,13 +14,13 @@ import pytest
 from packaging.requirements import Requirement
 from support.hostile_index import HostileIndex, run_hostile_index
 from support.interop_tools import TOOLS
+from support.paths import PROJECT
 from support.requirements import needs_file, needs_tool
 from support.runbook_commands import page_section
 
-ROOT = Path(__file__).resolve().parents[2]
 SERVER, CLIENT = (
     tomllib.loads((directory / "pyproject.toml").read_text("utf-8"))["project"]
-    for directory in (ROOT, ROOT / "client")
+    for directory in (PROJECT, PROJECT / "client")
 )
 VERSION = SERVER["version"]
 PIP, PIPX, UV_TOOL, UV_PIP = page_section("Install with pip, pipx or uv")
@@ -58,7 +58,7 @@ def configure_installers(index: HostileIndex) -> dict[str, str]:
 
 def build(target: str, directory: Path) -> Path:
     """Build the server's "wheel" or "sdist" in a new directory, and return its path."""
-    run(sys.executable, "-m", "hatchling", "build", "-t", target, "-d", directory, cwd=ROOT)
+    run(sys.executable, "-m", "hatchling", "build", "-t", target, "-d", directory, cwd=PROJECT)
     [path] = directory.iterdir()
     return path
 
@@ -67,7 +67,7 @@ def build(target: str, directory: Path) -> Path:
 def sources(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     """Provide each form in which the server can be installed."""
     built = {name: build(name, tmp_path_factory.mktemp(name)) for name in ("wheel", "sdist")}
-    return built | {"clone": ROOT}
+    return built | {"clone": PROJECT}
 
 
 def create_environment_with_dependencies(directory: Path) -> Path:
@@ -92,7 +92,7 @@ def test_nothing_says_to_install_a_distribution_by_name() -> None:
     name = "concordat[-_](ledger|client)"
     by_name = rf"\b(install|inject|add|uvx|run)( +-\S+)* +[`'\"]?{name}([^-/]|$)|{name}\["
     command = ["git", "grep", "-niE", by_name, "--", "*.md", "*.py", "*.html", ":!tests"]
-    found = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    found = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True, check=False)
     assert (found.returncode, found.stdout) == (1, ""), found.stderr
 
 
@@ -109,7 +109,7 @@ def test_server_and_client_are_independent(tmp_path: Path) -> None:
         assert index.lookups == []
         run(python, "-c", USE_BUNDLED_CLIENT, cwd=tmp_path)
 
-        pip("install", "--no-build-isolation", ROOT / "client")
+        pip("install", "--no-build-isolation", PROJECT / "client")
         assert index.lookups == []
         server, client = (
             {line.partition(",")[0] for line in record.read_text("utf-8").splitlines()}
@@ -144,7 +144,7 @@ def test_documented_command_installs_the_server(
             "PATH": f"{programs}:{os.defpath}",
             "XDG_CACHE_HOME": str(tmp_path.parent / "installer-cache"),
         }
-        cwd = ROOT if source == "clone" else tmp_path
+        cwd = PROJECT if source == "clone" else tmp_path
         run("bash", "-c", line, cwd=cwd, environment=environment)
     assert "fastapi" in index.lookups
     assert [name for name in index.lookups if name.startswith("concordat")] == []

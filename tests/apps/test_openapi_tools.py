@@ -18,13 +18,14 @@ from concordat_client import Client, ExchangeResult
 from support.dev_consortium import ADA, PURPOSE, DevConsortium, run_dev_consortium
 from support.interop_tools import NODE_MODULES, OPENAPI_GENERATOR, QUICK_JVM, TOOLS
 from support.openapi import OPENAPI_DOCUMENT
+from support.paths import PROJECT
 from support.requirements import needs_file, needs_tool
 
 from node.roles import ROLES
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
 
-GENERATED = Path(__file__).parent.parent / "generated"
+GENERATED = PROJECT / "tests/generated"
 
 EXCLUDED = (
     "--exclude-path=/v1/events",  # an endless stream

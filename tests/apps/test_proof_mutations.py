@@ -5,7 +5,6 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from pathlib import Path
 from typing import Any, get_args
 
 import concordat_client
@@ -16,6 +15,7 @@ from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 from support.mutations import find_misleading_mutations, mutate
+from support.paths import PROJECT
 from vectors.proof_files import golden_branch, golden_proofs
 
 from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
@@ -28,7 +28,6 @@ from ledger.genesis import parse_genesis_file
 
 pytestmark = pytest.mark.slow
 
-PROJECT = Path(__file__).resolve().parents[2]
 STATEMENTS = [str(each.__struct_config__.tag) for each in get_args(Statement)]
 FORMATS = {
     "proof": STATEMENTS,

@@ -18,11 +18,11 @@ from typing import Any
 import httpx2
 import pytest
 from faults.load import wait_for
+from support.paths import PROJECT
 from support.ports import free_ports
 from support.requirements import needs_tool
 
-ROOT = Path(__file__).resolve().parents[2]
-VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
+VERSION = tomllib.loads((PROJECT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
 CHART_VERSION = VERSION.replace(".dev", "-dev.")
 DEBIAN_VERSION = VERSION.replace(".dev", "~dev")
 GIT = ("git", "-c", "user.name=Test", "-c", "user.email=test@example.org")
@@ -61,11 +61,11 @@ def run_failing(repository: Path, command: str, **variables: str) -> str:
 def repository(tmp_path: Path) -> Path:
     """Provide a repository with only the files that the checks read."""
     needs_tool("git", "dpkg-deb")
-    script = ROOT / "scripts" / "release.py"
+    script = PROJECT / "scripts" / "release.py"
     names = ("scripts/release.py", "pyproject.toml", "client/pyproject.toml", "CHANGELOG.md")
     for name in (*names, *runpy.run_path(str(script))["LOCK_FILES"]):
         (tmp_path / name).parent.mkdir(exist_ok=True)
-        (tmp_path / name).write_bytes((ROOT / name).read_bytes())
+        (tmp_path / name).write_bytes((PROJECT / name).read_bytes())
     run(*GIT, "init", cwd=tmp_path)
     run(*GIT, "add", ".", cwd=tmp_path)
     run(*GIT, "commit", "--message", "Release", cwd=tmp_path)
@@ -103,7 +103,7 @@ def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Provide the files of a release."""
     needs_tool("git", "make", "dpkg-deb")
     clone = tmp_path_factory.mktemp("release") / "clone"
-    run("git", "clone", "--quiet", ROOT, clone, cwd=ROOT)
+    run("git", "clone", "--quiet", PROJECT, clone, cwd=PROJECT)
     (clone.parent / "build").mkdir()
     run("make", "release", cwd=clone, env=ENVIRONMENT | {"TMPDIR": str(clone.parent / "build")})
     assert not (clone / ".venv").exists()
@@ -131,7 +131,7 @@ def read_members(path: Path) -> Iterator[tuple[str, bytes]]:
 def create_environment(directory: Path, lock_file: str) -> Path:
     """Install a lock file into a new virtual environment, and return its `bin` directory."""
     run(sys.executable, "-m", "venv", directory, cwd=directory.parent)
-    locked = ("--no-deps", "--require-hashes", "-r", ROOT / lock_file)
+    locked = ("--no-deps", "--require-hashes", "-r", PROJECT / lock_file)
     run(directory / "bin" / "pip", "install", *locked, cwd=directory)
     return directory / "bin"
 
@@ -151,7 +151,7 @@ def test_release_is_complete_and_says_nothing_of_its_machine(dist: Path) -> None
         ),
         *(f"concordat_{DEBIAN_VERSION}_{architecture}{end}" for end in (".deb", ".cdx.json")),
         f"concordat-docs-{VERSION}.tar.gz",
-        *([f"concordat-{CHART_VERSION}.tgz"] if (ROOT / "docker" / "helm").exists() else []),
+        *([f"concordat-{CHART_VERSION}.tgz"] if (PROJECT / "docker" / "helm").exists() else []),
     }
     names: dict[str, set[str]] = {each: set() for each in listed}
     for each in listed:
@@ -201,7 +201,7 @@ def test_node_runs_from_the_wheels(dist: Path, tmp_path: Path) -> None:
             assert "登录" in page.text
             [static] = set(re.findall(r"/console/static/\w+/", page.text))
             sources = ("node/console/static", "client/concordat_client/browser")
-            for path in (path for each in sources for path in (ROOT / each).iterdir()):
+            for path in (path for each in sources for path in (PROJECT / each).iterdir()):
                 assert browser.get(static + path.name).content == path.read_bytes(), path
             assert browser.get("/verify").status_code == browser.get("/docs").status_code == 200
     finally:

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from itertools import combinations
-from pathlib import Path
 
 import pytest
 from concordat_client.errors import InvalidProof
 from concordat_client.receipts import verify_checkpoint
 from concordat_client.trust import TrustRoot
+from support.paths import VECTORS
 
 from apps.differential import VerifierComparison, flip_bits, mutate_json
 from apps.simulated_ledgers import sample_proofs, simulate_ledgers
@@ -24,7 +24,7 @@ from ledger.store_keys import certificate_key
 
 pytestmark = pytest.mark.slow
 
-GOLDEN = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
+GOLDEN = VECTORS / "proofs"
 KINDS = ("grant", "receipt", "receipts", "record")
 
 AGREED: Counter[str] = Counter()

@@ -3,15 +3,15 @@
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from support.paths import PROJECT
 from support.requirements import needs_package, skip_or_fail
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, BrowserContext, Locator, LocatorAssertions, Page
 
-FIND_CHROMIUM = Path(__file__).resolve().parents[2] / "scripts" / "find_chromium.sh"
+FIND_CHROMIUM = PROJECT / "scripts" / "find_chromium.sh"
 
 PAGE_BYTES_MAX = 150_000
 

@@ -23,6 +23,7 @@ from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.incident import stage_incident
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
+from support.paths import PROJECT
 
 from browser.helpers import chromium
 from browser.page_states import MAIN_PAGES, OTHER_STATES, PageState, RunningCity, run_city
@@ -33,7 +34,7 @@ from node.console.i18n import LANGUAGES
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-IMAGES_DIR = Path(__file__).resolve().parents[2] / "docs" / "images"
+IMAGES_DIR = PROJECT / "docs" / "images"
 
 UNPUBLISHED = {"sign-in"}
 """The main pages that no document shows."""

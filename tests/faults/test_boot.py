@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.paths import PROJECT
 
 from faults.machines import Site, temporary_site
 
 pytestmark = [pytest.mark.faults, pytest.mark.extended, pytest.mark.timeout(900)]
 
-PROJECT = Path(__file__).resolve().parents[2]
 STATE = "/var/lib/concordat"
 
 

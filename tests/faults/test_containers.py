@@ -22,6 +22,7 @@ import yaml
 from support import runbook_commands
 from support.cluster import run
 from support.interop_tools import TOOLS
+from support.paths import PROJECT
 from support.ports import free_ports
 from support.requirements import needs_file, needs_root, needs_tool
 
@@ -41,7 +42,6 @@ events_logger = "file"
 network_backend = "netavark"
 """
 
-PROJECT = Path(__file__).resolve().parents[2]
 BUNDLE = Path("/etc/ssl/certs/ca-certificates.crt")
 README = (PROJECT / "docker" / "README.md").read_text(encoding="utf-8")
 READY = "The trial consortium is ready"

@@ -5,11 +5,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.paths import PROJECT
 from support.requirements import needs_file, needs_root, needs_tool
 
 pytestmark = [pytest.mark.faults, pytest.mark.extended]
 
-PROJECT = Path(__file__).resolve().parents[2]
 
 CHECKS = r"""
 apt-get install --yes --no-install-recommends --reinstall systemd /tmp/concordat.deb

@@ -8,9 +8,9 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
+from support.paths import PROJECT
 from support.runbook_commands import page_line, page_section
 
 from faults.load import wait_for
@@ -18,7 +18,6 @@ from faults.machines import Machine, Site, temporary_site
 
 pytestmark = [pytest.mark.faults, pytest.mark.interop, pytest.mark.timeout(1800)]
 
-PROJECT = Path(__file__).resolve().parents[2]
 TITLES = {"housing": "Housing Bureau", "health": "Health Commission", "tourism": "Tourism Bureau"}
 STATE = "/var/lib/concordat"
 

@@ -12,6 +12,7 @@ from concordat_client import Client
 from support import event_loop, services, write_cluster
 from support.browser_verifier import verify_in_browser
 from support.cluster import Cluster, build_command
+from support.paths import PROJECT
 from support.services import Received, RegistryService
 from support.write_cluster import NOTICES, PROVIDERS, VOTER
 
@@ -90,13 +91,7 @@ def test_proof_of_filing_is_tied_to_the_request(
     assert json.loads(facts["query"])["path"] == NOTICES
     with pytest.raises(InvalidProof, match="does not belong"):
         check_proof(data.replace(b"SYN-0007", b"SYN-0008"), genesis)
-    script = (
-        Path(__file__).resolve().parents[2]
-        / "client"
-        / "concordat_client"
-        / "browser"
-        / "bundle.js"
-    )
+    script = PROJECT / "client" / "concordat_client" / "browser" / "bundle.js"
     [shown] = verify_in_browser(
         script, [{"proof": data.decode(), "genesis": cluster.genesis.read_text()}]
     )

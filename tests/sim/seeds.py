@@ -5,7 +5,8 @@ from collections import Counter
 from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass, field
-from pathlib import Path
+
+from support.paths import PROJECT
 
 from sim.byzantine import TAMPERINGS
 from sim.governance import PROPOSAL_KINDS
@@ -15,7 +16,7 @@ from sim.options import KINDS, Options
 from sim.randomness import RandomSource, Trace
 from sim.runs import STEPS, Result, run_simulation
 
-TRACE_DIR = Path(__file__).resolve().parent.parent.parent / ".simulator"
+TRACE_DIR = PROJECT / ".simulator"
 """Directory for the traces of failing seeds."""
 
 PROCESSES = int(os.environ.get("PROCESSES", "0")) or os.cpu_count() or 1

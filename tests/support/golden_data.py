@@ -3,7 +3,9 @@
 import tarfile
 from pathlib import Path
 
-GOLDEN = Path(__file__).resolve().parents[1] / "golden"
+from support.paths import PROJECT
+
+GOLDEN = PROJECT / "tests/golden"
 
 
 def unpack_golden(name: str, directory: Path) -> None:

@@ -3,7 +3,8 @@
 import shutil
 from pathlib import Path
 
-PROJECT = Path(__file__).resolve().parents[2]
+from support.paths import PROJECT
+
 PACKAGES = ("ledger", "consensus", "contracts", "common", "audit", "node", "cli")
 
 

@@ -14,10 +14,11 @@ import httpx2
 from faults.load import wait_for
 
 from support.cluster import Department
+from support.paths import PROJECT
 from support.private_ca import issue_certificates
 from support.requirements import needs_address, needs_tool
 
-CONFIG = Path(__file__).resolve().parents[2] / "docker" / "nginx.conf"
+CONFIG = PROJECT / "docker" / "nginx.conf"
 HAPROXY_CONFIG = CONFIG.with_name("haproxy.cfg")
 
 SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}

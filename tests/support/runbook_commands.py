@@ -10,11 +10,11 @@ For that check to see a call, the prefix or heading and the `guide` keyword must
 import re
 import shlex
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 
 from support.cluster import build_command
+from support.paths import PROJECT
 
-GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
+GUIDES = PROJECT / "docs" / "guides"
 RUNBOOK = (
     "backups.md",
     "disaster-recovery.md",

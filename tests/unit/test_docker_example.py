@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 import yaml
+from support.paths import PROJECT
 
 from node.config import SECTIONS, load_config
 from node.peers.tls import create_certificate
 
-ROOT = Path(__file__).resolve().parent.parent.parent
-EXAMPLE = ROOT / "docker" / "node.example.toml"
+EXAMPLE = PROJECT / "docker" / "node.example.toml"
 
 
 def test_example_config_loads_and_lists_every_default() -> None:
@@ -43,15 +43,15 @@ def test_image_lock_files_match_project() -> None:
         pairs = [line.split(" ")[0].split("==") for line in lines if "==" in line]
         return {name: version for name, version in pairs if not name.startswith("#")}
 
-    project = pins(ROOT / "requirements.lock")
+    project = pins(PROJECT / "requirements.lock")
     for name in ("requirements.lock", "build.lock"):
-        image = pins(ROOT / "docker" / name)
+        image = pins(PROJECT / "docker" / name)
         assert image and all(project[each] == version for each, version in image.items())
-        assert "://" not in (ROOT / "docker" / name).read_text(encoding="utf-8")
+        assert "://" not in (PROJECT / "docker" / name).read_text(encoding="utf-8")
 
 
 def load_services() -> list[dict[str, Any]]:
-    text = (ROOT / "docker" / "compose.yaml").read_text(encoding="utf-8")
+    text = (PROJECT / "docker" / "compose.yaml").read_text(encoding="utf-8")
     return list(yaml.safe_load(text)["services"].values())
 
 
@@ -69,7 +69,7 @@ def test_trial_publishes_ports_only_on_loopback() -> None:
 def test_trial_mounts_only_files_that_exist() -> None:
     """Docker would create a directory in place of a missing file."""
     sources = [mount.partition(":")[0] for each in load_services() for mount in each["volumes"]]
-    files = [ROOT / "docker" / source for source in sources if source.startswith(".")]
+    files = [PROJECT / "docker" / source for source in sources if source.startswith(".")]
     assert files and [path for path in files if not path.is_file()] == []
 
 
@@ -86,7 +86,7 @@ class HealthzHandler(BaseHTTPRequestHandler):
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_image_health_check_bypasses_proxy(scheme: str, tmp_path: Path) -> None:
-    dockerfile = (ROOT / "docker" / "Dockerfile").read_text(encoding="utf-8").replace("\\\n", "")
+    dockerfile = (PROJECT / "docker" / "Dockerfile").read_text(encoding="utf-8").replace("\\\n", "")
     found = re.search(r"^HEALTHCHECK .* CMD (\[.*\])$", dockerfile, re.MULTILINE)
     assert found
     _, *words = json.loads(found[1])

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from support.paths import PROJECT
 from support.requirements import needs_tool
 
 from node.admin.commands import main
 
-UNIT = Path(__file__).resolve().parents[2] / "docker" / "concordat.service"
+UNIT = PROJECT / "docker" / "concordat.service"
 
 
 def verify_unit(path: Path) -> str:

@@ -17,14 +17,14 @@ import yaml
 from support.cluster import build_command
 from support.in_process_cluster import bootstrap_single_node
 from support.kubernetes import TIMEOUT_S, LocalPod, Shell, control_plane, running, wait_for
+from support.paths import PROJECT
 from support.ports import free_ports
 from support.requirements import needs_root, needs_tool
 from support.runbook_commands import code_blocks, page_section
 
 pytestmark = pytest.mark.interop
 
-ROOT = Path(__file__).resolve().parents[3]
-CHART = ROOT / "docker" / "helm" / "concordat"
+CHART = PROJECT / "docker" / "helm" / "concordat"
 PROXIES = {"http": {"trusted_proxies": "10.0.0.0/8"}}
 
 VALUE_SETS: dict[str, dict[str, Any]] = {
@@ -64,14 +64,14 @@ VALUE_SETS: dict[str, dict[str, Any]] = {
 def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
     needs_tool("openssl")
     shell = Shell(tmp_path_factory.mktemp("kubernetes"))
-    (shell.directory / "docker").symlink_to(ROOT / "docker")
+    (shell.directory / "docker").symlink_to(PROJECT / "docker")
     with control_plane(shell):
         yield shell
 
 
 def test_chart_has_the_version_of_the_package() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
     assert chart["appVersion"] == project["version"]
     assert chart["version"] == project["version"].replace(".dev", "-dev.")
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 from support.browser_verifier import verify_in_browser
+from support.paths import PROJECT
 from support.service_application import Application, run_application
 from support.services import Reply
 
@@ -22,7 +23,7 @@ from node.exchange.provider.write_executor import WriteExecutor
 
 pytestmark = pytest.mark.slow
 
-BUNDLE_JS = Path(__file__).parents[3] / "client" / "concordat_client" / "browser" / "bundle.js"
+BUNDLE_JS = PROJECT / "client" / "concordat_client" / "browser" / "bundle.js"
 
 INVENTED = b"i" * 32
 

@@ -14,10 +14,11 @@ from pathlib import Path
 import pytest
 from demo import sources
 from support.canaries import find_canaries, iter_stored_data
+from support.paths import PROJECT
 
 pytestmark = pytest.mark.slow
 
-README = Path(__file__).resolve().parents[3] / "README.md"
+README = PROJECT / "README.md"
 DEMO = ("env", f"PYTHONPATH={README.parent / 'examples'}", sys.executable, "-m", "demo")
 
 FIGURES = re.compile(r"[0-9a-f]{16}…|[0-9]+\.ldb|[0-9]+\.log|[\d.,]+")

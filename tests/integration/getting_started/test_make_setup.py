@@ -10,8 +10,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.paths import PROJECT
 
-SETUP = Path(__file__).resolve().parents[3] / "scripts" / "create_venv.py"
+SETUP = PROJECT / "scripts" / "create_venv.py"
 
 
 @pytest.mark.slow

@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from support import event_loop
 from support.minimal_consortium import create_configs, single_node, write_records
 from support.node_user import as_node_user, public_directory
+from support.paths import PROJECT
 
 from common import leveldb
 from ledger import store_keys
@@ -36,7 +37,7 @@ from node.server.reload import hot_reload
 from node.server.wiring import run_node
 from node.sources.config import _SCHEMAS
 
-PREPARE = runpy.run_path(str(Path(__file__).parents[3] / "docker/helm/concordat/files/prepare.py"))
+PREPARE = runpy.run_path(str(PROJECT / "docker/helm/concordat/files/prepare.py"))
 
 URL = "https://127.0.0.1:1"
 TLS = {"tls_certificate": "tls.pem", "tls_key": "tls.key"}

@@ -18,6 +18,7 @@ from support.bulk_pair import BulkPair, counts, run, to_ndjson
 from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.node_pair import Pair
+from support.paths import PROJECT
 from support.ports import free_ports
 from support.runbook_commands import page_command
 from support.usage_indexes import exchange_about, publish_index, wait_for_recount
@@ -31,7 +32,6 @@ from node.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 
-PROJECT = Path(__file__).resolve().parents[3]
 PURPOSE = "dpv:RequestedServiceProvision"
 LOST = ("civil-affairs", "health")
 REMAINING = ("housing", "tourism", "transport")

@@ -24,6 +24,7 @@ from support.node_pair import (
     exchange_for_case,
     pass_proposal,
 )
+from support.paths import PROJECT
 from support.ports import free_ports
 from support.residents import ADA, BEN
 from support.subject_portal import enable_portal, fetch_access_log
@@ -44,7 +45,7 @@ from node.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 
-BROWSER = Path(__file__).resolve().parents[3] / "client" / "concordat_client" / "browser"
+BROWSER = PROJECT / "client" / "concordat_client" / "browser"
 
 Step = Callable[[Pair], Awaitable[None]]
 

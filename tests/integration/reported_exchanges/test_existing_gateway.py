@@ -24,6 +24,7 @@ from support.bulk_pair import BulkPair
 from support.ledger_checks import recount_all
 from support.node_pair import Pair, create_grant, run
 from support.pair_servers import serve_node
+from support.paths import PROJECT
 from support.ports import free_ports
 from support.requirements import needs_tool
 from support.residents import ADA, BEN
@@ -44,7 +45,6 @@ from node.peers.tls import create_certificate
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
-ROOT = Path(__file__).resolve().parents[3]
 CALLER = "CN=rent-allowance,O=Housing Bureau"
 
 IN_PATH = (SubjectLocator("path", "id"),)
@@ -134,7 +134,7 @@ def run_nginx(folder: Path, replacements: dict[str, str]) -> Iterator[str]:
     certificate, key = create_certificate(bytes(32))
     (folder / "fullchain.pem").write_bytes(certificate)
     (folder / "key.pem").write_bytes(key)
-    shipped = (ROOT / "docker" / "nginx-gateway.conf").read_text()
+    shipped = (PROJECT / "docker" / "nginx-gateway.conf").read_text()
     local = {
         "listen 443 ": f"listen 127.0.0.1:{port} ",
         "/etc/gateway/tls": str(folder),
@@ -275,7 +275,7 @@ def test_reports_are_tagged_recounted_and_enforced_beforehand(tmp_path: Path) ->
             dataset="reported",
         )
         client = BulkPair._client(pair.provider)
-        guide = (ROOT / "docs" / "guides" / "existing-gateway.md").read_text()
+        guide = (PROJECT / "docs" / "guides" / "existing-gateway.md").read_text()
         example = json.loads(guide.split("```json\n")[1].split("```")[0])
         report = example | {"grant_id": grant_id}
         responses = await asyncio.gather(

@@ -15,6 +15,7 @@ from support import event_loop
 from support.bulk_pair import BulkPair, counts, run, to_ndjson
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
+from support.paths import PROJECT
 
 from cli.xroad import MonitoringRecord, convert_records, iter_records, parse_record
 from contracts.access_modes import TABLE_MODES
@@ -346,7 +347,7 @@ def test_x_road_exchanges_are_receipted_and_acknowledged_once(tmp_path: Path) ->
     run(tmp_path, scenario)
 
 
-REAL = Path(__file__).resolve().parents[4] / "shared/data/xroad-metrics"
+REAL = PROJECT.parent / "shared/data/xroad-metrics"
 
 
 def real_records() -> list[object]:

@@ -18,6 +18,7 @@ from support.leveldb_ledger import (
     grant_request,
     receipts,
 )
+from support.paths import VECTORS
 from vectors.proof_files import proof_to_json
 
 from audit.evidence.format import VerifiedEvidence
@@ -510,7 +511,7 @@ def test_proofs_select_correct_line_in_multi_grant_record(tmp_path: Path) -> Non
     assert counts == [6, 4]
 
 
-GOLDEN = Path(__file__).resolve().parents[2] / "vectors" / "proofs"
+GOLDEN = VECTORS / "proofs"
 
 
 @pytest.mark.parametrize("path", sorted(GOLDEN.glob("*.json")), ids=lambda path: path.stem)

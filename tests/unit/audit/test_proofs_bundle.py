@@ -13,15 +13,14 @@ from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
 from support.ledger_checks import reconcile
 from support.mirrors import create_mirror
+from support.paths import PROJECT
 
 from audit.proofs.format import BundleOpenings, InvalidProof, parse_proof
 from audit.proofs.verify import check_proof
 from cli.main import main
 from contracts.exchanges import Acknowledgement, parse_item
 
-BUNDLE_JS = (
-    Path(__file__).resolve().parents[3] / "client" / "concordat_client" / "browser" / "bundle.js"
-)
+BUNDLE_JS = PROJECT / "client" / "concordat_client" / "browser" / "bundle.js"
 
 
 def create_ledger(*, is_reported: bool = False) -> BundleLedger:

@@ -1,12 +1,12 @@
 """X-Road monitoring import: every record is either used or rejected with a reason."""
 
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support.paths import PROJECT
 
 from cli.xroad import (
     REASONS,
@@ -23,10 +23,7 @@ GRANT = "ab" * 32
 CLIENT = "ee-dev/COM/11022625/ef-dev-gas"
 SERVICE = "ee-dev/COM/11022625/ef-dev-adm/estfeedData"
 
-REAL = (
-    Path(__file__).resolve().parents[4]
-    / "shared/data/xroad-metrics/integration_tests/ci_anonymizer/data"
-)
+REAL = PROJECT.parent / "shared/data/xroad-metrics/integration_tests/ci_anonymizer/data"
 
 
 def record(side: str = "Client", message: str = "m-1", **changes: Any) -> dict[str, Any]:

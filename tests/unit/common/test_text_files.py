@@ -5,13 +5,14 @@ from pathlib import Path
 import pytest
 from concordat_client import TrustRoot, check_proof, encoding
 from support.mailed_files import MAILINGS
+from support.paths import VECTORS
 
 from common.text_files import read_text_file, read_text_lines
 from common.tokens import read_token
 from ledger.genesis import parse_genesis_file
 from ledger.text_files import normalize_text
 
-PROOFS = Path(__file__).parents[2] / "vectors" / "proofs"
+PROOFS = VECTORS / "proofs"
 TEXT = '{\n "title": "旅游卡\\r\\n"\n}\n\n— signature\n'.encode()
 
 

@@ -12,6 +12,7 @@ import pytest
 from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, cosign
 from support.leveldb_ledger import dataset
+from support.paths import PROJECT
 
 from audit.evidence.equivocation import CheckpointPair, ProposalPair, find_equivocations
 from audit.evidence.forks import build_consistency_path, compute_roots
@@ -40,7 +41,6 @@ from ledger.evidence import (
 from ledger.types import Height
 
 FLIPS_MAX = 600
-ROOT = Path(__file__).resolve().parents[4]
 
 BYZANTINE = ("civil-affairs", "health", "transport")
 
@@ -503,7 +503,7 @@ print(",".join(shown.departments), sorted(banned))
     done = subprocess.run(
         [sys.executable, "-c", program],
         cwd=tmp_path,
-        env={"PYTHONPATH": str(ROOT)},
+        env={"PYTHONPATH": str(PROJECT)},
         capture_output=True,
         text=True,
         check=False,

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
+from support.paths import PROJECT
 from support.requirements import needs_tool
 
 from node.config import load_config
@@ -20,7 +21,7 @@ from node.http.metrics import render_metrics
 from node.peers.tls import create_certificate
 from node.server.wiring import run_node
 
-MONITORING = Path(__file__).resolve().parents[4] / "docker" / "monitoring"
+MONITORING = PROJECT / "docker" / "monitoring"
 NAME = re.compile(r"\b(?:concordat|process)_\w+")
 
 REQUESTS = 'concordat_consumer_requests_total{provider="health",outcome="%s"}'

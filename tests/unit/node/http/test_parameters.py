@@ -2,12 +2,12 @@
 
 import asyncio
 import re
-from pathlib import Path
 
 import httpx2
 import pytest
 from starlette.types import Receive, Scope, Send
 from support.openapi import APP
+from support.paths import PROJECT
 
 from node.credentials.tokens import Token
 from node.handlers.problems import MEDIA_TYPE, TYPE_PREFIX
@@ -18,7 +18,7 @@ ROUTES = [
     for verb in verbs
     if path.startswith("/v1/")
 ]
-PAGE = Path(__file__).resolve().parents[4] / "docs/reference/http-api.md"
+PAGE = PROJECT / "docs/reference/http-api.md"
 
 
 async def routes(scope: Scope, receive: Receive, send: Send) -> None:

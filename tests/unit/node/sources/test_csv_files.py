@@ -1,15 +1,15 @@
 """`node.sources.csv_files`: files that Estonian public bodies have published."""
 
 import csv
-from pathlib import Path
 from typing import Any
 
 import pytest
+from support.paths import PROJECT
 
 from contracts.catalogue import Query, SourceField
 from node.sources.config import load_sources
 
-DOWNLOADS = Path(__file__).resolve().parents[5] / "shared/data/estonia-opendata/downloads"
+DOWNLOADS = PROJECT.parent / "shared/data/estonia-opendata/downloads"
 
 
 def without_header(columns: int) -> dict[str, Any]:
