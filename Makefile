@@ -132,7 +132,7 @@ screenshots: $(STAMP) ## Regenerate the screenshots in docs/images, in 15 minute
 	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.screenshots $(PARTS)
 
 messages: $(STAMP) ## Extract translatable messages into common/locale
-	$(BIN)/python -m node.console.message_extraction
+	$(BIN)/python -m node.web.console.message_extraction
 
 release: ## Build the packages, documentation, SBOM and checksums of the last commit in dist/
 	@python="$$(bash scripts/find_python.sh)" && "$$python" scripts/release.py build

@@ -22,15 +22,15 @@ from contracts.catalogue import Description
 from contracts.services import Operation
 from ledger.translations import to_translations
 from node.config import Config
-from node.drafting import config_editor, review, revisions
-from node.drafting.bundles import Bundle, load_bundle
-from node.drafting.interfaces import InvalidDescription, is_xml
-from node.drafting.patterns import abbreviate, list_labels, match_operations
-from node.drafting.reachability import is_batch_operation
-from node.drafting.review import OperationReview
-from node.drafting.services import ServiceProposal, propose_service
-from node.handlers.serializers import to_jsonable
+from node.gateway.drafting import config_editor, review, revisions
+from node.gateway.drafting.bundles import Bundle, load_bundle
+from node.gateway.drafting.interfaces import InvalidDescription, is_xml
+from node.gateway.drafting.patterns import abbreviate, list_labels, match_operations
+from node.gateway.drafting.reachability import is_batch_operation
+from node.gateway.drafting.review import OperationReview
+from node.gateway.drafting.services import ServiceProposal, propose_service
 from node.system.files import write_atomically
+from node.web.handlers.serializers import to_jsonable
 
 LINES_MAX = 50
 """Maximum length of each list in the review. The review file has all entries."""

@@ -5,8 +5,8 @@
 
 The ledger orders consents and withdrawals, and makes each id single-use. It does not know whose
 consent it is, so contracts cannot match receipts to consents. The provider's nodes do that
-(`node.consent.messages`), and their release gates call `find_consent_refusal` before each chunk.
-`contracts.grants.check_legal_basis` restricts the grants that can rely on consent.
+(`node.privacy.consent.messages`), and their release gates call `find_consent_refusal` before each
+chunk. `contracts.grants.check_legal_basis` restricts the grants that can rely on consent.
 
 A consent also ends with the registration under which it was given (`contracts.issuers`).
 """

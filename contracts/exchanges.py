@@ -35,6 +35,7 @@ from msgspec import Meta
 
 from contracts.access_modes import find_mode_refusal
 from contracts.catalogue import FIELDS_MAX, FieldName, FileFormat, ReceiptMode, get_dataset
+from contracts.external_exchanges import REPORTED_ID_SUFFIX
 from contracts.grants import (
     Grant,
     TagEpoch,
@@ -46,7 +47,6 @@ from contracts.grants import (
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts
 from contracts.periods import record_access
 from contracts.refusals import Refusal
-from contracts.reports import REPORTED_ID_SUFFIX
 from contracts.state import Context, View, receipts_list
 from contracts.vocabularies import TermName
 from ledger import store_keys

@@ -4,7 +4,8 @@ A service is a dataset whose description has a `Service`. Its fields are its ope
 `get_person`. So grants, partial approvals, policies and audit queries treat it like a table. An
 operation is granted whole: the node cannot know what a response reveals (decision record 0056).
 
-This module defines the formats. It parses no HTTP message: that is the job of `node.protocols`.
+This module defines the formats. It parses no HTTP message: that is the job of
+`node.gateway.protocols`.
 """
 
 from typing import Annotated, Literal

@@ -10,8 +10,8 @@ recomputes and compares them.
 | `b` height                   | leaf index of the block's header (8), which follows its records  |
 | `c` height *                 | certificate of that block (`ledger.checkpoints`)                 |
 | `d` SHA-256                  | leaf index (8) of the first record that carried this document    |
-| `e` Raft index *             | Raft entry and its hash (`node.replica.raft`)                    |
-| `h` key *                    | value of that key during backfill (`node.replica.backfill`)      |
+| `e` Raft index *             | Raft entry and its hash (`replica.raft`)                         |
+| `h` key *                    | value of that key during backfill (`replica.backfill`)           |
 | `i` list's key hash, number  | one item of an append-only list (`ledger.tree`)                  |
 | `l` leaf index               | leaf data                                                        |
 | `m` name *                   | the node's local metadata, listed below                          |
@@ -22,7 +22,7 @@ recomputes and compares them.
 | `s` height                   | state keys that the block set, until their pages are flushed     |
 | `t` level (1), index (8)     | full tile of the Merkle tree, 8,192 bytes (C2SP tlog-tiles)      |
 | `v` state key                | state value                                                      |
-| `w` node id *                | that node's promises to this one (`node.replica.rollback_guard`) |
+| `w` node id *                | that node's promises to this one (`replica.rollback_guard`)      |
 | `x` number *                 | evidence against a node                                          |
 """
 
@@ -113,7 +113,7 @@ BATCH_MARK = MARK + b"batch"
 """Sequence number of the latest batch (8 bytes)."""
 
 STATE_SYNC_MARK = MARK + b"joining"
-"""Set during state sync (`node.replica.state_sync`). The store is unusable until that finishes."""
+"""Set during state sync (`replica.state_sync`). The store is unusable until that finishes."""
 
 BACKFILL_MARK = MARK + b"joined"
 """The tip that state sync installed. Present until backfill has fetched all earlier blocks."""
@@ -165,7 +165,7 @@ def entry_key(raft_index: int) -> bytes:
 
 
 def backfill_key(key: bytes) -> bytes:
-    """Return the key under which backfill stores its copy of `key` (`node.replica.backfill`)."""
+    """Return the key under which backfill stores its copy of `key` (`replica.backfill`)."""
     return BACKFILL + key
 
 

@@ -26,7 +26,7 @@ from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE
 from ledger.witnesses import VerifierKey, parse_verifier_key
 from node.errors import ConfigInvalid, did_you_mean
-from node.replica.settings import MempoolLimits, QueueLimits, ReplicaSettings
+from node.replication.replica.settings import MempoolLimits, QueueLimits, ReplicaSettings
 from node.roles import READER_ROLES
 from node.system.files import ENVIRONMENT_PREFIX, read_secret, unavailable
 
@@ -279,7 +279,7 @@ class Config:
         consoles: Console URLs of other departments, by department.
         roles: Console roles, by group at the OpenID Connect provider.
         jwks_mirrors: URL of a copy of an issuer's JWK Set, by issuer URL.
-        sources: The raw `[sources]` table, which `node.sources` parses.
+        sources: The raw `[sources]` table, which `node.gateway.sources` parses.
         file: Absolute path of the file. It may be a symlink whose target changes. Paths in the
             configuration are relative to the target's directory.
     """

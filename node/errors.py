@@ -8,7 +8,7 @@ import errno
 from collections.abc import Sequence
 from typing import Any
 
-from node.replica.errors import ADMISSION_REMEDY, NodeError, SignerError
+from node.replication.replica.errors import ADMISSION_REMEDY, NodeError, SignerError
 
 RETRY_AFTER_S_MAX = 3_600
 """The longest wait that a source or another node can ask of an application."""
@@ -221,7 +221,7 @@ class LocalizedText(str):
 
         LocalizedText("the last backup was created on %(day)s", day="2027-01-31")
 
-    `make messages` extracts the patterns, and `node.console.i18n` translates them. To all other
+    `make messages` extracts the patterns, and `node.web.console.i18n` translates them. To all other
     code this is an ordinary string. A value may itself be a `LocalizedText`.
     """
 

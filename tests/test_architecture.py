@@ -38,7 +38,7 @@ def test_cores_import_no_runtime_modules(core: str) -> None:
 
 def test_replica_imports_no_runtime_modules() -> None:
     script = (
-        "import sys; import node.replica; "
+        "import sys; import node.replication.replica; "
         "runtime = {'asyncio', 'socket', 'audit.sources', 'fastapi'}; "
         "print(sorted(runtime & set(sys.modules)))"
     )
@@ -75,6 +75,6 @@ def test_the_client_and_the_node_share_no_code() -> None:
 
     assert find_importers("concordat_client") == {"common/client.py"}, "the wheel has no such name"
     applications = {"cli/audit/bundle_content.py", "cli/export.py", "cli/python_client.py"}
-    assert find_importers("common.client") == {*applications, "node/console/static_files.py"}, (
+    assert find_importers("common.client") == {*applications, "node/web/console/static_files.py"}, (
         "only these modules handle what an application receives, or serve the browser's verifier"
     )

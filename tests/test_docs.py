@@ -22,15 +22,15 @@ from contracts.refusals import REFUSALS
 from docs.generate import pages as generator
 from ledger.checkpoints import signatures_needed
 from ledger.evidence import Evidence
+from node.alarms import ALARMS
 from node.config import SECTIONS
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
-from node.exchange.subject_tags import TagKeyUnavailable
-from node.handlers.problems import PROBLEMS
-from node.health import lateness
-from node.oidc.id_token import IssuerKeysUnavailable
-from node.peers.frames import PEER_ERRORS
-from node.replica.alarms import ALARMS
-from node.replica.rollback_guard import ReplicaStatus
+from node.gateway.exchange.subject_tags import TagKeyUnavailable
+from node.privacy.oidc.id_token import IssuerKeysUnavailable
+from node.replication.peers.frames import PEER_ERRORS
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.web.handlers.problems import PROBLEMS
+from node.web.health import lateness
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"

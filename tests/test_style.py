@@ -120,12 +120,12 @@ def test_banned_calls_are_absent() -> None:
 
 def test_blocking_work_outside_the_http_layer_uses_in_thread() -> None:
     """The alternatives abandon their thread on cancellation; see `node.system.threads`."""
-    http_layer = ("node/http/", "node/console/", "node/server/http_server.py")
+    http_layer = ("node/web/http/", "node/web/console/", "node/admin/server/http_server.py")
     exempt = (
         *http_layer,
         "node/system/threads.py",
-        "node/runtime/signature_pool.py",  # uses callbacks, so it has no caller to cancel
-        "node/sources/base.py",  # a source that hangs must not delay the shutdown
+        "node/replication/runtime/signature_pool.py",  # uses callbacks: no caller to cancel
+        "node/gateway/sources/base.py",  # a source that hangs must not delay the shutdown
     )
     alternatives = re.compile(r"\b(to_thread|run_sync|run_in_executor|run_in_threadpool)\b")
     violations = [
@@ -201,7 +201,7 @@ WHOLE_PACKAGE = {
 
 
 def test_unit_tests_mirror_the_source_tree() -> None:
-    """The tests of `node/http/routes/tlog.py` are `tests/unit/node/http/test_tlog[_topic].py`."""
+    """The tests of `node/system/logs.py` are `tests/unit/node/system/test_logs[_topic].py`."""
     unit = ROOT / "tests" / "unit"
     unmatched = set()
     for path in unit.glob("*/**/test_*.py"):

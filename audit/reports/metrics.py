@@ -4,7 +4,7 @@ Each figure is a function of `Totals`. A node aggregates the totals from certifi
 (`audit.reports.request_counter`), and an auditor recomputes them with the query `totals`.
 
 There is no success rate or latency: only providers record failures, and one that is down records
-nothing. The consumer's node measures both (`node.runtime.metrics`).
+nothing. The consumer's node measures both (`node.replication.runtime.metrics`).
 """
 
 from collections.abc import Callable

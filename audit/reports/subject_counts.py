@@ -44,10 +44,10 @@ from contracts.catalogue import (
 )
 from contracts.error_classes import Explanation
 from contracts.exchanges import Receipt, ReceiptLine, Void, commitment, list_tags
+from contracts.external_exchanges import classify_report, list_subjects, parse_report
 from contracts.grants import GrantRequest
 from contracts.limits import round_up_count
 from contracts.registry import decode_body
-from contracts.reports import classify_report, list_subjects, parse_report
 from contracts.services import parse_call
 from contracts.subjects import verify_tag_proof
 from ledger import store_keys

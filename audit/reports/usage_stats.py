@@ -1,7 +1,7 @@
 """Usage statistics: how much data was read, by whom and for what purpose. Performs no I/O.
 
 `UsageCounter` aggregates certified blocks by minute and grant. A node persists the counts
-(`node.statistics.updater`) and returns them in the result types below. They match the tables of
+(`node.web.statistics.updater`) and returns them in the result types below. They match the tables of
 `concordat audit sql` as follows:
 
 | count                             | table           | aggregation                              |
@@ -55,7 +55,7 @@ NUMBER_MAX = 10**12
 """Cap on a number taken from a single item, since the contracts do not validate items."""
 
 OTHER_CODE = "other"
-"""Replaces a denial's code once there are too many (`node.statistics.writer.CODES_MAX`)."""
+"""Replaces a denial's code once there are too many (`node.web.statistics.writer.CODES_MAX`)."""
 
 BLOCK_TIME_CACHE_SIZE = 20_000
 """Size of the LRU cache of receipt block times, at which acknowledgements and voids are counted."""

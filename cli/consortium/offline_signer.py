@@ -26,7 +26,7 @@ from ledger.genesis import RecordKey
 from ledger.records import RecordHeader, assemble_record
 from ledger.statements import record_statement
 from node.errors import KeysLost
-from node.replica.errors import NodeError
+from node.replication.replica.errors import NodeError
 
 VALIDITY_MS = 120_000
 """Validity period of a locally signed record, unless the ledger's record window is shorter.
@@ -125,7 +125,7 @@ class LocalRecordKey:
     """The record key of a keys directory, in a file or a token. Raises `CommandError`."""
 
     def __init__(self, keys: Path) -> None:
-        from node.credentials.identity import load_signer  # slow to import
+        from node.replication.credentials.identity import load_signer  # slow to import
 
         with _reporting_key_errors():
             self._signer = load_signer(keys / "record.key")

@@ -32,11 +32,11 @@ from contracts.error_classes import ErrorCode, Explanation
 from contracts.refusals import REFUSALS
 from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
-from node.handlers.problems import PROBLEMS, format_error_class
-from node.http.authorization import require_role
-from node.peers.frames import PEER_ERRORS
-from node.replica.alarms import ALARMS
+from node.alarms import ALARMS
+from node.replication.peers.frames import PEER_ERRORS
 from node.roles import READER_ROLES
+from node.web.handlers.problems import PROBLEMS, format_error_class
+from node.web.http.authorization import require_role
 
 ROOT = Path(__file__).resolve().parents[2]
 

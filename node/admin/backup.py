@@ -19,7 +19,7 @@ The node may keep running during a backup. LevelDB tables are immutable, so the 
 them and copies only the logs. It is verified by opening it, and retried if files were deleted in
 the meantime. The scopes' keys are read afterwards and never staged, so that an interrupted backup
 leaves no copy of them. A key that has disappeared by then belongs to an expired scope, which a
-restored node destroys again (`node.retention.enforcer`).
+restored node destroys again (`node.privacy.retention.enforcer`).
 """
 
 import fcntl
@@ -60,8 +60,18 @@ from node.admin.replace_identity import (
     update_rpc_address,
 )
 from node.config import Config, load_config
-from node.console.pseudonyms import PEOPLE_FILE
-from node.credentials.identity import (
+from node.errors import (
+    BackupDamaged,
+    BackupNewer,
+    BackupOlder,
+    ConfigInvalid,
+    IdentityInvalid,
+    SigningUnavailable,
+    StoreInUse,
+    Unavailable,
+)
+from node.gateway.exchange.vault import Vault, check_vault_exists
+from node.replication.credentials.identity import (
     Identity,
     create_identity,
     enrolment_path,
@@ -73,26 +83,14 @@ from node.credentials.identity import (
     read_key_file,
     write_key_file,
 )
-from node.credentials.pkcs11 import Pkcs11Uri, require_token_choice, select_token
-from node.errors import (
-    BackupDamaged,
-    BackupNewer,
-    BackupOlder,
-    ConfigInvalid,
-    IdentityInvalid,
-    SigningUnavailable,
-    StoreInUse,
-    Unavailable,
-)
-from node.exchange.vault import Vault, check_vault_exists
-from node.health.checks import BACKUP_FILE
-from node.replica.errors import StoreCorrupt
-from node.runtime.clock_guard import read_guarded_time_ms
-from node.storage.erasable_table import copy_buckets, is_bucket
-from node.storage.leveldb import LedgerStore
-from node.storage.scoped_store import KEYRING_DIRECTORY
-from node.storage.torn_write import truncate_torn_writes
-from node.sync.block_sync import MEMBERS_FILE
+from node.replication.credentials.pkcs11 import Pkcs11Uri, require_token_choice, select_token
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.runtime.clock_guard import read_guarded_time_ms
+from node.replication.storage.erasable_table import copy_buckets, is_bucket
+from node.replication.storage.leveldb import LedgerStore
+from node.replication.storage.scoped_store import KEYRING_DIRECTORY
+from node.replication.storage.torn_write import truncate_torn_writes
+from node.replication.sync.block_fetcher import MEMBERS_FILE
 from node.system.files import (
     ENVIRONMENT_PREFIX,
     atomic_writer,
@@ -103,6 +101,8 @@ from node.system.files import (
     write_atomically,
 )
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
+from node.web.console.pseudonyms import PEOPLE_FILE
+from node.web.health.checks import BACKUP_FILE
 
 VERSION = 4
 """Version of the backup format. Other versions are rejected."""

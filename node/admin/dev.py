@@ -36,22 +36,22 @@ from ledger.genesis import FounderSignature, Genesis, GenesisFile, Setting
 from ledger.statements import genesis_statement
 from node.admin import sample_api
 from node.admin.init import init_node
+from node.admin.server.http_server import HttpServer
+from node.admin.server.main import bind_http_socket
+from node.admin.server.reload import hot_reload
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.identity import load_identity
-from node.credentials.record_signer import UnsignedRecord
-from node.credentials.tls_certificate import HttpCertificate
-from node.credentials.tokens import PREFIX
-from node.drafting import config_editor
-from node.drafting.services import propose_service
 from node.errors import ConfigInvalid, Unavailable
-from node.handlers.context import DepartmentContext
-from node.replica import ports
+from node.gateway.drafting import config_editor
+from node.gateway.drafting.services import propose_service
+from node.replication.credentials.identity import load_identity
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.replication.credentials.tls_certificate import HttpCertificate
+from node.replication.credentials.tokens import PREFIX
+from node.replication.replica import ports
 from node.roles import ROLES
-from node.server.http_server import HttpServer
-from node.server.main import bind_http_socket
-from node.server.reload import hot_reload
-from node.server.wiring import run_node
 from node.system.files import write_atomically
+from node.web.handlers.context import DepartmentContext
 
 YEAR_MS = 365 * 86_400_000
 

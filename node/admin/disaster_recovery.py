@@ -38,22 +38,22 @@ from node.admin.init import enrol
 from node.admin.recovery_key import RecoveryKey
 from node.admin.replace_identity import admission_proposal, find_department_and_address, move_aside
 from node.config import Config, load_hosted_config
-from node.credentials.identity import (
+from node.errors import ClockUnconfirmed, ConfigInvalid, Unavailable
+from node.replication.credentials.identity import (
     enrolment_path,
     load_genesis,
     load_identity,
     load_signer,
 )
-from node.errors import ClockUnconfirmed, ConfigInvalid, Unavailable
-from node.replica import ports
-from node.replica.chain import Chain
-from node.replica.nonce_filter import NonceFilter
-from node.replica.rollback_guard import ReplicaStatus
-from node.replica.settings import ReplicaSettings
-from node.replica.write_buffer import WriteBuffer
-from node.runtime.clock_guard import read_guarded_time_ms
-from node.storage.ledger_view import LedgerView
-from node.storage.leveldb import LedgerStore
+from node.replication.replica import ports
+from node.replication.replica.chain import Chain
+from node.replication.replica.nonce_filter import NonceFilter
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.settings import ReplicaSettings
+from node.replication.replica.write_buffer import WriteBuffer
+from node.replication.runtime.clock_guard import read_guarded_time_ms
+from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.leveldb import LedgerStore
 from node.system.files import write_atomically
 
 _SETTINGS = ReplicaSettings()

@@ -26,7 +26,8 @@ from ledger.types import Identifier
 from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, HttpSection, RpcSection
-from node.credentials.identity import (
+from node.errors import ConfigInvalid
+from node.replication.credentials.identity import (
     Identity,
     build_record_key_fields,
     create_identity,
@@ -35,8 +36,7 @@ from node.credentials.identity import (
     load_genesis,
     load_signer,
 )
-from node.credentials.pkcs11 import Pkcs11Uri
-from node.errors import ConfigInvalid
+from node.replication.credentials.pkcs11 import Pkcs11Uri
 from node.system.files import make_directory, write_atomically
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
 

@@ -28,7 +28,17 @@ from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
 from node.admin.init import check_host_port, enrol
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config
-from node.credentials.identity import (
+from node.errors import (
+    ConfigInvalid,
+    IdentityInvalid,
+    IdentityStillUsable,
+    KeysLost,
+    StoreBehind,
+    StoreMissing,
+    Unavailable,
+)
+from node.gateway.exchange.vault import MARKER_FILE
+from node.replication.credentials.identity import (
     Identity,
     create_identity,
     enrolment_path,
@@ -41,21 +51,11 @@ from node.credentials.identity import (
     read_key_file,
     write_key_file,
 )
-from node.credentials.pkcs11 import Pkcs11Uri, require_token_choice
-from node.errors import (
-    ConfigInvalid,
-    IdentityInvalid,
-    IdentityStillUsable,
-    KeysLost,
-    StoreBehind,
-    StoreMissing,
-    Unavailable,
-)
-from node.exchange.vault import MARKER_FILE
-from node.replica.errors import StoreCorrupt
-from node.storage.ledger_view import LedgerView
-from node.storage.leveldb import LedgerStore, check_store, check_store_exists
-from node.storage.watermark import WatermarkFile
+from node.replication.credentials.pkcs11 import Pkcs11Uri, require_token_choice
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.leveldb import LedgerStore, check_store, check_store_exists
+from node.replication.storage.watermark import WatermarkFile
 from node.system.files import write_atomically
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
 

@@ -31,11 +31,11 @@ from node.admin.dev import (
     publish_sample_data,
     write_tokens,
 )
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.identity import load_genesis
 from node.errors import ConfigInvalid
+from node.replication.credentials.identity import load_genesis
 from node.roles import ROLES
-from node.server.wiring import run_node
 from node.system import logs
 from node.system.files import write_atomically
 

@@ -8,9 +8,9 @@ from contracts.consortium import RULES_SUPPORTED, NodeSupports, get_node, get_su
 from contracts.keys import NodeMove
 from contracts.state import View
 from node.config import Config
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.replica.ports import Rejected
-from node.runtime.node import Node
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.replica.ports import Rejected
+from node.replication.runtime.node import Node
 
 SUBMIT_TIMEOUT_S = 30.0
 BACKOFF_INITIAL_S = 10.0

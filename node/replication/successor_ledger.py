@@ -14,11 +14,11 @@ import structlog
 from contracts.successor_ledger import latest_approved_successor
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_genesis_file
-from node.peers import RpcError
-from node.peers.rpc import PeerUnavailable, RpcHandler, read_response
-from node.replica.errors import NodeError
-from node.replica.rollback_guard import ReplicaStatus
-from node.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
+from node.replication.peers import RpcError
+from node.replication.peers.rpc import PeerUnavailable, RpcHandler, read_response
+from node.replication.replica.errors import NodeError
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
 from node.system.files import write_atomically
 from node.system.periodic import DONE, run_periodically
 from node.system.threads import in_thread

@@ -2,14 +2,14 @@
 
 from functools import partial
 
-from node.credentials.record_signer import RecordSigner
-from node.runtime.lifecycle import Lifecycle
-from node.runtime.node import SUCCESSOR_GENESIS_METHOD
-from node.sync.announcer import announce
-from node.sync.block_sync import BLOCKS_METHOD, BlockFetcher
-from node.sync.state_sync import SnapshotServer
-from node.sync.successor_ledger import create_genesis_handler, watch_for_successor
-from node.sync.witness_client import WitnessClient
+from node.replication.announcer import announce
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.lifecycle import Lifecycle
+from node.replication.runtime.node import SUCCESSOR_GENESIS_METHOD
+from node.replication.successor_ledger import create_genesis_handler, watch_for_successor
+from node.replication.sync.block_fetcher import BLOCKS_METHOD, BlockFetcher
+from node.replication.sync.snapshot_transfer import SnapshotServer
+from node.replication.witness_client import WitnessClient
 
 
 def set_up_sync(lifecycle: Lifecycle, signer: RecordSigner) -> None:

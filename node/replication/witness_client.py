@@ -28,8 +28,8 @@ from ledger.witnesses import (
     parse_cosignatures,
 )
 from node.outbound.http import Outgoing
-from node.runtime.node import Node
-from node.storage.leveldb import tree_node_reader
+from node.replication.runtime.node import Node
+from node.replication.storage.leveldb import tree_node_reader
 from node.system.periodic import run_periodically
 
 ATTEMPTS_MAX = 3

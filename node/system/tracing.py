@@ -1,6 +1,7 @@
 """Creates OpenTelemetry spans. Until `enable` is called, it does nothing and imports nothing.
 
-`node.server.tracing` sets up the export, and `node.server.span_export` decides what leaves the
+`node.admin.server.tracing` sets up the export, and `node.admin.server.span_export` decides what
+leaves the
 process: a span or an attribute that is not on its allow-list is dropped.
 
 The tracer provider is never registered globally, so no library can add spans of its own.

@@ -16,8 +16,8 @@ from city.town.members import BOOKING_SYSTEMS, PORTAL
 
 from apps.audited_city import HOUSING_LOOKUPS, AuditedCity
 from audit.reports.metrics import Totals
-from node.statistics.reader import Selection, UsageStatsReader
-from node.statistics.updater import DATABASE_FILE
+from node.web.statistics.reader import Selection, UsageStatsReader
+from node.web.statistics.updater import DATABASE_FILE
 
 WAIT_S = 120
 

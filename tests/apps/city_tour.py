@@ -18,7 +18,7 @@ from fastapi.routing import APIRoute
 from starlette.routing import compile_path
 from support.crawler import TEXT, Crawler, User
 
-from node.console.views import PAGES
+from node.web.console.views import PAGES
 
 PROVIDER, CONSUMER = "civil-affairs", "health"
 

@@ -44,7 +44,7 @@ from apps.differential import VerifierComparison, flip_bits
 from cli.main import main
 from contracts.catalogue import QueryRefused
 from ledger.genesis import parse_genesis_file
-from node.handlers.problems import blocks_missing
+from node.web.handlers.problems import blocks_missing
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from support.dev_consortium import build_problem_response
 
 from common.error_codes import ERROR_CODES
 from contracts.error_classes import Failure
-from node.exchange.errors import ExchangeRefused
-from node.handlers import problems
+from node.gateway.exchange.errors import ExchangeRefused
+from node.web.handlers import problems
 
 Reply = Callable[[], httpx2.Response]
 

@@ -8,7 +8,7 @@ import httpx2
 import pytest
 from support.dev_consortium import STEWARD, DevConsortium
 
-from node.console.app import FORM_FIELDS_MAX
+from node.web.console.app import FORM_FIELDS_MAX
 
 pytestmark = pytest.mark.slow
 

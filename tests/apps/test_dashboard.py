@@ -22,7 +22,7 @@ from support.ports import free_ports
 from support.requirements import needs_tool
 from support.town import run_town
 
-from node.health.checks import BACKUP_FILE
+from node.web.health.checks import BACKUP_FILE
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 

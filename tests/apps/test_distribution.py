@@ -28,7 +28,7 @@ PIP, PIPX, UV_TOOL, UV_PIP = page_section("Install with pip, pipx or uv")
 USE_BUNDLED_CLIENT = """
 import sys
 import cli.audit.bundle_content, cli.export
-from node.console.static_files import STATIC_FILES
+from node.web.console.static_files import STATIC_FILES
 assert STATIC_FILES["verify.js"].read_bytes()
 assert "concordat_client" not in sys.modules, "another version of the client could be installed"
 """

@@ -200,7 +200,7 @@ def test_node_runs_from_the_wheels(dist: Path, tmp_path: Path) -> None:
             page = browser.get("/console", headers={"Accept-Language": "zh-CN"})
             assert "登录" in page.text
             [static] = set(re.findall(r"/console/static/\w+/", page.text))
-            sources = ("node/console/static", "client/concordat_client/browser")
+            sources = ("node/web/console/static", "client/concordat_client/browser")
             for path in (path for each in sources for path in (PROJECT / each).iterdir()):
                 assert browser.get(static + path.name).content == path.read_bytes(), path
             assert browser.get("/verify").status_code == browser.get("/docs").status_code == 200

@@ -24,7 +24,7 @@ from audit.proofs.verify import check_proof
 from cli.main import main
 from ledger.errors import CertificateRefused
 from ledger.signatures import verify
-from node.replica.state_sync import SnapshotSource, verify_offer
+from node.replication.replica.state_sync import SnapshotSource, verify_offer
 
 EXPECTED = [verdict for _, _, verdict in CASES]
 

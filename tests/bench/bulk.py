@@ -21,8 +21,8 @@ from bench.measure import measure
 from bench.records import DATASET, publish
 from bench.report import Result
 from bench.settings import Settings
-from node.exchange.reported.bulk import BATCH_ITEMS_MAX
-from node.http.routes.reports import NDJSON
+from node.gateway.exchange.external.bulk import BATCH_ITEMS_MAX
+from node.web.http.routes.external_exchanges import NDJSON
 
 STREAM_RECEIPTS = 10_000
 """Receipts per stream in workload `receipts`. In production, a sidecar keeps one stream open."""

@@ -8,7 +8,7 @@ from dataclasses import astuple, dataclass, replace
 from operator import add
 
 from bench.machine import Primitives
-from node.replica.settings import ReplicaSettings
+from node.replication.replica.settings import ReplicaSettings
 
 RECORD_HASHES = 10
 """SHA-256 hashes per record and node: the ID, the leaf, one ledger tree node and about seven state

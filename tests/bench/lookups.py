@@ -14,8 +14,8 @@ from bench.machine import Primitives
 from bench.report import Result, summarize
 from bench.settings import Settings
 from contracts.catalogue import Condition, Query, SourceField
-from node.sources.base import Source
-from node.sources.config import load_sources
+from node.gateway.sources.base import Source
+from node.gateway.sources.config import load_sources
 
 SIZES = (10_000, 1_000_000)
 FIRST_NUMBER = 11010519490000000

@@ -10,8 +10,8 @@ from hashlib import sha256
 from pathlib import Path
 
 from ledger.signatures import Signer, verify
-from node.replica.ports import Batch, Watermark
-from node.storage.leveldb import LedgerStore
+from node.replication.replica.ports import Batch, Watermark
+from node.replication.storage.leveldb import LedgerStore
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")

@@ -19,7 +19,7 @@ from bench.driver import Run
 from bench.machine import Primitives, usage
 from bench.report import Result, summarize
 from bench.settings import Settings
-from node.server.audit_log import FLUSH_INTERVAL_S
+from node.admin.server.audit_log import FLUSH_INTERVAL_S
 
 VOTERS = 5
 IDLE_S = 15.0

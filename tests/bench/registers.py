@@ -15,7 +15,7 @@ import psycopg
 import pytest
 from support.databases import postgres
 
-from node.sources.lookup_keys import build_key_expression
+from node.gateway.sources.lookup_keys import build_key_expression
 
 RESIDENTS = 200_000
 FIRST_NUMBER = 11010519490000000

@@ -28,11 +28,11 @@ from bench.cluster import DAY_MS, NAMES
 from contracts.grants import GrantRequest, get_grant
 from contracts.limits import Limits
 from node.admin.dev import _submit
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.server.wiring import run_node
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.web.handlers.context import DepartmentContext
 
 PROVIDER, APPROVER, CONSUMER = NAMES[:3]
 ROWS, ROW_BYTES = 3_000, 8_192

@@ -35,7 +35,7 @@ from bench.nginx import HOST, Proxies, run_nginx
 from bench.report import Result, merge_results
 from bench.settings import Settings
 from contracts.services import Operation, Service, SubjectLocator
-from node.handlers.serializers import to_jsonable
+from node.web.handlers.serializers import to_jsonable
 
 CONCURRENCY_LEVELS = (1, 16)
 DOCUMENT_BYTES = 100_000_000

@@ -20,7 +20,7 @@ from browser.portal import (
     sign_in_until_complete,
     wait_until_indexed,
 )
-from node.access_logs import access_log, portal_grants
+from node.privacy.access_logs import access_log, portal_grants
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

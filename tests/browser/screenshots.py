@@ -29,7 +29,7 @@ from browser.helpers import chromium
 from browser.page_states import MAIN_PAGES, OTHER_STATES, PageState, RunningCity, run_city
 from browser.palette import quantize
 from browser.portal import sign_in_until_complete
-from node.console.i18n import LANGUAGES
+from node.web.console.i18n import LANGUAGES
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

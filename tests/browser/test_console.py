@@ -24,7 +24,7 @@ from browser.helpers import (
     find_accessibility_violations,
     open_session,
 )
-from node.console.i18n import Translator
+from node.web.console.i18n import Translator
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

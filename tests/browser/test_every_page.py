@@ -21,7 +21,7 @@ from browser.page_states import (
     RunningCity,
     run_city,
 )
-from node.console.i18n import LANGUAGES
+from node.web.console.i18n import LANGUAGES
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser

@@ -28,7 +28,7 @@ from support.runbook_commands import code_blocks, page_section
 from support.terminal import Terminal
 
 from browser.helpers import chromium, expect
-from node.sources.base import SourceUnavailable
+from node.gateway.sources.base import SourceUnavailable
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

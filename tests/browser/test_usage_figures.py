@@ -28,12 +28,12 @@ from audit.reports.metrics import compute_figures
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES
 from browser.helpers import chromium, expect, needs_browser, open_session
 from contracts.exchanges import Denial
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.exchange.provider import denials
-from node.exchange.provider.query_adapter import QueryAdapter
-from node.oidc import issuer_keys
-from node.sources.base import SourceNotReached
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.provider import denials
+from node.gateway.exchange.provider.query_adapter import QueryAdapter
+from node.gateway.sources.base import SourceNotReached
+from node.privacy.oidc import issuer_keys
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from node.exchange.consumer.acknowledger import Acknowledger
-from node.exchange.provider.server import Provider
+from node.gateway.exchange.consumer.acknowledger import Acknowledger
+from node.gateway.exchange.provider.server import Provider
 
 CHUNKS = 3
 

@@ -10,7 +10,7 @@ from support.in_process_cluster import bootstrap_cluster
 
 from faults.load import offer, wait_for
 from faults.network import Network, assign_hosts
-from node.credentials.identity import load_identity
+from node.replication.credentials.identity import load_identity
 
 pytestmark = pytest.mark.faults
 

@@ -15,7 +15,7 @@ from support.requirements import needs_tool
 from faults.injection import inject_fault
 from faults.load import WriteLoad, offer, wait_for
 from node.admin.doctor import run_checks
-from node.admin.doctor.report import format_report
+from node.admin.doctor.output import format_report
 
 pytestmark = pytest.mark.faults
 

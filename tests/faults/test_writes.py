@@ -19,8 +19,8 @@ from support.write_cluster import NOTICES, PROVIDERS, VOTER
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import check_proof
 from ledger.genesis import parse_genesis_file
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.server.wiring import run_node
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(120)]
 

@@ -12,10 +12,10 @@ from collections.abc import AsyncIterator, Iterator
 from consensus import messages as raft
 from ledger.codec import encode
 from ledger.errors import Malformed
-from node.peers import frames
-from node.peers.frames import FrameType, encode_format_frame, encode_frame, read_frame
-from node.peers.rpc import PeerUnavailable, RpcClient, RpcError, RpcHandler, RpcServer
-from node.replica.messages import PEER_MESSAGE, CertificateAnnouncement, Forward
+from node.replication.peers import frames
+from node.replication.peers.frames import FrameType, encode_format_frame, encode_frame, read_frame
+from node.replication.peers.rpc import PeerUnavailable, RpcClient, RpcError, RpcHandler, RpcServer
+from node.replication.replica.messages import PEER_MESSAGE, CertificateAnnouncement, Forward
 
 ZERO = bytes(32)
 

@@ -29,7 +29,15 @@ from ledger.checkpoints import SIGNED_CHECKPOINT
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.state_tree import StateProof
-from node.access_logs.access_log import (
+from node.gateway.exchange.messages import (
+    CHUNK,
+    RELEASE_HEADER,
+    RESUME,
+    Chunk,
+    ReleaseHeader,
+    Resume,
+)
+from node.privacy.access_logs.access_log import (
     ACCESS_LOG_RESPONSE,
     DETAILS_REQUEST,
     DETAILS_RESPONSE,
@@ -37,9 +45,8 @@ from node.access_logs.access_log import (
     AccessDetailsRequest,
     AccessLogResponse,
 )
-from node.exchange.messages import CHUNK, RELEASE_HEADER, RESUME, Chunk, ReleaseHeader, Resume
-from node.peers import frames
-from node.replica.messages import PEER_MESSAGE, Forward
+from node.replication.peers import frames
+from node.replication.replica.messages import PEER_MESSAGE, Forward
 
 CONSORTIUM = InMemoryConsortium()
 RECORD = dataset(CONSORTIUM, "health", "table")

@@ -27,7 +27,7 @@ from contracts.registry import CONTRACTS
 from docs.generate import pages
 from ledger import store_keys
 from node import config
-from node.sources import config as source_config
+from node.gateway.sources import config as source_config
 
 Snapshot = Mapping[str, Mapping[str, list[str]]]
 """Maps each part's name to its sorted `offers` and `requires`."""
@@ -37,15 +37,15 @@ Entry = tuple[str, str, str]
 
 STORED_AS_MAPS = {
     "node.admin.backup": ("_Manifest",),
-    "node.exchange.reported.bulk": ("StreamEntry", "_PreparedEntry"),
-    "node.exchange.consumer.idempotency_store": ("StoredResponse", "IdempotencyEntry"),
-    "node.replica.ports": ("Watermark",),
+    "node.gateway.exchange.external.bulk": ("StreamEntry", "_PreparedEntry"),
+    "node.gateway.exchange.consumer.idempotency_store": ("StoredResponse", "IdempotencyEntry"),
+    "node.replication.replica.ports": ("Watermark",),
     "audit.monitor.store": ("MonitorFinding",),
     "audit.sources.mirror_source": ("MirrorStatus",),
 }
 """Stored structs that are neither arrays nor strict. All other formats are found automatically."""
 
-TRANSIENT_MODULES = ("node.console.", "audit.verify.segments")
+TRANSIENT_MODULES = ("node.web.console.", "audit.verify.segments")
 """Their structs are cookies, or pass between the processes of one command."""
 
 

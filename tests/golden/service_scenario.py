@@ -17,11 +17,11 @@ from support.residents import ADA
 from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.identity import load_identity
-from node.handlers.context import DepartmentContext
-from node.oidc import issuer_keys
-from node.server.wiring import run_node
+from node.privacy.oidc import issuer_keys
+from node.replication.credentials.identity import load_identity
+from node.web.handlers.context import DepartmentContext
 
 DEPARTMENTS = ("registry", "service-desk")
 

@@ -24,8 +24,8 @@ from golden.service_scenario import check_services
 from ledger.genesis import parse_genesis_file
 from node.admin.commands import main as concordat_node
 from node.config import load_config
-from node.credentials.identity import load_identity
-from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
+from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry, Vault
+from node.replication.credentials.identity import load_identity
 
 UNSUPPORTED_BY_CLIENT = ("bundle.json", "consent.json", "omission.json")
 

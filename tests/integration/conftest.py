@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 from support import id_tokens
 
-from node.access_logs import portal_grants
-from node.oidc import issuer_keys
-from node.usage_index import indexer
+from node.privacy.access_logs import portal_grants
+from node.privacy.oidc import issuer_keys
+from node.privacy.usage_index import indexer
 
 
 @pytest.fixture(autouse=True)

@@ -1,8 +1,8 @@
 """Deterministic simulation testing: a cluster of production replicas on virtual time.
 
-The simulator drives the real `node.replica.replica.Replica` and simulates everything around it. All
-randomness comes from one source (`randomness`), so a seed or a recorded trace reproduces a run byte
-for byte. Start reading at `runs`, then `world` and `invariants`.
+The simulator drives the real `node.replication.replica.replica.Replica` and simulates everything
+around it. All randomness comes from one source (`randomness`), so a seed or a recorded trace
+reproduces a run byte for byte. Start reading at `runs`, then `world` and `invariants`.
 
 A run injects faults for a few thousand steps and checks safety. It then heals a majority, which
 must elect a leader within 10 election timeouts and converge within 20.

@@ -26,17 +26,17 @@ The first three are checked on every tick and every submitted record, the rest o
 
 from itertools import islice
 
-from node.replica.block_sync import PENDING_BYTES_MAX, RESPONSES_PER_TICK_MAX
-from node.replica.cosigning import (
+from node.replication.replica.block_sync import PENDING_BYTES_MAX, RESPONSES_PER_TICK_MAX
+from node.replication.replica.cosigning import (
     CACHED_CHECKPOINTS_MAX,
     CONFLICTING_PER_NODE_MAX,
     SIGNATURES_PER_NODE_MAX,
 )
-from node.replica.evidence import EVIDENCE_PER_NODE_MAX
-from node.replica.execution import PREFETCH_RECORDS_MAX, SIGN_BACKLOG_MAX
-from node.replica.mempool import Mempool
-from node.replica.replica import Replica
-from node.replica.settings import MempoolLimits, ReplicaSettings
+from node.replication.replica.evidence import EVIDENCE_PER_NODE_MAX
+from node.replication.replica.execution import PREFETCH_RECORDS_MAX, SIGN_BACKLOG_MAX
+from node.replication.replica.mempool import Mempool
+from node.replication.replica.replica import Replica
+from node.replication.replica.settings import MempoolLimits, ReplicaSettings
 
 RESPONSE_BYTES_MAX = 2 * 1024 * 1024
 """Maximum record bytes in one block sync response, unless a single block is larger."""

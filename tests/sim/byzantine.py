@@ -19,7 +19,7 @@ from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature
 from ledger.codec import encode
 from ledger.statements import proposal_statement, term_statement
 from ledger.tree import leaf_hash
-from node.replica.messages import (
+from node.replication.replica.messages import (
     CertificateAnnouncement,
     CertifiedBlocks,
     Cosignatures,

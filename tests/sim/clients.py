@@ -7,7 +7,7 @@ from support.factories import START_MS
 from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from ledger.records import parse_record
-from node.replica import ports
+from node.replication.replica import ports
 from sim.keyring import record_id_of
 from sim.keys import consortium, record_signer
 from sim.world import World

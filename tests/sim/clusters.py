@@ -5,7 +5,7 @@ from typing import Any
 
 from consensus import Role, Settings
 from consensus.types import Tick
-from node.replica.settings import ReplicaSettings
+from node.replication.replica.settings import ReplicaSettings
 from sim.clients import Clients
 from sim.options import Options
 from sim.randomness import RandomSource

@@ -14,8 +14,8 @@ import msgspec
 from consensus import HardState, HashedEntry
 from ledger import store_keys
 from node.errors import Unavailable
-from node.replica import ports
-from node.replica.errors import StoreCorrupt
+from node.replication.replica import ports
+from node.replication.replica.errors import StoreCorrupt
 
 EMPTY_WATERMARK = ports.Watermark(batch_number=0, term=0, vote=None, signed_height=0)
 

@@ -13,14 +13,14 @@ from consensus import messages as m
 from consensus.ready import TransferRefused
 from ledger import store_keys
 from ledger.types import NodeId
-from node.replica.messages import (
+from node.replication.replica.messages import (
     BlocksRequest,
     CertificateAnnouncement,
     CertifiedBlocks,
     Cosignatures,
     Forward,
 )
-from node.replica.replica import Replica
+from node.replication.replica.replica import Replica
 from sim.disk import Disk
 from sim.options import DATA_LOSS
 from sim.world import World

@@ -1,8 +1,8 @@
 """A structure-aware fuzzer for peer messages: boundary values, mutations and noise.
 
 `Forger.message` mutates some fields of an observed message of the same type, if there is one.
-Fields are discovered with `msgspec.inspect`, so a type added to `node.replica.messages.PeerMessage`
-is covered automatically.
+Fields are discovered with `msgspec.inspect`, so a type added to
+`node.replication.replica.messages.PeerMessage` is covered automatically.
 """
 
 from collections import deque
@@ -12,7 +12,7 @@ from typing import Any, get_args
 import msgspec
 from msgspec import inspect
 
-from node.replica.messages import PeerMessage
+from node.replication.replica.messages import PeerMessage
 from sim.randomness import RandomSource
 
 KINDS: tuple[type[msgspec.Struct], ...] = get_args(PeerMessage)

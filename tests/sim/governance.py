@@ -23,7 +23,7 @@ from contracts.membership import (
     RevokeKey,
 )
 from ledger.genesis import SignedEnrolment
-from node.replica.replica import Replica
+from node.replication.replica.replica import Replica
 from sim.clients import Clients
 from sim.keys import consortium, record_signer
 from sim.voter_tracker import Change

@@ -13,7 +13,7 @@ A refusal is final unless the record is in `retryable`, because the reason for r
 away.
 """
 
-from node.replica import ports
+from node.replication.replica import ports
 
 
 class History:

@@ -21,14 +21,14 @@ from ledger.checkpoints import Certificate, Cosignature, cosignature_message, pa
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import entry_hash, proposal_statement, term_statement
-from node.replica.messages import (
+from node.replication.replica.messages import (
     PEER_MESSAGE,
     CertificateAnnouncement,
     CertifiedBlocks,
     Cosignatures,
 )
-from node.replica.replica import Replica
-from node.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.replica import Replica
+from node.replication.replica.rollback_guard import ReplicaStatus
 from sim.forging import KINDS, Forger
 from sim.keys import NodeKeys
 from sim.world import World

@@ -50,8 +50,8 @@ from ledger.checkpoints import check_signers, required_sets
 from ledger.evidence import parse_evidence
 from ledger.statements import entry_hash, term_statement
 from ledger.types import Height
-from node.replica.messages import Cosignatures
-from node.replica.replica import Replica, ports
+from node.replication.replica.messages import Cosignatures
+from node.replication.replica.replica import Replica, ports
 from sim.disk import Disk
 
 EVIDENCE_MAX = 64

@@ -22,7 +22,7 @@ from ledger.genesis import Genesis, RecordKey
 from ledger.records import Record, parse_record
 from ledger.signatures import Signer
 from ledger.statements import record_key_statement
-from node.replica.replica import Replica
+from node.replication.replica.replica import Replica
 from sim.keys import consortium, record_signer
 
 KEYS_MAX = 6

@@ -5,7 +5,7 @@ from typing import Any
 from support.factories import InMemoryConsortium
 
 from contracts.governance import Ballot, Propose, get_proposal
-from node.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.rollback_guard import ReplicaStatus
 from sim.clusters import SHORT_LOG, leader
 from sim.keys import DEPARTMENTS
 from sim.world import CLOCK_MS, Options, World

@@ -1,7 +1,7 @@
 """The simulated network, which drops, delays, duplicates and reorders messages.
 
 Messages flow only between nodes that list each other as members, as with mutual TLS and pinned keys
-(`node.peers`).
+(`node.replication.peers`).
 """
 
 from collections import deque
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from consensus.messages import AppendReply, HeartbeatReply
 from ledger.codec import encode
-from node.replica.messages import PEER_MESSAGE, CertifiedBlocks, is_supported
+from node.replication.replica.messages import PEER_MESSAGE, CertifiedBlocks, is_supported
 from sim.processes import Process
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class Network:
                 self._world.schedule(5, self.connect, address, other)
 
     def fetch(self, address: bytes, process: Process) -> None:
-        """Request blocks from a random node if no voter responds (`node.sync.block_sync`).
+        """Request blocks from a random node if no voter responds (`sync.block_fetcher`).
 
         Older protocol versions neither send nor serve such requests.
         """

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 from consensus import Settings
 from consensus.messages import PROTOCOL_VERSION, PROTOCOL_VERSIONS
 from consensus.types import Tick
-from node.replica.replica import Replica, ports
-from node.replica.rollback_guard import ReplicaStatus
-from node.replica.settings import MempoolLimits, QueueLimits, ReplicaSettings
+from node.replication.replica.replica import Replica, ports
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.settings import MempoolLimits, QueueLimits, ReplicaSettings
 from sim.disk import Disk
 from sim.keys import NodeKeys
 from sim.options import Options
@@ -57,7 +57,7 @@ class Process:
 
 
 def open_process(world: "World", address: bytes, disk: Disk) -> Process:
-    """Open a replica on its disk, as `node.runtime` does. Raises NodeError or LogCorrupt."""
+    """Open a replica on its disk, as `runtime` does. Raises NodeError or LogCorrupt."""
     node = address[:32]
 
     class _Clock:

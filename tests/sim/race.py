@@ -38,8 +38,8 @@ from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.vrf import VrfKey
-from node.exchange.provider.release_gate import GateContext, PendingRevocations, ReleaseGate
-from node.replica import ports
+from node.gateway.exchange.provider.release_gate import GateContext, PendingRevocations, ReleaseGate
+from node.replication.replica import ports
 from sim.keys import DEPARTMENTS, record_signer
 from sim.options import Options
 from sim.randomness import RandomSource

@@ -19,7 +19,7 @@ from consensus import HashedEntry, Role
 from ledger.blocks import parse_entry
 from ledger.codec import encode
 from ledger.store_keys import entry_key
-from node.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.rollback_guard import ReplicaStatus
 from sim.accountability import (
     check_accountability,
     check_no_accusations,

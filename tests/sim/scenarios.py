@@ -16,14 +16,14 @@ from consensus.types import Tick
 from contracts.governance import Ballot, Propose
 from contracts.membership import Action, AdmitNode, ChangeVoters, ReplaceNode
 from ledger.blocks import parse_entry
-from node.replica.messages import (
+from node.replication.replica.messages import (
     CertificateAnnouncement,
     CertifiedBlocks,
     Cosignatures,
     PeerMessage,
 )
-from node.replica.rollback_guard import ReplicaStatus
-from node.replica.settings import ReplicaSettings
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.settings import ReplicaSettings
 from sim.accountability import check_accountability, check_no_accusations
 from sim.byzantine import ByzantineNodes
 from sim.clients import dataset_record

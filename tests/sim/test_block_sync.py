@@ -5,17 +5,21 @@ import pytest
 
 from ledger import store_keys
 from ledger.types import Height
-from node.replica import block_sync, cosigning, ports
-from node.replica.block_sync import BLOCKS_MAX, RESPONSES_PER_TICK_MAX, CertificateConflict
-from node.replica.messages import (
+from node.replication.replica import block_sync, cosigning, ports
+from node.replication.replica.block_sync import (
+    BLOCKS_MAX,
+    RESPONSES_PER_TICK_MAX,
+    CertificateConflict,
+)
+from node.replication.replica.messages import (
     BlocksRequest,
     CertifiedBlocks,
     PeerMessage,
     PromiseResponse,
     ServedBlock,
 )
-from node.replica.replica import Replica
-from node.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.replica import Replica
+from node.replication.replica.rollback_guard import ReplicaStatus
 from sim.clusters import leader, settled
 from sim.faults import Faults
 from sim.lagging_node import cluster_with_lagging_node, log_start, write_records

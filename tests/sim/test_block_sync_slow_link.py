@@ -2,13 +2,13 @@
 
 import pytest
 
-from node.replica.block_sync import (
+from node.replication.replica.block_sync import (
     BYTES_PER_TICK_MIN,
     REQUEST_TIMEOUT_TICKS,
     STALL_TICKS_MAX,
     BlockSync,
 )
-from node.replica.messages import MESSAGE_BYTES_MAX, BlocksRequest
+from node.replication.replica.messages import MESSAGE_BYTES_MAX, BlocksRequest
 from sim.lagging_node import cluster_with_lagging_node
 from sim.world import Options
 

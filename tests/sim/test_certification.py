@@ -5,9 +5,13 @@ from collections import defaultdict
 import pytest
 from msgspec.structs import replace
 
-from node.replica.messages import CertificateAnnouncement, CertificateRequest, Cosignatures
-from node.replica.ports import Send
-from node.replica.replica import CERTIFICATE_REQUEST_TICKS, EAGER_TICKS, Replica
+from node.replication.replica.messages import (
+    CertificateAnnouncement,
+    CertificateRequest,
+    Cosignatures,
+)
+from node.replication.replica.ports import Send
+from node.replication.replica.replica import CERTIFICATE_REQUEST_TICKS, EAGER_TICKS, Replica
 from sim.clusters import cluster, settled, until
 from sim.options import TICK_MS
 

@@ -11,9 +11,9 @@ from consensus import Role
 from consensus.messages import Append
 from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
-from node.replica import raft
-from node.replica.chain import LedgerClock
-from node.replica.ports import Clock
+from node.replication.replica import raft
+from node.replication.replica.chain import LedgerClock
+from node.replication.replica.ports import Clock
 from sim.clients import dataset_record
 from sim.keyring import record_signer
 from sim.keys import DEPARTMENTS

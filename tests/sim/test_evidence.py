@@ -11,7 +11,7 @@ from ledger.blocks import Entry
 from ledger.codec import encode
 from ledger.evidence import Evidence, ProposedTwice, parse_evidence
 from ledger.statements import entry_hash, proposal_statement
-from node.replica.replica import Replica
+from node.replication.replica.replica import Replica
 from sim.accountability import accused
 from sim.bugs.patching import Bug, bug, seeded
 from sim.keys import proposal_keys

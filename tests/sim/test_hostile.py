@@ -8,8 +8,13 @@ import pytest
 
 from ledger.checkpoints import Certificate, Cosignature, parse_certificate
 from ledger.records import parse_record, record_bytes
-from node.replica.messages import CertificateAnnouncement, CertifiedBlocks, Forward, ServedBlock
-from node.replica.replica import Replica
+from node.replication.replica.messages import (
+    CertificateAnnouncement,
+    CertifiedBlocks,
+    Forward,
+    ServedBlock,
+)
+from node.replication.replica.replica import Replica
 from sim.clients import dataset_record
 from sim.clusters import settled
 from sim.disk import Disk

@@ -2,8 +2,8 @@
 
 import pytest
 
-from node.replica.mempool import PendingRecords
-from node.replica.messages import Forward
+from node.replication.replica.mempool import PendingRecords
+from node.replication.replica.messages import Forward
 from sim.clients import dataset_record
 from sim.clusters import leader
 from sim.lagging_node import write_records

@@ -18,17 +18,17 @@ from ledger.checkpoints import (
 )
 from ledger.genesis import Genesis
 from ledger.types import Height
-from node.replica import block_sync, execution, raft
-from node.replica.messages import (
+from node.replication.replica import block_sync, execution, raft
+from node.replication.replica.messages import (
     CertificateAnnouncement,
     CertificateRequest,
     Cosignatures,
     PeerMessage,
     PromiseResponse,
 )
-from node.replica.ports import Send
-from node.replica.replica import LEARNERS_SIGN_TICKS
-from node.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.ports import Send
+from node.replication.replica.replica import LEARNERS_SIGN_TICKS
+from node.replication.replica.rollback_guard import ReplicaStatus
 from sim.accountability import accused
 from sim.clients import SHORT_LIVED_EVERY, dataset_record
 from sim.clusters import SHORT_LOG, leader

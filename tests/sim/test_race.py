@@ -4,12 +4,12 @@ from collections import Counter
 
 import pytest
 
-from node.exchange.provider.release_gate import (
+from node.gateway.exchange.provider.release_gate import (
     GateContext,
     PendingRevocations,
     ReleaseGate,
 )
-from node.peers.rpc import RpcError
+from node.replication.peers.rpc import RpcError
 from sim.race import WINDOW_MS, run_races
 
 

@@ -26,9 +26,9 @@ from ledger.evidence import (
     parse_evidence,
 )
 from ledger.statements import proposal_statement
-from node.replica.messages import CertificateAnnouncement, Cosignatures, PromiseResponse
-from node.replica.replica import Replica, ports
-from node.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.messages import CertificateAnnouncement, Cosignatures, PromiseResponse
+from node.replication.replica.replica import Replica, ports
+from node.replication.replica.rollback_guard import ReplicaStatus
 from sim.clients import dataset_record
 from sim.clusters import leader
 from sim.keys import proposal_keys

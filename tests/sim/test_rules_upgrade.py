@@ -6,7 +6,7 @@ from support.factories import START_MS
 from contracts.consortium import NodeSupports, get_setting
 from contracts.governance import Ballot, Propose
 from contracts.membership import Action, ChangeSetting, UpgradeRules
-from node.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.rollback_guard import ReplicaStatus
 from sim.clients import dataset_record
 from sim.clusters import leader
 from sim.keys import consortium, record_signer

@@ -12,7 +12,7 @@ from ledger.blocks import parse_block_header
 from ledger.checkpoints import parse_certificate
 from ledger.errors import LedgerError, Malformed
 from ledger.types import LeafIndex
-from node.replica.state_sync import (
+from node.replication.replica.state_sync import (
     Row,
     SnapshotSource,
     StateOffer,
@@ -20,7 +20,7 @@ from node.replica.state_sync import (
     clear_ledger,
     verify_offer,
 )
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica.write_buffer import WriteBuffer
 from sim.clients import SHORT_LIVED_EVERY, dataset_record
 from sim.clusters import leader
 from sim.ledger_checks import check_acknowledged, check_ledgers
@@ -114,7 +114,7 @@ def rows_of(disk: Disk, kinds: bytes) -> dict[bytes, bytes]:
 
 @pytest.fixture(autouse=True)
 def _small_responses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.replica.state_sync.ROWS_MAX", 20)
+    monkeypatch.setattr("node.replication.replica.state_sync.ROWS_MAX", 20)
 
 
 def check_store_complete(world: World, node: bytes) -> None:
@@ -140,7 +140,7 @@ def test_state_synced_node_backfills_every_block() -> None:
 def test_snapshot_includes_only_leaves_within_replay_window(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("node.replica.state_sync.REPLAY_WINDOW_MS", 500)
+    monkeypatch.setattr("node.replication.replica.state_sync.REPLAY_WINDOW_MS", 500)
     world = start_cluster(2)
     node = admit_stopped_node(world, records=180)
     StateCopy(world, node, alive(world)[0]).run()
@@ -302,7 +302,7 @@ def test_voter_with_aborted_state_sync_helps_elect_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The voter acknowledged entries in the current term and then cleared its store."""
-    monkeypatch.setattr("node.replica.block_sync.BLOCKS_MAX", 5)
+    monkeypatch.setattr("node.replication.replica.block_sync.BLOCKS_MAX", 5)
     world = start_cluster(1)
     leader_id = leader(world)
     assert leader_id is not None

@@ -13,7 +13,7 @@ from contracts.consortium import get_active_nodes as members_of
 from contracts.consortium import get_node as node_state
 from contracts.consortium import get_target_voters
 from ledger.checkpoints import signatures_needed
-from node.replica.replica import Replica
+from node.replication.replica.replica import Replica
 
 if TYPE_CHECKING:
     from sim.world import World

@@ -1,8 +1,8 @@
 """A discrete-event simulation of a cluster of production replicas.
 
-`World` plays the role of `node.runtime`: it owns the clocks and processes, feeds inputs to the
-replicas and runs their effects. `sim.network` carries messages, `sim.faults` and `sim.governance`
-disturb the cluster, and `sim.invariants` checks it after every input.
+`World` plays the role of `node.replication.runtime`: it owns the clocks and processes, feeds inputs
+to the replicas and runs their effects. `sim.network` carries messages, `sim.faults` and
+`sim.governance` disturb the cluster, and `sim.invariants` checks it after every input.
 
 An *address* identifies a process. Its first 32 bytes are the node id; a suffix distinguishes the
 twin of a Byzantine node (`sim.byzantine`). A *step* is a delivered message, a fault or a client
@@ -26,13 +26,13 @@ from ledger.signatures import verify
 from ledger.statements import term_statement
 from ledger.types import Height
 from node.errors import StoreBehind
-from node.replica import ports
-from node.replica.errors import NodeError
-from node.replica.messages import CertificateRequest
-from node.replica.rollback_guard import ReplicaStatus
-from node.replica.settings import ReplicaSettings
-from node.runtime.signature_pool import check_all
-from node.storage.watermark import check_not_behind
+from node.replication.replica import ports
+from node.replication.replica.errors import NodeError
+from node.replication.replica.messages import CertificateRequest
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.replica.settings import ReplicaSettings
+from node.replication.runtime.signature_pool import check_all
+from node.replication.storage.watermark import check_not_behind
 from sim.bounds import check_bounds, check_mempool
 from sim.disk import Disk
 from sim.history import History
@@ -53,13 +53,13 @@ CLOCK_MS = START_MS + 10_000
 """The time on an accurate clock at the start of a run."""
 
 FETCH_TICKS = 16
-"""Ticks between fallback block sync attempts (`node.sync.block_sync`)."""
+"""Ticks between fallback block sync attempts (`node.replication.sync.block_fetcher`)."""
 
 BOUNDS_TICKS = 4
 """Ticks between checks of a node's queue limits."""
 
 CLOCK_JUMP_MS = 1_000
-"""Smallest clock jump treated as noticeable. The threshold in `node.replica.raft` is higher."""
+"""Smallest clock jump treated as noticeable. The threshold in `replica.raft` is higher."""
 
 
 class World:
@@ -244,7 +244,7 @@ class World:
                 self.network.connect(address, other)
 
     def key_disabled_status(self, address: bytes, disk: Disk) -> ReplicaStatus | None:
-        """Return why the node's key is disabled, if it is, as `node.runtime` does on startup."""
+        """Return why the node's key is disabled, if it is, as `runtime` does on startup."""
         if address in self.disabled_keys:
             return self.disabled_keys[address]
         signed = disk.values.get(store_keys.SIGNED_MARK)
@@ -650,7 +650,7 @@ def _is_voter(address: bytes, sets: tuple[tuple[bytes, ...], ...]) -> bool:
 
 
 def disk_stalls(world: World, process: Process) -> bool:
-    """Return True if a write has outlasted an election timeout, as in `node.runtime` (R47)."""
+    """Return True if a write has outlasted an election timeout, as in `runtime` (R47)."""
     timeout_ms = world.options.election_ticks * TICK_MS
     return process.writing is not None and world.now_ms - process.writing_since_ms > timeout_ms
 

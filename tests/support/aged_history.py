@@ -40,13 +40,9 @@ from ledger.attachments import items_root
 from ledger.codec import Format, encode
 from ledger.records import parse_record
 from ledger.vrf import VrfKey
-from node.access_logs import access_log
-from node.consent import store
-from node.consent.messages import SignedConsent, StoredConsent
-from node.credentials.identity import load_genesis, load_identity
-from node.exchange.access_table import AccessCursor, AccessRow
-from node.exchange.messages import SubjectProofs
-from node.exchange.vault import (
+from node.gateway.exchange.access_table import AccessCursor, AccessRow
+from node.gateway.exchange.messages import SubjectProofs
+from node.gateway.exchange.vault import (
     ConsumerEntry,
     PendingEntry,
     Progress,
@@ -56,7 +52,11 @@ from node.exchange.vault import (
     TagKey,
     Vault,
 )
-from node.storage.ledger_view import LedgerView
+from node.privacy.access_logs import access_log
+from node.privacy.consent import store
+from node.privacy.consent.messages import SignedConsent, StoredConsent
+from node.replication.credentials.identity import load_genesis, load_identity
+from node.replication.storage.ledger_view import LedgerView
 from support import id_tokens
 from support.aged_indexes import build_indexes
 from support.offline_ledger import SETTINGS, LedgerWriter, RecordSigner, open_ledger

@@ -7,12 +7,12 @@ from pathlib import Path
 from audit import usage_index
 from contracts.periods import Period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
-from node.exchange.vault import ProviderEntry, Vault
-from node.storage.kv_store import KeyValueStore
-from node.storage.ledger_view import LedgerView
-from node.storage.leveldb import LedgerStore
-from node.system.alarms import Alarms
-from node.usage_index.stores import IndexStores, StoreId
+from node.gateway.exchange.vault import ProviderEntry, Vault
+from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.replication.storage.kv_store import KeyValueStore
+from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.leveldb import LedgerStore
+from node.system.active_alarms import Alarms
 
 INDEX_DIRECTORY = Path("spool", "uses")
 """Location of the index stores in a node's directory."""

@@ -5,9 +5,9 @@ from typing import Any
 
 import httpx2
 
-from node.handlers.context import DepartmentContext
+from node.admin.server.app import make_app
 from node.roles import Role
-from node.server.app import make_app
+from node.web.handlers.context import DepartmentContext
 
 
 class Caller:

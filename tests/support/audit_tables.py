@@ -12,7 +12,7 @@ from audit.verify.replay import Replay
 from audit.verify.segment_reader import read_leaves
 from ledger.genesis import GenesisFile
 from ledger.records import Record
-from node.runtime.node import Node
+from node.replication.runtime.node import Node
 
 
 def build_tables(source: KeyValueReader, genesis: GenesisFile) -> Tables:

@@ -12,11 +12,11 @@ import httpx2
 from contracts.access_modes import TABLE_MODES
 from contracts.grants import Grant, get_grant
 from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant
+from node.admin.server.app import make_app
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.handlers.context import DepartmentContext
-from node.http.routes.reports import NDJSON
-from node.server.app import make_app
-from node.server.wiring import run_node
+from node.web.handlers.context import DepartmentContext
+from node.web.http.routes.external_exchanges import NDJSON
 from support import event_loop
 from support.ports import free_ports
 

@@ -11,8 +11,8 @@ from audit.proofs.build import Prover
 from audit.proofs.format import BundleOpenings, OpenedRequest, OpenedResponse, OpenedText
 from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
+from contracts.external_exchanges import reported_exchange_id
 from contracts.grants import GrantAmend, GrantApprove, get_grant
-from contracts.reports import reported_exchange_id
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.tree import leaf_hash

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from node.handlers.context import DepartmentContext
-from node.handlers.schemas.consents import ConsentBody, ConsentTermsRequest, IdTokenBody
-from node.http.routes import consents as routes
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.schemas.consents import ConsentBody, ConsentTermsRequest, IdTokenBody
+from node.web.http.routes import consents as routes
 from support import id_tokens
 
 BY_CONSENT: dict[str, Any] = {"legal_basis": "dpv:Consent", "modes": ("lookup",)}

@@ -11,9 +11,9 @@ from typing import TypeAlias
 
 import httpx2
 
-from node.handlers.context import DepartmentContext
+from node.admin.server.app import make_app
 from node.roles import Role
-from node.server.app import make_app
+from node.web.handlers.context import DepartmentContext
 
 ConsoleClient: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
 """Posts the keyword arguments as a form (bytes as files), or sends a GET if there are none.

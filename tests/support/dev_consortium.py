@@ -10,7 +10,7 @@ from pathlib import Path
 import httpx2
 from faults.load import wait_for
 
-from node.handlers.problems import Problem
+from node.web.handlers.problems import Problem
 from support.ports import free_ports
 from support.runbook_commands import page_command
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from ledger.types import NodeId
-from node.exchange.consumer.balancer import Failover, LoadBalancer
-from node.exchange.errors import ExchangeRefused
+from node.gateway.exchange.consumer.balancer import Failover, LoadBalancer
+from node.gateway.exchange.errors import ExchangeRefused
 
 A, B, C = (NodeId(bytes([number]) * 32) for number in range(3))
 

@@ -14,10 +14,10 @@ from audit.sources.leveldb_files import (
     _read_varint,
     log_records,
 )
-from node.credentials.identity import Identity
-from node.exchange.vault import Entry, Vault
-from node.replica.errors import StoreCorrupt
-from node.storage.scoped_store import Cipher, Scope
+from node.gateway.exchange.vault import Entry, Vault
+from node.replication.credentials.identity import Identity
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.storage.scoped_store import Cipher, Scope
 
 _CORRUPTION = ("wrong key", "")
 _BATCH_HEADER_BYTES = 12

@@ -7,7 +7,7 @@ from contracts.grants import Grant, GrantRequest, get_grant
 from contracts.limits import Limits
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.handlers.context import DepartmentContext
+from node.web.handlers.context import DepartmentContext
 
 
 def grant_seen_by(department: DepartmentContext, grant_id: bytes) -> Grant:

@@ -7,8 +7,8 @@ from joserfc import jwt
 from joserfc.jwk import ECKey, OKPKey, RSAKey, import_key
 
 from contracts.issuers import Issuer, issuer_from_json
-from node.oidc.issuer_keys import IssuerKeys
 from node.outbound.http import Outgoing
+from node.privacy.oidc.issuer_keys import IssuerKeys
 
 URL = "https://id.example"
 CLIENT_ID = "my-data"

@@ -20,9 +20,9 @@ from ledger.statements import genesis_statement
 from node.admin.init import init_node
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, load_config
-from node.credentials.identity import load_identity
-from node.credentials.pkcs11 import Pkcs11Uri
-from node.credentials.tokens import TokenStore
+from node.replication.credentials.identity import load_identity
+from node.replication.credentials.pkcs11 import Pkcs11Uri
+from node.replication.credentials.tokens import TokenStore
 from support.cluster import CHINESE_TITLES, Cluster
 
 DAY_MS = 86_400_000

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from contracts.catalogue import Condition, SourceField
-from node.exchange.provider.export_adapter import ExportAdapter
-from node.exchange.spool import Spool
-from node.sources.base import Source
+from node.gateway.exchange.provider.export_adapter import ExportAdapter
+from node.gateway.exchange.spool import Spool
+from node.gateway.sources.base import Source
 
 SINCE = {"integer": 9, "date": "2024-06-01", "timestamp": "2024-06-01T00:00:00"}
 

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
 from contracts.catalogue import SourceField, parse_query
-from node.sources.base import Row, Source
-from node.sources.config import load_sources
+from node.gateway.sources.base import Row, Source
+from node.gateway.sources.config import load_sources
 
 ID, CODE = SourceField("id", "integer"), SourceField("code", "text", is_subject=True)
 

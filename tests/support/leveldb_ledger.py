@@ -12,10 +12,10 @@ from ledger.codec import encode
 from ledger.records import Record
 from ledger.signatures import verify
 from ledger.vrf import VrfKey
-from node.replica.replica import Replica, ports
-from node.replica.settings import ReplicaSettings
-from node.runtime.signature_pool import check_all
-from node.storage.leveldb import LedgerStore
+from node.replication.replica.replica import Replica, ports
+from node.replication.replica.settings import ReplicaSettings
+from node.replication.runtime.signature_pool import check_all
+from node.replication.storage.leveldb import LedgerStore
 from support.factories import START_MS, InMemoryConsortium
 
 

@@ -11,13 +11,13 @@ from ledger.codec import encode
 from ledger.genesis import FounderSignature, Genesis, GenesisFile
 from ledger.statements import genesis_statement
 from node.admin.init import init_node
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.identity import load_identity
-from node.credentials.record_signer import UnsignedRecord
-from node.credentials.tokens import Token
-from node.handlers.context import DepartmentContext
-from node.replica import ports
-from node.server.wiring import run_node
+from node.replication.credentials.identity import load_identity
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.replication.credentials.tokens import Token
+from node.replication.replica import ports
+from node.web.handlers.context import DepartmentContext
 from support.ports import free_ports
 
 STEWARD = Token("desk", "steward", "", 2**62)

@@ -20,12 +20,12 @@ from ledger.genesis import Setting
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.consumer.client import DataRequest, DataResponse
-from node.exchange.consumer.kinds import TableQuery
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.server.wiring import run_node
+from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.consumer.kinds import TableQuery
+from node.gateway.exchange.errors import ExchangeRefused
+from node.web.handlers.context import DepartmentContext
 from support import event_loop
 from support.ports import free_ports
 

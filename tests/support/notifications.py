@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 
 from node.config import MailSection
-from node.handlers.context import DepartmentContext
+from node.web.handlers.context import DepartmentContext
 from support.smtp_server import MailServer
 
 TO = "stewards@registry.example"

@@ -31,14 +31,14 @@ from ledger.signatures import Signer
 from ledger.statements import record_statement
 from ledger.tree import leaf_hash
 from ledger.types import Height
-from node.credentials.identity import load_genesis, load_identity, read_key_file
-from node.replica.chain import Chain
-from node.replica.nonce_filter import LOAD_BATCH_SIZE, NonceFilter
-from node.replica.raft import RaftLog
-from node.replica.settings import ReplicaSettings
-from node.replica.write_buffer import WriteBuffer
-from node.storage import nonce_filter_file
-from node.storage.leveldb import LedgerStore
+from node.replication.credentials.identity import load_genesis, load_identity, read_key_file
+from node.replication.replica.chain import Chain
+from node.replication.replica.nonce_filter import LOAD_BATCH_SIZE, NonceFilter
+from node.replication.replica.raft import RaftLog
+from node.replication.replica.settings import ReplicaSettings
+from node.replication.replica.write_buffer import WriteBuffer
+from node.replication.storage import nonce_filter_file
+from node.replication.storage.leveldb import LedgerStore
 
 SETTINGS = ReplicaSettings()
 

@@ -3,9 +3,9 @@
 from types import SimpleNamespace
 from typing import cast
 
-from node.http.app import create_api
-from node.http.openapi import build_openapi
-from node.runtime.node import Node
+from node.replication.runtime.node import Node
+from node.web.http.app import create_api
+from node.web.http.openapi import build_openapi
 
 APP = create_api(cast("Node", SimpleNamespace()))
 """The application. Listing its routes does not require a running node."""

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 import httpx2
 import uvicorn
 
-from node.server.app import make_app
-from node.server.http_server import HttpServer
-from node.server.main import bind_http_socket
+from node.admin.server.app import make_app
+from node.admin.server.http_server import HttpServer
+from node.admin.server.main import bind_http_socket
 from support import services
 from support.node_pair import Pair
 

@@ -23,16 +23,16 @@ from contracts.limits import Counts
 from contracts.subjects import subject_tag
 from ledger.codec import encode
 from ledger.vrf import VrfKey
-from node.credentials.identity import create_identity
-from node.exchange.messages import CHUNK
-from node.exchange.provider.authorizer import AuthorizedRequest
-from node.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
-from node.exchange.spool import Spool
-from node.exchange.vault import TagKey, Vault
-from node.peers.rpc import RpcError
-from node.sources.base import Source, SourceRegistry
-from node.sources.files import FileSource
-from node.sources.sql import SqlSource
+from node.gateway.exchange.messages import CHUNK
+from node.gateway.exchange.provider.authorizer import AuthorizedRequest
+from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
+from node.gateway.exchange.spool import Spool
+from node.gateway.exchange.vault import TagKey, Vault
+from node.gateway.sources.base import Source, SourceRegistry
+from node.gateway.sources.files import FileSource
+from node.gateway.sources.sql import SqlSource
+from node.replication.credentials.identity import create_identity
+from node.replication.peers.rpc import RpcError
 from node.system.threads import in_thread
 
 MARRIAGES = Description(

@@ -11,7 +11,7 @@ from contracts.grants import get_subject_tag_key
 from contracts.services import Operation, Service, SubjectLocator
 from contracts.subjects import subject_tag
 from ledger.vrf import VrfKey
-from node.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault import ProviderEntry
 from support import services
 from support.forensics import list_exchanges
 from support.node_pair import Pair

@@ -11,9 +11,9 @@ import pytest
 from contracts.catalogue import Description
 from contracts.grants import GrantDecision
 from node.admin.dev import _submit
-from node.exchange.consumer.client import CallRequest, DataResponse
-from node.exchange.errors import ExchangeRefused
-from node.exchange.vault import ConsumerEntry
+from node.gateway.exchange.consumer.client import CallRequest, DataResponse
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.vault import ConsumerEntry
 from support import services
 from support.node_pair import Pair, run
 from support.pair_servers import add_token, serve

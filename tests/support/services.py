@@ -24,10 +24,10 @@ from contracts.services import (
 )
 from ledger.codec import encode
 from node.admin.dev import YEAR_MS, _submit
-from node.exchange.consumer.client import CallRequest, DataResponse
-from node.handlers.context import DepartmentContext
-from node.protocols.calls import parse_request
-from node.protocols.messages import HttpRequest
+from node.gateway.exchange.consumer.client import CallRequest, DataResponse
+from node.gateway.protocols.calls import parse_request
+from node.gateway.protocols.messages import HttpRequest
+from node.web.handlers.context import DepartmentContext
 
 DATASET, APPLICATION, PURPOSE = "persons", "developer-app", "dpv:ResearchAndDevelopment"
 JSON = "application/json"

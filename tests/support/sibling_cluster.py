@@ -9,9 +9,9 @@ from pathlib import Path
 
 from ledger.genesis import Setting
 from node.admin.dev import _PEOPLE, _set_up_sample_grant
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.handlers.context import DepartmentContext
-from node.server.wiring import run_node
+from node.web.handlers.context import DepartmentContext
 from support import event_loop
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster

@@ -3,7 +3,7 @@
 from hashlib import sha256
 
 from contracts.services import Operation, Service, SubjectLocator
-from node.protocols.soap import NAMESPACES, Version
+from node.gateway.protocols.soap import NAMESPACES, Version
 
 PRODUCER = "http://test.x-road.global/producer"
 PROVIDER = "PLAYGROUND/GOV/8765432-1/TestService"

@@ -28,10 +28,10 @@ import pytest
 from hypothesis import strategies as st
 
 from contracts.catalogue import FileFormat, SourceField, parse_query
-from node.exchange.messages import CHUNK
-from node.exchange.spool import encode_chunks
-from node.sources.base import Source, SourceDataError
-from node.sources.export import write_export
+from node.gateway.exchange.messages import CHUNK
+from node.gateway.exchange.spool import encode_chunks
+from node.gateway.sources.base import Source, SourceDataError
+from node.gateway.sources.export import write_export
 
 Row = tuple[Any, ...]
 Route = Literal["query", "csv", "parquet"]

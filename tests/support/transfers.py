@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from node.exchange.provider.server import Provider
-from node.peers.rpc import ResponsePart
+from node.gateway.exchange.provider.server import Provider
+from node.replication.peers.rpc import ResponsePart
 from support.node_pair import Pair
 
 

@@ -9,7 +9,7 @@ from contracts.periods import get_provider_periods
 from contracts.usage_index import IndexState, get_latest_index
 from ledger.genesis import Setting
 from node.admin.dev import _submit
-from node.handlers.context import DepartmentContext
+from node.web.handlers.context import DepartmentContext
 from support.node_pair import Pair
 from support.residents import EVE
 

@@ -9,10 +9,10 @@ from contracts.grants import GrantApprove, GrantRequest
 from contracts.limits import Limits
 from ledger.attachments import items_root
 from ledger.codec import Format, encode
-from node.replica.ports import Accepted
-from node.statistics.reader import UsageStatsReader
-from node.statistics.updater import DATABASE_FILE
-from node.statistics.writer import UsageStatsWriter
+from node.replication.replica.ports import Accepted
+from node.web.statistics.reader import UsageStatsReader
+from node.web.statistics.updater import DATABASE_FILE
+from node.web.statistics.writer import UsageStatsWriter
 from support.factories import START_MS, InMemoryConsortium
 from support.leveldb_ledger import GRANT_TERMS, LedgerBuilder, dataset
 

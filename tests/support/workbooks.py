@@ -12,8 +12,8 @@ from zipfile import ZipFile
 import xlsxwriter
 import xlwt
 
-from node.sources.base import Source
-from node.sources.config import load_sources
+from node.gateway.sources.base import Source
+from node.gateway.sources.config import load_sources
 
 KINDS = ("xlsx", "xls", "ods")
 ERROR = "#N/A"

@@ -18,7 +18,7 @@ import yaml
 from support.paths import PROJECT
 
 from node.config import SECTIONS, load_config
-from node.peers.tls import create_certificate
+from node.replication.peers.tls import create_certificate
 
 EXAMPLE = PROJECT / "docker" / "node.example.toml"
 

@@ -15,7 +15,7 @@ from node.admin.commands.prompts import (
     read_recovery_key,
 )
 from node.config import Config, load_config
-from node.credentials.identity import enrolment_path, load_genesis
+from node.replication.credentials.identity import enrolment_path, load_genesis
 
 if TYPE_CHECKING:
     from node.admin.backup import Backup

@@ -8,9 +8,9 @@ from contracts.calendars import DAY_MS
 from ledger.timestamps import format_time
 from node.admin.commands.options import config_option, handle_errors
 from node.config import load_config
-from node.credentials.identity import is_hosted
 from node.errors import ConfigInvalid
-from node.runtime.clock_guard import read_saved_clock
+from node.replication.credentials.identity import is_hosted
+from node.replication.runtime.clock_guard import read_saved_clock
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
 
 _CONSEQUENCE = """

@@ -44,8 +44,8 @@ def check(config_path: Path, output_format: str) -> None:
 def _report_and_exit(config_path: Path, output_format: str, *, live: bool) -> None:
     from common.terminal import get_width
     from node.admin.doctor import run_checks
-    from node.admin.doctor.report import format_report
-    from node.health.checks import is_healthy
+    from node.admin.doctor.output import format_report
+    from node.web.health.checks import is_healthy
 
     config_path = config_path.absolute()
     drop_privileges(config_path)

@@ -16,13 +16,13 @@ from node.admin.commands.prompts import print_admission_steps, print_recovery_ke
 from node.admin.init import enrol_without_node, init_hosted_department, init_node
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
-from node.credentials.identity import (
+from node.replication.credentials.identity import (
     build_record_key_fields,
     enrolment_path,
     load_genesis,
     load_signer,
 )
-from node.credentials.pkcs11 import select_token
+from node.replication.credentials.pkcs11 import select_token
 
 
 @click.command()

@@ -13,7 +13,8 @@ from node.admin.commands.options import config_option, handle_errors, pkcs11_opt
 from node.admin.commands.prompts import read_recovery_key
 from node.admin.init import key_fingerprints
 from node.config import Config, load_config, load_hosted_config
-from node.credentials.identity import (
+from node.errors import ConfigInvalid, StoreInUse
+from node.replication.credentials.identity import (
     activate_record_key,
     find_pkcs11_token,
     generate_record_key,
@@ -21,8 +22,7 @@ from node.credentials.identity import (
     load_genesis,
     load_identity,
 )
-from node.credentials.pkcs11 import select_token
-from node.errors import ConfigInvalid, StoreInUse
+from node.replication.credentials.pkcs11 import select_token
 from node.system.files import write_atomically
 
 
@@ -145,8 +145,8 @@ def _select_config(config: Config, hosted_department: str | None) -> Config:
 def _is_valid_record_key(config: Config, department: str, key: bytes) -> bool:
     """Return whether `key` is a valid record key of `department` in this node's store."""
     from contracts.consortium import department_of_key
-    from node.storage.ledger_view import LedgerView
-    from node.storage.leveldb import LedgerStore
+    from node.replication.storage.ledger_view import LedgerView
+    from node.replication.storage.leveldb import LedgerStore
 
     data = config.path(config.node.data)
     if not (data / "CURRENT").exists():

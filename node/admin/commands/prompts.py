@@ -8,7 +8,7 @@ import click
 from ledger.genesis import EnrolmentFile
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config
-from node.credentials.identity import find_pkcs11_token
+from node.replication.credentials.identity import find_pkcs11_token
 
 
 def read_recovery_key() -> RecoveryKey:

@@ -7,7 +7,7 @@ import click
 
 from node.admin.commands.options import config_option, handle_errors
 from node.config import load_config
-from node.credentials.identity import load_identity
+from node.replication.credentials.identity import load_identity
 
 
 @click.command()
@@ -20,7 +20,7 @@ def resolve_pseudonym(pseudonym: str, config_path: Path) -> None:
     A PSEUDONYM looks like person-1f0c62b79a3d. `concordat grant history` identifies console users
     by pseudonym. Only their own department can resolve it.
     """
-    from node.console.pseudonyms import Pseudonyms
+    from node.web.console.pseudonyms import Pseudonyms
 
     config = load_config(config_path)
     pseudonyms = Pseudonyms(

@@ -18,8 +18,8 @@ from node.admin.commands.prompts import (
 )
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, load_config
-from node.credentials.identity import enrolment_path
 from node.errors import ConfigInvalid
+from node.replication.credentials.identity import enrolment_path
 
 
 @click.command("replace-identity")

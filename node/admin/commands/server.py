@@ -44,8 +44,8 @@ def run(config_path: Path, log_level: Any) -> None:
     import uvloop
 
     gc.disable()  # imports create no garbage worth collecting
-    from node.server.main import serve
-    from node.server.tracing import export_traces
+    from node.admin.server.main import serve
+    from node.admin.server.tracing import export_traces
 
     gc.enable()
     logs.configure(level=log_level)
@@ -81,7 +81,7 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
     \b
     concordat-node maintenance on
     """
-    from node.server.drain import DrainStatus, enter_maintenance, leave_maintenance
+    from node.admin.server.drain import DrainStatus, enter_maintenance, leave_maintenance
 
     config = load_config(config_path)
     if state == "off":
@@ -124,7 +124,7 @@ def dev(directory: Path | None, http_listen: str) -> None:
     import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms
 
     from node.admin.dev import run_dev
-    from node.server.tracing import export_traces
+    from node.admin.server.tracing import export_traces
 
     logs.configure(level="warning")
     # SIGTERM and SIGINT cancel the main task.

@@ -14,11 +14,11 @@ from contracts.consortium import list_serving_nodes
 from ledger.timestamps import format_rfc3339, format_time
 from node.admin.commands.options import config_option, format_option, handle_errors
 from node.config import Config, load_config
-from node.credentials.identity import is_hosted
-from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid, Unavailable
+from node.replication.credentials.identity import is_hosted
+from node.replication.credentials.tokens import TokenStore
+from node.replication.runtime.clock_guard import describe_hold, read_saved_clock
 from node.roles import ROLES
-from node.runtime.clock_guard import describe_hold, read_saved_clock
 
 
 @click.group(cls=SectionedGroup)

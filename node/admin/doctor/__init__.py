@@ -13,13 +13,13 @@ from pathlib import Path
 from node.admin.doctor.external_systems import EXTERNAL_CHECKS, ExternalCheck
 from node.admin.doctor.running_node import NOT_RUNNING, check_running_node
 from node.admin.doctor.sources import check_all_sources
+from node.admin.server.setup import find_setup_errors
 from node.config import Config, load_config, load_hosted_config
-from node.credentials.identity import is_hosted
-from node.health.checks import HealthCheck, catch_as_failed_check, is_healthy, run_local_checks
 from node.outbound.http import Outgoing
-from node.runtime.clock_guard import read_guarded_time_ms
-from node.server.setup import find_setup_errors
+from node.replication.credentials.identity import is_hosted
+from node.replication.runtime.clock_guard import read_guarded_time_ms
 from node.system.threads import in_thread, run_in_daemon_thread
+from node.web.health.checks import HealthCheck, catch_as_failed_check, is_healthy, run_local_checks
 
 EXTERNAL_TIMEOUT_S = 60.0
 """Timeout of one `ExternalCheck`, in case its own timeouts do not end it."""

@@ -22,15 +22,15 @@ from ledger.notes import Note, NoteSignature
 from ledger.timestamps import format_date
 from ledger.witnesses import AddCheckpoint
 from node.admin.doctor.identity_providers import check_identity_providers
+from node.admin.server.tracing import check_collector
 from node.config import Config
-from node.credentials.identity import is_hosted, load_genesis, load_identity
-from node.health.checks import EXPIRES_SOON_MS, HealthCheck, failed_check
-from node.health.runtime_checks import NODE_HEADER
 from node.outbound.http import Outgoing
 from node.outbound.mail import check_server
-from node.replica.errors import NodeError
-from node.server.tracing import check_collector
+from node.replication.credentials.identity import is_hosted, load_genesis, load_identity
+from node.replication.replica.errors import NodeError
 from node.system.threads import run_in_daemon_thread
+from node.web.health.checks import EXPIRES_SOON_MS, HealthCheck, failed_check
+from node.web.health.runtime_checks import NODE_HEADER
 
 REQUEST_TIMEOUT_S = 10.0
 

@@ -11,11 +11,16 @@ from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.errors import ConfigInvalid
-from node.health.checks import HealthCheck, check_issuers, check_portal_issuer
-from node.oidc.issuer_client import IssuerRefusal, IssuerUnavailable, discover, request_token
-from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
 from node.outbound.http import Outgoing
-from node.replica.errors import NodeError
+from node.privacy.oidc.issuer_client import (
+    IssuerRefusal,
+    IssuerUnavailable,
+    discover,
+    request_token,
+)
+from node.privacy.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
+from node.replication.replica.errors import NodeError
+from node.web.health.checks import HealthCheck, check_issuers, check_portal_issuer
 
 _PUBLIC_CLIENT_REMEDY = (
     "No secret was sent. Register the portal there as a public client with this ID, or set "

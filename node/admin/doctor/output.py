@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from common.terminal import WIDTH_MAX, format_labelled
-from node.health.checks import (
+from node.web.health.checks import (
     STATES,
     HealthCheck,
 )

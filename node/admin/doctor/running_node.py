@@ -16,26 +16,31 @@ from ledger.types import NodeId
 from node.admin.offline_state import read_stored_state
 from node.admin.replace_identity import find_department_and_address
 from node.config import Config, parse_address
-from node.credentials.identity import is_hosted, load_genesis, load_identity
-from node.health.checks import (
+from node.replication.credentials.identity import is_hosted, load_genesis, load_identity
+from node.replication.peers import DialFailure
+from node.replication.peers.dialer import KEY_MISMATCH
+from node.replication.peers.frames import abort
+from node.replication.replica.errors import NodeError
+from node.replication.runtime.clock_guard import read_saved_clock
+from node.replication.runtime.peer_monitor import PeerClocks
+from node.replication.storage.fsync_monitor import (
+    SLOW_SYNCS_MIN,
+    STALLED_S,
+    SlowDisk,
+    get_slow_threshold_s,
+)
+from node.replication.storage.leveldb import is_locked
+from node.system.threads import in_thread, run_in_daemon_thread
+from node.web.health.checks import (
     HealthCheck,
     PeerState,
     check_clocks,
     check_peers,
     check_trusted_time,
 )
-from node.health.latency_checks import check_disk_latency
-from node.health.peer_probe import NO_RESPONSE, RESPONSE_TIMEOUT_S, PeerProbe
-from node.health.runtime_checks import HEALTH_METHOD, HealthResponse
-from node.peers import DialFailure
-from node.peers.dialer import KEY_MISMATCH
-from node.peers.frames import abort
-from node.replica.errors import NodeError
-from node.runtime.clock_guard import read_saved_clock
-from node.runtime.peer_monitor import PeerClocks
-from node.storage.leveldb import is_locked
-from node.storage.sync_monitor import SLOW_SYNCS_MIN, STALLED_S, SlowDisk, get_slow_threshold_s
-from node.system.threads import in_thread, run_in_daemon_thread
+from node.web.health.latency_checks import check_disk_latency
+from node.web.health.peer_probe import NO_RESPONSE, RESPONSE_TIMEOUT_S, PeerProbe
+from node.web.health.runtime_checks import HEALTH_METHOD, HealthResponse
 
 _START_REMEDY = (
     "Start it: `systemctl start concordat`, or `concordat-node run`. If it has just started, "

@@ -9,21 +9,26 @@ from dataclasses import replace
 from contracts.catalogue import SourceField
 from contracts.state import View
 from node.admin.offline_state import read_stored_state
+from node.admin.server.source_monitor import find_source_errors, published_fields
 from node.config import Config
-from node.credentials.identity import is_hosted
-from node.health.checks import (
+from node.gateway.sources.base import (
+    Source,
+    SourceRegistry,
+    SourceUnavailable,
+    find_missing_indexes,
+)
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.service import ServiceSource
+from node.outbound.http import Outgoing
+from node.replication.credentials.identity import is_hosted
+from node.replication.replica.errors import NodeError
+from node.web.health.checks import (
     HealthCheck,
     catch_as_failed_check,
     failed_check,
     format_names,
     is_healthy,
 )
-from node.outbound.http import Outgoing
-from node.replica.errors import NodeError
-from node.server.source_monitor import find_source_errors, published_fields
-from node.sources.base import Source, SourceRegistry, SourceUnavailable, find_missing_indexes
-from node.sources.config import load_sources
-from node.sources.service import ServiceSource
 
 SOURCE_THREADS = 8
 """Maximum number of sources checked in parallel."""

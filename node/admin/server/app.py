@@ -2,17 +2,17 @@
 
 from starlette.types import ASGIApp
 
-from node.handlers.context import DepartmentContext
-from node.http.admission import AdmissionMiddleware, ConsoleApp
-from node.http.app import create_api
-from node.http.gateway_errors import GatewayErrorMiddleware
-from node.http.middleware import (
+from node.system.threads import in_thread
+from node.web.handlers.context import DepartmentContext
+from node.web.http.admission import AdmissionMiddleware, ConsoleApp
+from node.web.http.app import create_api
+from node.web.http.gateway_errors import GatewayErrorMiddleware
+from node.web.http.middleware import (
     ConventionsMiddleware,
     RequestMiddleware,
     SubPathMiddleware,
     TrustedProxyMiddleware,
 )
-from node.system.threads import in_thread
 
 
 def make_app(department: DepartmentContext) -> ASGIApp:
@@ -29,7 +29,7 @@ async def _load_console(department: DepartmentContext) -> ConsoleApp:
     """Import and build the console on first use, so that a node without visitors never loads it."""
 
     def load() -> ConsoleApp:
-        from node.console.app import Console
+        from node.web.console.app import Console
 
         return Console(department)
 

@@ -18,16 +18,16 @@ from contracts.admin_events import ABOUT_LENGTH_MAX, ABOUT_MAX, AdminEvent
 from contracts.consortium import department_of_key, get_node
 from ledger.codec import text_error
 from node.config import SECTIONS, TABLES
-from node.credentials.record_signer import UnsignedRecord
-from node.credentials.tokens import Token
 from node.errors import SigningUnavailable
-from node.handlers.context import DepartmentContext
-from node.health.checks import read_last_backup_ms
-from node.replica.errors import NodeError
-from node.replica.ports import Accepted
-from node.runtime.lifecycle import Lifecycle
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.replication.credentials.tokens import Token
+from node.replication.replica.errors import NodeError
+from node.replication.replica.ports import Accepted
+from node.replication.runtime.lifecycle import Lifecycle
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
+from node.web.handlers.context import DepartmentContext
+from node.web.health.checks import read_last_backup_ms
 
 FLUSH_INTERVAL_S = 60.0
 """Interval between flushes. Each writes at most one record of changes, and one per sign-in."""

@@ -2,8 +2,8 @@
 
 In maintenance mode the node gives up leadership, and `GET /readyz` returns 503 so that a load
 balancer stops routing to it. Responses close their connections. As a provider, it refuses new
-exchanges while a sibling responds (`node.exchange.provider.readiness`). As with `doctor`, the
-operator authenticates with the node's own TLS key.
+exchanges while a sibling responds (`node.gateway.exchange.provider.readiness`). As with `doctor`,
+the operator authenticates with the node's own TLS key.
 """
 
 import asyncio
@@ -13,11 +13,11 @@ from functools import partial
 import msgspec
 
 from node.config import Config
-from node.credentials.identity import load_genesis, load_identity
 from node.errors import Unavailable
-from node.handlers.context import DepartmentContext
-from node.peers import DialFailure
-from node.runtime.lifecycle import Lifecycle
+from node.replication.credentials.identity import load_genesis, load_identity
+from node.replication.peers import DialFailure
+from node.replication.runtime.lifecycle import Lifecycle
+from node.web.handlers.context import DepartmentContext
 
 MAINTENANCE_METHOD = "maintenance"
 """RPC method. The request body is `on`, `off`, or empty to poll. It returns a `DrainStatus`."""
@@ -83,7 +83,7 @@ async def leave_maintenance(config: Config) -> None:
 
 
 async def _request(config: Config, body: bytes) -> DrainStatus:
-    from node.health.peer_probe import PeerProbe  # not needed by a running node
+    from node.web.health.peer_probe import PeerProbe  # not needed by a running node
 
     identity = load_identity(config.path(config.node.keys))
     probe = PeerProbe(identity, load_genesis(config.path(config.node.genesis)))

@@ -16,10 +16,10 @@ import uvicorn
 from starlette.types import Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from node.handlers.context import DepartmentContext
-from node.http.admission import connection_limit
-from node.server.app import make_app
+from node.admin.server.app import make_app
 from node.system.listener import ConnectionSlot, Listener
+from node.web.handlers.context import DepartmentContext
+from node.web.http.admission import connection_limit
 
 TLS_TIMEOUT_S = 10.0
 """Timeout of a TLS handshake, and of a TLS shutdown."""

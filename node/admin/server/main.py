@@ -8,17 +8,21 @@ from collections.abc import Callable
 
 import structlog
 
+from node.admin.server.http_server import HttpServer
+from node.admin.server.reload import hot_reload
+from node.admin.server.setup import validate_setup
+from node.admin.server.wiring import run_node
 from node.config import Config, parse_address
-from node.credentials.tls_certificate import HttpCertificate
-from node.handlers.context import DepartmentContext
-from node.replica.errors import StateSyncDiverged
-from node.server.http_server import HttpServer
-from node.server.reload import hot_reload
-from node.server.setup import validate_setup
-from node.server.wiring import run_node
-from node.sync.state_sync import NO_SOURCE, open_store_unless_stopped, wait_for_snapshot_source
+from node.replication.credentials.tls_certificate import HttpCertificate
+from node.replication.replica.errors import StateSyncDiverged
+from node.replication.sync.snapshot_transfer import (
+    NO_SOURCE,
+    open_store_unless_stopped,
+    wait_for_snapshot_source,
+)
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
+from node.web.handlers.context import DepartmentContext
 
 GC_THRESHOLD = 20_000
 """Threshold of the youngest garbage collector generation (allocations minus deallocations).
@@ -35,7 +39,7 @@ async def serve(
 ) -> None:
     """Run a node and its HTTP server until SIGTERM, SIGINT or a fatal error.
 
-    SIGHUP reloads the configuration (see `node.server.reload`).
+    SIGHUP reloads the configuration (see `node.admin.server.reload`).
 
     Args:
         ready: Called once all ports are listening.

@@ -14,17 +14,17 @@ from functools import partial
 
 import structlog
 
+from node.admin.server.setup import validate_setup
+from node.admin.server.source_monitor import SourceMonitor
 from node.config import Config, apply_reloadable, load_config, load_hosted_config
-from node.credentials.tls_certificate import FileVersion, HttpCertificate
-from node.handlers.context import DepartmentContext
-from node.health.checks import HealthCheck, catch_as_failed_check
-from node.replica.ports import Alarm
-from node.server.setup import validate_setup
-from node.server.source_monitor import SourceMonitor
-from node.sources.base import SourceRegistry
-from node.sources.config import load_sources
+from node.gateway.sources.base import SourceRegistry
+from node.gateway.sources.config import load_sources
+from node.replication.credentials.tls_certificate import FileVersion, HttpCertificate
+from node.replication.replica.ports import Alarm
 from node.system.periodic import Worker, background_tasks, run_periodically
 from node.system.threads import in_thread
+from node.web.handlers.context import DepartmentContext
+from node.web.health.checks import HealthCheck, catch_as_failed_check
 
 CERTIFICATE_POLL_INTERVAL_S = 10.0
 """Interval between checks of the certificate files for changes."""

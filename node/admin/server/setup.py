@@ -11,24 +11,24 @@ from contextlib import closing
 
 from ledger import store_keys
 from node.config import SECRET_SETTINGS, Config, load_hosted_config, parse_address
-from node.credentials.identity import is_hosted, load_genesis, load_identity
-from node.credentials.tls_certificate import HttpCertificate
-from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid, IdentityInvalid, Unavailable
-from node.exchange import vault
-from node.exchange.reported import bulk_journal
-from node.health.checks import HealthCheck, catch_as_failed_check, check_directories, check_keys
+from node.gateway.exchange import vault
+from node.gateway.exchange.external import bulk_journal
+from node.gateway.sources.config import load_sources
 from node.outbound.http import Outgoing
-from node.replica.chain import Chain
-from node.replica.errors import StoreCorrupt
-from node.replica.nonce_filter import NonceFilter
-from node.replica.write_buffer import WriteBuffer
-from node.runtime.node import check_membership
-from node.sources.config import load_sources
-from node.storage.leveldb import LedgerStore, copy_database, open_database
-from node.sync.trust_anchor import load_anchor
+from node.replication.credentials.identity import is_hosted, load_genesis, load_identity
+from node.replication.credentials.tls_certificate import HttpCertificate
+from node.replication.credentials.tokens import TokenStore
+from node.replication.replica.chain import Chain
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.nonce_filter import NonceFilter
+from node.replication.replica.write_buffer import WriteBuffer
+from node.replication.runtime.node import check_membership
+from node.replication.storage.leveldb import LedgerStore, copy_database, open_database
+from node.replication.sync.trust_anchor import load_anchor
 from node.system.files import check_private, check_writable
 from node.system.listener import bind
+from node.web.health.checks import HealthCheck, catch_as_failed_check, check_directories, check_keys
 
 _SPOOL_DATABASES = {"vault": vault.CORRUPTION_REMEDY, "bulk": bulk_journal.CORRUPTION_REMEDY}
 """The databases whose damage prevents a start, with the remedy for each."""

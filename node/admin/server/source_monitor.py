@@ -14,11 +14,11 @@ from contracts import catalogue
 from contracts.catalogue import SourceField
 from contracts.state import View
 from node.errors import ConfigInvalid
-from node.handlers.context import DepartmentContext
-from node.replica.errors import NodeError
-from node.replica.ports import Alarm
-from node.sources.base import Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
+from node.replication.replica.errors import NodeError
+from node.replication.replica.ports import Alarm
 from node.system.periodic import run_periodically
+from node.web.handlers.context import DepartmentContext
 
 POLL_INTERVAL_S = 10.0
 """Interval between polls for sources that are new, changed or due for a retry.

@@ -15,8 +15,8 @@ from contextlib import contextmanager
 import structlog
 
 from node.errors import ConfigInvalid
-from node.health.checks import HealthCheck
 from node.system import tracing
+from node.web.health.checks import HealthCheck
 
 SHUTDOWN_TIMEOUT_S = 2.0
 """How long a stopping node waits for the collector. Spans that are still queued then are lost."""
@@ -44,7 +44,7 @@ def export_traces(service_name: str) -> Iterator[None]:
     provider = None
     try:
         if (collector := _find_collector()) is not None:
-            from node.server.span_export import create_provider
+            from node.admin.server.span_export import create_provider
 
             _LibraryLog(is_quiet=False)
             provider = create_provider(service_name)
@@ -71,7 +71,7 @@ def check_collector() -> list[HealthCheck]:
         return [HealthCheck("tracing", "warning", str(error), error.remedy)]
     if collector is None:
         return []
-    from node.server.span_export import AllowListExporter
+    from node.admin.server.span_export import AllowListExporter
 
     library_log = _LibraryLog(is_quiet=True)
     if AllowListExporter(timeout=CHECK_TIMEOUT_S).export([]).name == "SUCCESS":
@@ -101,7 +101,7 @@ def _find_collector() -> str | None:
             remedy="Set OTEL_EXPORTER_OTLP_ENDPOINT to a URL such as http://127.0.0.1:4318.",
         )
     try:
-        import node.server.span_export  # noqa: F401
+        import node.admin.server.span_export  # noqa: F401
     except ImportError:
         raise ConfigInvalid(
             "an OTLP endpoint is set, but the OpenTelemetry SDK is not installed",

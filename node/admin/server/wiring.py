@@ -8,39 +8,39 @@ import contextlib
 from collections.abc import AsyncIterator
 from functools import partial
 
-from node.access_logs.wiring import set_up_access_logs
+from node.admin.server.audit_log import set_up_audit_log
+from node.admin.server.drain import set_up_maintenance
 from node.config import Config, load_hosted_config
-from node.consent.wiring import set_up_consent
-from node.credentials.identity import Identity, load_identity
-from node.credentials.record_signer import RecordSigner
-from node.credentials.tokens import TokenStore
-from node.exchange.provider.bulkhead import Bulkheads
-from node.exchange.reported.bulk import VALID_MS as BULK_VALID_MS
-from node.exchange.wiring import (
+from node.gateway.exchange.external.bulk import VALID_MS as BULK_VALID_MS
+from node.gateway.exchange.provider.bulkhead import Bulkheads
+from node.gateway.exchange.wiring import (
     set_up_bulk_imports,
     set_up_consumer,
     set_up_provider,
     set_up_tag_keys,
     set_up_vault,
 )
-from node.handlers.context import DepartmentContext, SharedComponents
-from node.handlers.service_files import set_up_service_files
-from node.health.siblings import DIGESTS_METHOD, SiblingComparison
-from node.health.wiring import set_up_health, set_up_key_monitor
-from node.oidc.wiring import set_up_issuer_keys
+from node.gateway.policies.wiring import set_up_auto_approval
+from node.gateway.sources.base import SourceRegistry
+from node.gateway.sources.config import load_sources
 from node.outbound.http import Outgoing
-from node.policies.wiring import set_up_auto_approval
-from node.retention.wiring import set_up_retention
-from node.runtime.lifecycle import Lifecycle
-from node.runtime.node import Node
-from node.server.audit_log import set_up_audit_log
-from node.server.drain import set_up_maintenance
-from node.sources.base import SourceRegistry
-from node.sources.config import load_sources
-from node.statistics.wiring import set_up_statistics
-from node.storage.leveldb import LedgerStore
-from node.sync.wiring import set_up_sync, set_up_witnesses
-from node.usage_index.wiring import set_up_usage_index
+from node.privacy.access_logs.wiring import set_up_access_logs
+from node.privacy.consent.wiring import set_up_consent
+from node.privacy.oidc.wiring import set_up_issuer_keys
+from node.privacy.retention.wiring import set_up_retention
+from node.privacy.usage_index.wiring import set_up_usage_index
+from node.replication.credentials.identity import Identity, load_identity
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.credentials.tokens import TokenStore
+from node.replication.runtime.lifecycle import Lifecycle
+from node.replication.runtime.node import Node
+from node.replication.storage.leveldb import LedgerStore
+from node.replication.wiring import set_up_sync, set_up_witnesses
+from node.web.handlers.context import DepartmentContext, SharedComponents
+from node.web.handlers.service_files import set_up_service_files
+from node.web.health.siblings import DIGESTS_METHOD, SiblingComparison
+from node.web.health.wiring import set_up_health, set_up_key_monitor
+from node.web.statistics.wiring import set_up_statistics
 
 
 @contextlib.asynccontextmanager
@@ -158,8 +158,8 @@ def _set_up_notifications(lifecycle: Lifecycle, owner: DepartmentContext) -> Non
     departments = [department for department in owner.departments if department.config.mail.server]
     if not departments:
         return
-    from node.console.grant_cache import GrantCache
-    from node.console.notifications import Notifier  # imported lazily to save memory
+    from node.web.console.grant_cache import GrantCache
+    from node.web.console.notifications import Notifier  # imported lazily to save memory
 
     grants = GrantCache()
     for department in departments:

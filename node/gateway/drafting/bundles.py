@@ -10,12 +10,17 @@ from pathlib import Path
 
 import httpx2
 
-from node.drafting.interfaces import InvalidDescription, is_xml
-from node.drafting.json_schemas import as_node, as_text, parse_document
-from node.drafting.openapi_bundle import bundle_openapi
-from node.drafting.references import FileReader, FolderReader, OriginReader, UnusableReference
-from node.drafting.wsdl import get_title, parse_wsdl
-from node.drafting.wsdl_bundle import bundle_wsdl
+from node.gateway.drafting.interfaces import InvalidDescription, is_xml
+from node.gateway.drafting.json_schemas import as_node, as_text, parse_document
+from node.gateway.drafting.openapi_bundle import bundle_openapi
+from node.gateway.drafting.references import (
+    FileReader,
+    FolderReader,
+    OriginReader,
+    UnusableReference,
+)
+from node.gateway.drafting.wsdl import get_title, parse_wsdl
+from node.gateway.drafting.wsdl_bundle import bundle_wsdl
 
 _ACCEPT = "application/vnd.oai.openapi+json, application/json, text/xml, */*;q=0.5"
 

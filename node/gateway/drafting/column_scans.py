@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from contracts.catalogue import TRIMMED_CHARACTERS
-from node.drafting.field_types import PLACEHOLDERS
-from node.sources.files import FileSource
-from node.sources.layouts import TOTAL_PATTERN
-from node.sources.locale_formats import DATES, PATTERNS, TIME
+from node.gateway.drafting.field_types import PLACEHOLDERS
+from node.gateway.sources.files import FileSource
+from node.gateway.sources.layouts import TOTAL_PATTERN
+from node.gateway.sources.locale_formats import DATES, PATTERNS, TIME
 
 GROUPS_MAX = 200_000
 """Maximum number of groups in a column. A century of dates has 36,525."""

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from msgspec.structs import replace
 
 from contracts.services import Operation, Parameter, SubjectLocator
-from node.drafting.json_schemas import append_member
+from node.gateway.drafting.json_schemas import append_member
 
 _ODATA_OPTIONS = {"$filter", "$top", "$skip", "$orderby", "$count", "$inlinecount"}
 _ODATA_PAGING = ("$skip", "$skiptoken")

@@ -18,10 +18,10 @@ from contracts.catalogue import (
     QueryRefused,
     SourceField,
 )
-from node.drafting.column_scans import find_examples, find_spellings
-from node.drafting.field_types import converts_without_loss, infer_type, is_code
-from node.drafting.interfaces import to_title
-from node.sources.base import (
+from node.gateway.drafting.column_scans import find_examples, find_spellings
+from node.gateway.drafting.field_types import converts_without_loss, infer_type, is_code
+from node.gateway.drafting.interfaces import to_title
+from node.gateway.sources.base import (
     PROBE_TIMEOUT_S,
     SAMPLE_BYTES,
     SAMPLE_ROWS,
@@ -30,8 +30,8 @@ from node.sources.base import (
     Source,
     SourceDataError,
 )
-from node.sources.coercion import CoercionError
-from node.sources.files import FileSource
+from node.gateway.sources.coercion import CoercionError
+from node.gateway.sources.files import FileSource
 
 SAMPLING_BUDGET_S = 10.0
 """Time budget for sampling columns with vague types. Columns that remain after it are omitted."""

@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 from contracts.catalogue import FieldType, SourceField
-from node.sources.base import Notations
-from node.sources.coercion import SCIENTIFIC_PATTERN, AmbiguousValue, CoercionError
-from node.sources.locale_formats import DATES, NUMBERS, PATTERNS, Notation, to_plain
+from node.gateway.sources.base import Notations
+from node.gateway.sources.coercion import SCIENTIFIC_PATTERN, AmbiguousValue, CoercionError
+from node.gateway.sources.locale_formats import DATES, NUMBERS, PATTERNS, Notation, to_plain
 
 PLACEHOLDERS = (
     *("-", "--", "–", "—", ".", "..", "...", "…", ":", "/", "*", "x", "X", "×"),

@@ -14,24 +14,24 @@ from typing import Any, NamedTuple
 from zipfile import BadZipFile, ZipFile
 
 from contracts.catalogue import FieldType
-from node.drafting import layouts, totals
-from node.drafting.column_scans import Example, find_examples, find_sum_line
-from node.drafting.datasets import map_columns, name_fields
-from node.drafting.encodings import find_encodings
-from node.drafting.field_types import PLACEHOLDERS, find_notations, infer_type
-from node.drafting.json_rows import find_row_paths
-from node.drafting.layouts import FileEnds, TableOutline
-from node.drafting.questions import AmbiguousSetting, DeclarationRequired
 from node.errors import ConfigInvalid
-from node.sources.base import SourceDataError, get_codec
-from node.sources.config import load_sources
-from node.sources.csv_files import has_content, open_text, parse_records
-from node.sources.file_tables import InvalidFile
-from node.sources.files import SPREADSHEET_KINDS, FileSource
-from node.sources.layouts import Record
-from node.sources.locale_formats import DATES, NUMBERS, to_plain
-from node.sources.spreadsheets import iter_records, measure_sheet, read_sheet, read_sheets
-from node.sources.workbooks.sheet import Sheet
+from node.gateway.drafting import layouts, totals
+from node.gateway.drafting.column_scans import Example, find_examples, find_sum_line
+from node.gateway.drafting.datasets import map_columns, name_fields
+from node.gateway.drafting.encodings import find_encodings
+from node.gateway.drafting.field_types import PLACEHOLDERS, find_notations, infer_type
+from node.gateway.drafting.json_rows import find_row_paths
+from node.gateway.drafting.layouts import FileEnds, TableOutline
+from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
+from node.gateway.sources.base import SourceDataError, get_codec
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.csv_files import has_content, open_text, parse_records
+from node.gateway.sources.file_tables import InvalidFile
+from node.gateway.sources.files import SPREADSHEET_KINDS, FileSource
+from node.gateway.sources.layouts import Record
+from node.gateway.sources.locale_formats import DATES, NUMBERS, to_plain
+from node.gateway.sources.spreadsheets import iter_records, measure_sheet, read_sheet, read_sheets
+from node.gateway.sources.workbooks.sheet import Sheet
 
 HEAD_LINES, TAIL_LINES = 500, 100
 """Number of lines examined at the start and at the end of a file."""

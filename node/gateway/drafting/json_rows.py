@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 from msgspec import Raw
 
-from node.sources.file_tables import InvalidFile
-from node.sources.json_documents import (
+from node.gateway.sources.file_tables import InvalidFile
+from node.gateway.sources.json_documents import (
     get_items,
     get_members,
     is_array,

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 import yaml
 
-from node.drafting.interfaces import InvalidDescription, StepBudget, describe_missing_file
+from node.gateway.drafting.interfaces import InvalidDescription, StepBudget, describe_missing_file
 
 NESTING_MAX = 200
 """Maximum depth of a YAML document."""

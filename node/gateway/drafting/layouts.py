@@ -12,10 +12,10 @@ from itertools import takewhile
 from statistics import median_high
 from typing import Any
 
-from node.drafting.field_types import PLACEHOLDERS, infer_value_type
-from node.drafting.questions import DeclarationRequired
-from node.sources.csv_files import DELIMITERS, parse_records
-from node.sources.layouts import Record
+from node.gateway.drafting.field_types import PLACEHOLDERS, infer_value_type
+from node.gateway.drafting.questions import DeclarationRequired
+from node.gateway.sources.csv_files import DELIMITERS, parse_records
+from node.gateway.sources.layouts import Record
 
 EXCERPT_CHARACTERS = 60
 

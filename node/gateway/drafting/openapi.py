@@ -13,16 +13,16 @@ from contracts.services import (
     Parameter,
     SubjectLocator,
 )
-from node.drafting import conventions, swagger
-from node.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
-from node.drafting.interfaces import (
+from node.gateway.drafting import conventions, swagger
+from node.gateway.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
+from node.gateway.drafting.interfaces import (
     Interface,
     InvalidDescription,
     OperationDraft,
     SkippedOperation,
     UnsupportedOperation,
 )
-from node.drafting.json_schemas import (
+from node.gateway.drafting.json_schemas import (
     Node,
     SchemaReader,
     as_list,
@@ -30,8 +30,8 @@ from node.drafting.json_schemas import (
     as_text,
     parse_document,
 )
-from node.drafting.schema_search import Content, SchemaSearch, select_schemas
-from node.protocols.bodies import get_media_type
+from node.gateway.drafting.schema_search import Content, SchemaSearch, select_schemas
+from node.gateway.protocols.bodies import get_media_type
 
 _METHODS = ("get", "head", "post", "put", "patch", "delete", "options", "trace", "query")
 _DELIMITERS: dict[str, Literal[" ", "|"]] = {"spaceDelimited": " ", "pipeDelimited": "|"}

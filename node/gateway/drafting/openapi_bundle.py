@@ -10,9 +10,15 @@ from collections import deque
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
-from node.drafting.interfaces import InvalidDescription, StepBudget
-from node.drafting.json_schemas import Node, as_list, as_node, follow_pointer, parse_document
-from node.drafting.references import FileReader, UnusableReference
+from node.gateway.drafting.interfaces import InvalidDescription, StepBudget
+from node.gateway.drafting.json_schemas import (
+    Node,
+    as_list,
+    as_node,
+    follow_pointer,
+    parse_document,
+)
+from node.gateway.drafting.references import FileReader, UnusableReference
 
 _LITERAL = re.compile(r"(?i)true|false|null|-?(0|[1-9][0-9]{0,40})(\.[0-9]+)?(e[-+]?[0-9]{1,2})?")
 _TYPES = ("object", "array", "string", "integer", "number", "boolean")

@@ -10,8 +10,8 @@ from functools import cache
 from itertools import chain, islice
 from typing import Generic, TypeVar
 
-from node.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
-from node.drafting.interfaces import StepBudget
+from node.gateway.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
+from node.gateway.drafting.interfaces import StepBudget
 
 DEPTH_MAX = 16
 """Maximum number of nested members in a path."""

@@ -5,7 +5,7 @@ from fnmatch import fnmatchcase
 from itertools import islice
 
 from contracts.services import Operation
-from node.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.interfaces import InvalidDescription
 
 Labels = Mapping[str, tuple[str, ...]]
 """The strings that a pattern may match, by the name of their operation."""

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from contracts.service_rules import erase_variable_names, is_path_template
 from contracts.services import BASE_PATH_PATTERN, Operation, Service
-from node.drafting.interfaces import Interface, split_words
+from node.gateway.drafting.interfaces import Interface, split_words
 
 _BATCH_WORDS = frozenset({"batch", "bulk", "graphql", "jsonrpc", "query", "rpc", "sparql", "sql"})
 

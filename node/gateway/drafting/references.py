@@ -13,8 +13,8 @@ from urllib.parse import unquote, urlsplit
 
 import httpx2
 
-from node.drafting.interfaces import InvalidDescription
-from node.sources.service import DESCRIPTION_BYTES_MAX
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
 
 FILES_MAX = 5_000
 """Maximum number of files of one description."""

@@ -21,12 +21,12 @@ from contracts.refusals import escape_control_characters
 from contracts.services import OPERATIONS_MAX, Operation, SubjectLocator
 from ledger.codec import encode
 from ledger.records import DOCUMENT_BYTES_MAX
-from node.drafting.interfaces import InvalidDescription, to_title
-from node.drafting.patterns import match_operations
-from node.drafting.reachability import block_unpublished_paths, is_batch_operation
-from node.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, describe_service
-from node.protocols.json import InvalidJson, find_values
-from node.protocols.xml import InvalidXml, XmlDocument
+from node.gateway.drafting.interfaces import InvalidDescription, to_title
+from node.gateway.drafting.patterns import match_operations
+from node.gateway.drafting.reachability import block_unpublished_paths, is_batch_operation
+from node.gateway.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, describe_service
+from node.gateway.protocols.json import InvalidJson, find_values
+from node.gateway.protocols.xml import InvalidXml, XmlDocument
 
 _NOTATION = (
     "Write path, query, header, json or xml, then a name, JSONPath or XPath, "

@@ -5,10 +5,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from contracts.services import SubjectLocator
-from node.drafting.identifiers import IdentifierMatcher
-from node.drafting.json_schemas import SchemaReader, Shape, append_member
-from node.drafting.path_search import Member, Path, PathSearch
-from node.protocols.bodies import get_syntax
+from node.gateway.drafting.identifiers import IdentifierMatcher
+from node.gateway.drafting.json_schemas import SchemaReader, Shape, append_member
+from node.gateway.drafting.path_search import Member, Path, PathSearch
+from node.gateway.protocols.bodies import get_syntax
 
 _NESTED_ARRAYS_MAX = 3
 

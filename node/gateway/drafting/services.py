@@ -1,6 +1,6 @@
 """Proposes the description of a service from its OpenAPI or WSDL file.
 
-A steward then checks each operation: see `node.drafting.review`.
+A steward then checks each operation: see `node.gateway.drafting.review`.
 """
 
 import hashlib
@@ -17,8 +17,8 @@ from contracts.services import Operation, Service
 from ledger.codec import Decoder, encode
 from ledger.errors import Malformed
 from ledger.records import DOCUMENT_BYTES_MAX
-from node.drafting.identifiers import IdentifierMatcher
-from node.drafting.interfaces import (
+from node.gateway.drafting.identifiers import IdentifierMatcher
+from node.gateway.drafting.interfaces import (
     Interface,
     InvalidDescription,
     OperationDraft,
@@ -27,12 +27,12 @@ from node.drafting.interfaces import (
     split_words,
     to_title,
 )
-from node.drafting.openapi import read_openapi
-from node.drafting.patterns import Labels, abbreviate, list_labels, match_operations
-from node.drafting.reachability import block_unpublished_paths, find_base_path, list_paths
-from node.drafting.revisions import merge_operation
-from node.drafting.wsdl import read_wsdl
-from node.sources.service import DESCRIPTION_BYTES_MAX
+from node.gateway.drafting.openapi import read_openapi
+from node.gateway.drafting.patterns import Labels, abbreviate, list_labels, match_operations
+from node.gateway.drafting.reachability import block_unpublished_paths, find_base_path, list_paths
+from node.gateway.drafting.revisions import merge_operation
+from node.gateway.drafting.wsdl import read_wsdl
+from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
 
 FILE_OPERATIONS_MAX = 2_000
 """Maximum number of operations in an OpenAPI or WSDL file."""

@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from contracts.catalogue import QueryRefused, SourceField
-from node.drafting.datasets import find_spelling_problems, read_sample
-from node.sources.base import Source, SourceDataError, SourceUnavailable
+from node.gateway.drafting.datasets import find_spelling_problems, read_sample
+from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
 
 _SOURCE_ERRORS = (SourceUnavailable, SourceDataError, QueryRefused)
 

@@ -5,8 +5,8 @@ Schemas need no translation: references to `#/definitions` are followed in the o
 
 from collections.abc import Sequence
 
-from node.drafting.json_schemas import Node, SchemaReader, as_list, as_node, as_text
-from node.protocols.bodies import get_syntax
+from node.gateway.drafting.json_schemas import Node, SchemaReader, as_list, as_node, as_text
+from node.gateway.protocols.bodies import get_syntax
 
 _JSON = ["application/json"]
 _FORMS = ["application/x-www-form-urlencoded", "multipart/form-data"]

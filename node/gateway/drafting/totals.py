@@ -7,11 +7,11 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from node.drafting.column_scans import Example
-from node.drafting.field_types import infer_value_type
-from node.drafting.layouts import TableOutline, describe_record, start_table_at
-from node.drafting.questions import DeclarationRequired
-from node.sources.layouts import TOTAL_PATTERN, Record
+from node.gateway.drafting.column_scans import Example
+from node.gateway.drafting.field_types import infer_value_type
+from node.gateway.drafting.layouts import TableOutline, describe_record, start_table_at
+from node.gateway.drafting.questions import DeclarationRequired
+from node.gateway.sources.layouts import TOTAL_PATTERN, Record
 
 FINAL_ROWS = 10
 """Number of rows at the end of a table that may be a summary, if they are at most half of it."""

@@ -7,8 +7,8 @@ from lxml import etree
 from lxml.etree import _Element as Element
 
 from contracts.services import Operation, SubjectLocator
-from node.drafting.identifiers import IdentifierMatcher
-from node.drafting.interfaces import (
+from node.gateway.drafting.identifiers import IdentifierMatcher
+from node.gateway.drafting.interfaces import (
     Interface,
     InvalidDescription,
     OperationDraft,
@@ -17,7 +17,7 @@ from node.drafting.interfaces import (
     UnsupportedOperation,
     describe_missing_file,
 )
-from node.drafting.path_search import Member, Path, PathSearch
+from node.gateway.drafting.path_search import Member, Path, PathSearch
 
 WSDL = "{http://schemas.xmlsoap.org/wsdl/}"
 XSD = "{http://www.w3.org/2001/XMLSchema}"

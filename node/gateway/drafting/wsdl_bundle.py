@@ -11,9 +11,9 @@ from collections import deque
 from lxml import etree
 from lxml.etree import _Element as Element
 
-from node.drafting.interfaces import StepBudget
-from node.drafting.references import FileReader, UnusableReference
-from node.drafting.wsdl import WSDL, XSD, create_parser, parse_wsdl, resolve_name
+from node.gateway.drafting.interfaces import StepBudget
+from node.gateway.drafting.references import FileReader, UnusableReference
+from node.gateway.drafting.wsdl import WSDL, XSD, create_parser, parse_wsdl, resolve_name
 
 _ORDER = ("documentation", "", "import", "types", "message", "portType", "binding", "service")
 """The order of a WSDL file's children. The empty name stands for extensions."""

@@ -1,4 +1,4 @@
-"""The vault's table of accesses by subject tag (`node.usage_index.unindexed_accesses`).
+"""The vault's table of accesses by subject tag (`node.privacy.usage_index.unindexed_accesses`).
 
 A tag's rows are numbered from zero, in the scope of its tag key. Tag and number are hashed
 together, and no row is ever overwritten. Once the scope is destroyed, what remains on disk
@@ -13,8 +13,8 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from contracts.usage_index import AccessTerms
-from node.storage.kv_store import KeyValueStore
-from node.storage.scoped_store import Scope, ScopedStore
+from node.replication.storage.kv_store import KeyValueStore
+from node.replication.storage.scoped_store import Scope, ScopedStore
 
 _TABLE = "tagged-access"
 

@@ -32,11 +32,11 @@ from contracts.exchanges import (
 from ledger.attachments import items_root
 from ledger.codec import Format
 from ledger.records import Record
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
-from node.exchange.vault import PendingEntry
-from node.replica import ports
-from node.runtime.node import Node, OutcomeUnknown
+from node.gateway.exchange.vault import PendingEntry
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.replica import ports
+from node.replication.runtime.node import Node, OutcomeUnknown
 
 ACTOR = "exchange gateway"
 """The actor of the records that the gateway writes."""

@@ -24,7 +24,7 @@ class WriteNotRepeated(ExchangeRefused):
     """An idempotency key belongs to a write that is not sent again, and there is no response.
 
     Attributes:
-        code: A problem type that begins with `write-` (`node.handlers.problems`).
+        code: A problem type that begins with `write-` (`node.web.handlers.problems`).
         write: Its state on the ledger, if the request is a retry of it and the ledger has it.
     """
 

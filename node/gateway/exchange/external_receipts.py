@@ -1,4 +1,4 @@
-"""Turns a gateway's reports (`contracts.reports`) into receipts with openings and subject tags.
+"""Turns external exchanges into receipts with openings and subject tags.
 
 | the gateway reports | entry point                | limits that are enforced                      |
 |---------------------|----------------------------|-----------------------------------------------|
@@ -24,16 +24,22 @@ from contracts.exchanges import (
     request_commitment,
     subjects_root,
 )
+from contracts.external_exchanges import Report, classify_report, encode_report, list_subjects
 from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.periods import period_of
-from contracts.reports import Report, classify_report, encode_report, list_subjects
-from node.exchange.batcher import ReceiptTerms
-from node.exchange.errors import ExchangeRefused, raise_if_refused
-from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
-from node.exchange.vault import PendingEntry, ProviderEntry, SubjectLimitExceeded, TagKey, Vault
-from node.peers.rpc import RpcError
-from node.runtime.node import Node
+from node.gateway.exchange.batcher import ReceiptTerms
+from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
+from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
+from node.gateway.exchange.vault import (
+    PendingEntry,
+    ProviderEntry,
+    SubjectLimitExceeded,
+    TagKey,
+    Vault,
+)
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 
 

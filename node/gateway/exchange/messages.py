@@ -17,7 +17,7 @@ from contracts.services import ResponseHead
 from ledger.codec import Decoder, Format
 from ledger.types import DataText, Hash, Natural
 from ledger.vrf import PROOF_BYTES
-from node.peers.frames import REQUEST_BYTES_MAX
+from node.replication.peers.frames import REQUEST_BYTES_MAX
 from node.system.tracing import TRACEPARENT_PATTERN
 
 CALL_METHOD = "call"

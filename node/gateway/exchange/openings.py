@@ -22,17 +22,17 @@ from contracts.catalogue import (
 )
 from contracts.consortium import get_setting
 from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE
+from contracts.external_exchanges import list_subjects, parse_report
 from contracts.grants import Grant, get_grant, get_subject_tag_key, parse_grant
 from contracts.periods import period_end_ms
-from contracts.reports import list_subjects, parse_report
 from contracts.services import CALL_MEDIA_TYPE, parse_call
 from contracts.state import View, grant_key
 from contracts.subjects import tag_from_proof
 from ledger import store_keys
 from ledger.errors import Malformed
 from ledger.timestamps import LATEST_MS
-from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
-from node.storage.ledger_view import LedgerView
+from node.gateway.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
+from node.replication.storage.ledger_view import LedgerView
 
 
 def export_openings(

@@ -30,9 +30,9 @@ from ledger.errors import Malformed
 from ledger.records import Record, RecordLeaf, parse_leaf, record_of_leaf
 from ledger.store_keys import RecordLocation, find_record, read_leaf
 from ledger.types import LeafIndex
-from node.exchange.vault import UnfinishedExchange
-from node.replica import ports
-from node.runtime.node import Node
+from node.gateway.exchange.vault import UnfinishedExchange
+from node.replication.replica import ports
+from node.replication.runtime.node import Node
 
 CACHED_RECORDS_MAX = 8
 """Maximum number of records in a `ReceiptLineCache`."""

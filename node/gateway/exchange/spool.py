@@ -1,4 +1,4 @@
-"""The spool, which buffers the chunks of exchange results (`node.exchange.messages`).
+"""The spool, which buffers the chunks of exchange results (`node.gateway.exchange.messages`).
 
 Both sides write results to their spool chunk by chunk, within a byte quota. A result of up to
 `MEMORY_BYTES` stays in memory as plaintext. Any other is encrypted with ChaCha20-Poly1305
@@ -22,7 +22,7 @@ from ledger.codec import encode
 from ledger.quotas import FairQuota
 from ledger.tree import leaf_hash
 from node.errors import Unavailable
-from node.exchange.messages import (
+from node.gateway.exchange.messages import (
     CHUNK_BYTES,
     CHUNKS_MAX,
     FILE_CHUNK_BYTES,

@@ -32,14 +32,14 @@ from ledger.errors import Malformed
 from ledger.store_keys import Get
 from ledger.types import Hash, Natural, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
-from node.exchange.batcher import ACTOR, TIMEOUT_S
-from node.exchange.vault import Scope, TagKey, Vault
-from node.peers.rpc import ResponsePart, RpcError, method_name_at
-from node.replica import ports
-from node.runtime.department_rpc import call_node, list_siblings
-from node.runtime.node import Node, OutcomeUnknown
+from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
+from node.gateway.exchange.vault import Scope, TagKey, Vault
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.peers.rpc import ResponsePart, RpcError, method_name_at
+from node.replication.replica import ports
+from node.replication.runtime.department_rpc import call_node, list_siblings
+from node.replication.runtime.node import Node, OutcomeUnknown
 from node.system.threads import in_thread
 
 NO_SUBJECTS = bytes(32)

@@ -1,8 +1,9 @@
 """The vault: encrypted storage for a department's exchange secrets (blindings, keys, queries).
 
 Whatever links a receipt to a person belongs to a *scope*, usually one grant in one period, and is
-stored under that scope's own key (`node.storage.scoped_store`). Once a scope is destroyed, its
-commitments and tags can no longer be opened, but every proof on the ledger remains valid.
+stored under that scope's own key (`node.replication.storage.scoped_store`). Once a scope is
+destroyed, its commitments and tags can no longer be opened, but every proof on the ledger remains
+valid.
 
 | table in a scope | name                | value                                                  |
 |------------------|---------------------|--------------------------------------------------------|
@@ -10,7 +11,7 @@ commitments and tags can no longer be opened, but every proof on the ledger rema
 | `case`, `actor`  | the value           | empty; the exchange id follows the hashed name         |
 | `subject`        | public key, subject | the subject's tag, and its proof if a query named her  |
 | `subject-count`  | public key          | number of distinct subjects tagged under the key       |
-| `tagged-access`  | period, tag, number | an `AccessRow` (`node.exchange.access_table`)          |
+| `tagged-access`  | period, tag, number | an `AccessRow` (`exchange.access_table`)               |
 | `copied-tags`    | exchange id         | `ExchangeTags` from another node of the department     |
 | `write-call`     | commitment          | the call of a consumer's write, for its proof of filing |
 | `first-seen`     | empty               | when a sweep found the scope without its document      |
@@ -57,15 +58,15 @@ from contracts.writes import WriteOutcome
 from ledger.codec import encode
 from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
-from node.credentials.identity import Identity
 from node.errors import StoreMissing, Unavailable, VaultTooOld
-from node.exchange.access_table import AccessTable
-from node.exchange.messages import SubjectProofs
-from node.storage.group_commit import GroupCommitWriter
-from node.storage.kv_store import KeyValueStore, SyncTimer
-from node.storage.scope_schedule import Scope as Scope
-from node.storage.scoped_store import Cipher, ScopedStore
-from node.system.alarms import Alarms
+from node.gateway.exchange.access_table import AccessTable
+from node.gateway.exchange.messages import SubjectProofs
+from node.replication.credentials.identity import Identity
+from node.replication.storage.group_commit import GroupCommitWriter
+from node.replication.storage.kv_store import KeyValueStore, SyncTimer
+from node.replication.storage.scope_schedule import Scope as Scope
+from node.replication.storage.scoped_store import Cipher, ScopedStore
+from node.system.active_alarms import Alarms
 from node.system.files import write_atomically
 from node.system.threads import in_thread
 

@@ -4,23 +4,23 @@ from functools import partial
 from typing import NamedTuple
 
 from node.config import Config
-from node.credentials.identity import Identity
-from node.credentials.record_signer import RecordSigner
-from node.exchange.consumer.client import Consumer
-from node.exchange.consumer.export_jobs import ExportJobs
-from node.exchange.consumer.idempotency_store import IdempotencyStore
-from node.exchange.consumer.write_sender import WriteSender
-from node.exchange.messages import BODY_METHOD, CALL_METHOD
-from node.exchange.provider.bulkhead import Bulkheads
-from node.exchange.provider.response_builder import AccessLogSource, ConsentSource
-from node.exchange.provider.server import Provider
-from node.exchange.reported.bulk import AcknowledgementImporter, ReportImporter
-from node.exchange.reported.bulk_journal import BulkJournal
-from node.exchange.spool import ExportSpool, Spool
-from node.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
-from node.exchange.vault import Vault, open_vault
-from node.runtime.lifecycle import Lifecycle
-from node.sources.base import SourceRegistry
+from node.gateway.exchange.consumer.client import Consumer
+from node.gateway.exchange.consumer.export_jobs import ExportJobs
+from node.gateway.exchange.consumer.idempotency_store import IdempotencyStore
+from node.gateway.exchange.consumer.write_sender import WriteSender
+from node.gateway.exchange.external.bulk import AcknowledgementImporter, ReportImporter
+from node.gateway.exchange.external.bulk_journal import BulkJournal
+from node.gateway.exchange.messages import BODY_METHOD, CALL_METHOD
+from node.gateway.exchange.provider.bulkhead import Bulkheads
+from node.gateway.exchange.provider.response_builder import AccessLogSource, ConsentSource
+from node.gateway.exchange.provider.server import Provider
+from node.gateway.exchange.spool import ExportSpool, Spool
+from node.gateway.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
+from node.gateway.exchange.vault import Vault, open_vault
+from node.gateway.sources.base import SourceRegistry
+from node.replication.credentials.identity import Identity
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.lifecycle import Lifecycle
 from node.system.files import make_private_directory
 
 
@@ -122,7 +122,7 @@ def set_up_bulk_imports(
     """Accept streams of reported exchanges and of their acknowledgements.
 
     Args:
-        signer: Signs records that are valid for `node.exchange.reported.bulk.VALID_MS`.
+        signer: Signs records that are valid for `node.gateway.exchange.external.bulk.VALID_MS`.
     """
     node = lifecycle.node
     journal = BulkJournal(config.path(config.node.spool) / "bulk", node.alarms)

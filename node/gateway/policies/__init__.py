@@ -1,1 +1,1 @@
-"""Automatic decisions on grant requests. A steward's decisions are in `node.handlers`."""
+"""Automatic decisions on grant requests. A steward's decisions are in `node.web.handlers`."""

@@ -32,11 +32,11 @@ from ledger.blocks import parse_any_leaf
 from ledger.codec import Decoder, Format, encode
 from ledger.records import HEADER_BYTES_MAX, Record, RecordLeaf, record_of_leaf
 from ledger.store_keys import find_header, hash_key, read_document, read_leaf
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import SigningUnavailable
-from node.replica.chain import GRANT_REQUEST_KINDS
-from node.replica.ports import Rejected
-from node.runtime.node import Node, OutcomeUnknown
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.replica.chain import GRANT_REQUEST_KINDS
+from node.replication.replica.ports import Rejected
+from node.replication.runtime.node import Node, OutcomeUnknown
 from node.system.threads import in_thread
 
 _AMEND: Decoder[GrantAmend] = Decoder(GrantAmend, what="amendment", bytes_max=HEADER_BYTES_MAX)

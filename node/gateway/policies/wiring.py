@@ -1,8 +1,8 @@
 """Sets up the automatic approval of grant requests."""
 
-from node.credentials.record_signer import RecordSigner
-from node.policies.auto_approval import AutoApprover
-from node.runtime.lifecycle import Lifecycle
+from node.gateway.policies.auto_approval import AutoApprover
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.lifecycle import Lifecycle
 
 
 def set_up_auto_approval(lifecycle: Lifecycle, signer: RecordSigner) -> AutoApprover:

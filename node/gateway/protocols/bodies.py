@@ -7,9 +7,9 @@ from itertools import chain
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from node.protocols.json import InvalidJson, RequestObject, parse_json
-from node.protocols.messages import CallRefused, invalid_call
-from node.protocols.xml import XmlDocument
+from node.gateway.protocols.json import InvalidJson, RequestObject, parse_json
+from node.gateway.protocols.messages import CallRefused, invalid_call
+from node.gateway.protocols.xml import XmlDocument
 
 _WORD = r"[\w!#$%&'*+.^`|~-]+"
 _PARAMETER = re.compile(rf'[ \t]*;[ \t]*(?:({_WORD})=(?:({_WORD})|"([^"\\]*)"))?')

@@ -6,13 +6,13 @@ import shlex
 from contracts.catalogue import Dataset
 from contracts.exchanges import QUERY_BYTES_MAX
 from contracts.services import Call, encode_call
-from node.protocols import rest, soap
-from node.protocols.headers import check_request_headers, select_request_headers
-from node.protocols.identifiers import read_named_identifiers
-from node.protocols.json import InvalidJson
-from node.protocols.messages import HttpRequest, OperationMatch, ParsedRequest, invalid_call
-from node.protocols.urls import check_base_url
-from node.protocols.xml import InvalidXml
+from node.gateway.protocols import rest, soap
+from node.gateway.protocols.headers import check_request_headers, select_request_headers
+from node.gateway.protocols.identifiers import read_named_identifiers
+from node.gateway.protocols.json import InvalidJson
+from node.gateway.protocols.messages import HttpRequest, OperationMatch, ParsedRequest, invalid_call
+from node.gateway.protocols.urls import check_base_url
+from node.gateway.protocols.xml import InvalidXml
 
 _NAMES_MAX = 10
 """Maximum number of undeclared parameters that a refusal lists."""

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from msgspec.structs import replace
 
 from contracts.services import HEADERS_MAX, Call, Operation, ResponseHead
-from node.protocols.bodies import JSON_CHARSETS
-from node.protocols.messages import HttpRequest, InvalidResponse, invalid_call
+from node.gateway.protocols.bodies import JSON_CHARSETS
+from node.gateway.protocols.messages import HttpRequest, InvalidResponse, invalid_call
 
 Headers = tuple[tuple[str, str], ...]
 

@@ -3,8 +3,8 @@
 import re
 
 from contracts.catalogue import Dataset, normalize_identifier
-from node.protocols.json import Number
-from node.protocols.messages import CallRefused, invalid_call
+from node.gateway.protocols.json import Number
+from node.gateway.protocols.messages import CallRefused, invalid_call
 
 _LENGTH_MAX = 200
 _UNUSUAL_NUMBER = re.compile(

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from contracts.services import Call, Operation, ResponseHead
-from node.protocols.xroad import XRoadHeader
+from node.gateway.protocols.xroad import XRoadHeader
 
 
 class CallRefused(Exception):

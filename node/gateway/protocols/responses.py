@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 from contracts.catalogue import Dataset
 from contracts.services import Operation
-from node.protocols.bodies import get_media_type, get_syntax, parse_json_response, peek_body
-from node.protocols.identifiers import read_identifier
-from node.protocols.json import InvalidJson, find_values
-from node.protocols.multipart import InvalidMultipart, parse_first_part
-from node.protocols.xml import InvalidXml, XmlDocument
+from node.gateway.protocols.bodies import get_media_type, get_syntax, parse_json_response, peek_body
+from node.gateway.protocols.identifiers import read_identifier
+from node.gateway.protocols.json import InvalidJson, find_values
+from node.gateway.protocols.multipart import InvalidMultipart, parse_first_part
+from node.gateway.protocols.xml import InvalidXml, XmlDocument
 
 _DEFAULT_TYPES = ("", "text/html", "text/plain")
 """What frameworks send if the program sets no media type, even for JSON or XML."""

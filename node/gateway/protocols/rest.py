@@ -10,7 +10,7 @@ from urllib.parse import unquote, unquote_plus
 
 from contracts.service_rules import erase_variable_names, may_allow_slashes
 from contracts.services import Operation, Service, SubjectLocator
-from node.protocols.bodies import (
+from node.gateway.protocols.bodies import (
     JSON_CHARSETS,
     Body,
     get_media_type,
@@ -21,21 +21,21 @@ from node.protocols.bodies import (
     percent_decode,
     split_query,
 )
-from node.protocols.json import (
+from node.gateway.protocols.json import (
     InvalidJson,
     find_values,
     fold_case,
     fold_name,
     unescape_json,
 )
-from node.protocols.messages import (
+from node.gateway.protocols.messages import (
     CallRefused,
     HttpRequest,
     OperationMatch,
     Undeclared,
     invalid_call,
 )
-from node.protocols.xml import InvalidXml
+from node.gateway.protocols.xml import InvalidXml
 
 URL_LENGTH_MAX = 16_384
 """Maximum length of a call's path and query together, in characters."""

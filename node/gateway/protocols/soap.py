@@ -11,15 +11,15 @@ from typing import Literal
 from lxml import etree
 
 from contracts.services import Operation, Service
-from node.protocols.bodies import get_media_type
-from node.protocols.messages import (
+from node.gateway.protocols.bodies import get_media_type
+from node.gateway.protocols.messages import (
     CallRefused,
     HttpRequest,
     OperationMatch,
     invalid_call,
 )
-from node.protocols.multipart import InvalidMultipart, Part, parse_root
-from node.protocols.xml import (
+from node.gateway.protocols.multipart import InvalidMultipart, Part, parse_root
+from node.gateway.protocols.xml import (
     Element,
     InvalidXml,
     XmlDocument,
@@ -27,7 +27,7 @@ from node.protocols.xml import (
     get_local_name,
     read_text,
 )
-from node.protocols.xroad import XRoadHeader, read_xroad_header
+from node.gateway.protocols.xroad import XRoadHeader, read_xroad_header
 
 Version = Literal["1.1", "1.2"]
 

@@ -3,9 +3,9 @@
 from contracts.catalogue import Dataset
 from contracts.service_rules import erase_variable_names
 from contracts.services import Call, Operation, Service
-from node.protocols.bodies import get_media_type
-from node.protocols.calls import parse_request
-from node.protocols.messages import CallRefused, HttpRequest
+from node.gateway.protocols.bodies import get_media_type
+from node.gateway.protocols.calls import parse_request
+from node.gateway.protocols.messages import CallRefused, HttpRequest
 
 
 def parse_subrequest(dataset: Dataset, request: HttpRequest, *, has_body: bool) -> Call:

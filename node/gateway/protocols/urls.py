@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from contracts.catalogue import Dataset
 from contracts.services import Call
-from node.protocols.bodies import get_media_type, get_syntax, peek_body
-from node.protocols.headers import is_digest, withhold_headers
-from node.protocols.messages import ReleasedResponse, invalid_call
+from node.gateway.protocols.bodies import get_media_type, get_syntax, peek_body
+from node.gateway.protocols.headers import is_digest, withhold_headers
+from node.gateway.protocols.messages import ReleasedResponse, invalid_call
 
 BASE_URL_LENGTH_MAX = 500
 """Maximum length of the caller's base URL, in characters."""

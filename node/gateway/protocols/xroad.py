@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from node.protocols.xml import Element, InvalidXml, get_children, get_local_name, read_text
+from node.gateway.protocols.xml import Element, InvalidXml, get_children, get_local_name, read_text
 
 _XROAD = "{http://x-road.eu/xsd/xroad.xsd}"
 _IDENTIFIERS = "{http://x-road.eu/xsd/identifiers}"

@@ -17,8 +17,7 @@ from typing import Any, TypeVar
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
-from node.outbound.failures import FailureCause, UpstreamUnavailable
-from node.sources.coercion import (
+from node.gateway.sources.coercion import (
     AmbiguousValue,
     CoercionError,
     Matcher,
@@ -26,9 +25,10 @@ from node.sources.coercion import (
     check_not_rounded,
     to_value,
 )
-from node.sources.digests import LocalFile
-from node.sources.locale_formats import Notation
-from node.sources.snapshots import Snapshot
+from node.gateway.sources.digests import LocalFile
+from node.gateway.sources.locale_formats import Notation
+from node.gateway.sources.snapshots import Snapshot
+from node.outbound.failures import FailureCause, UpstreamUnavailable
 
 Row = tuple[Value, ...]
 Result = TypeVar("Result")

@@ -22,18 +22,18 @@ from contracts.catalogue import (
     normalize_text,
 )
 from ledger.codec import MARKS_MAX
-from node.sources.coercion import (
+from node.gateway.sources.coercion import (
     BOOLEANS,
     LEADING_ZERO_PATTERN,
     NUMBER_PATTERN,
     ROUNDED_DIGITS,
     SCIENTIFIC_PATTERN,
 )
-from node.sources.file_filters import INTEGER_TYPES
-from node.sources.file_tables import quote_literal
-from node.sources.locale_formats import GROUPED, ISO_8601, PATTERNS, Notation
-from node.sources.parquet_files import PRINTED_TYPES
-from node.sources.snapshots import SnapshotColumn
+from node.gateway.sources.file_filters import INTEGER_TYPES
+from node.gateway.sources.file_tables import quote_literal
+from node.gateway.sources.locale_formats import GROUPED, ISO_8601, PATTERNS, Notation
+from node.gateway.sources.parquet_files import PRINTED_TYPES
+from node.gateway.sources.snapshots import SnapshotColumn
 
 TIMESTAMPTZ = "TIMESTAMP WITH TIME ZONE"
 ZONED_TYPES = (TIMESTAMPTZ, "TIMESTAMPTZ_NS")

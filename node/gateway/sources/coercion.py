@@ -33,8 +33,8 @@ from contracts.catalogue import (
     normalize_text,
 )
 from ledger.codec import has_long_marks
-from node.sources import locale_formats
-from node.sources.locale_formats import Notation
+from node.gateway.sources import locale_formats
+from node.gateway.sources.locale_formats import Notation
 
 VARIANTS_MAX = 128
 """Maximum number of Unicode variants of one string that are sent to a database."""

@@ -22,14 +22,14 @@ from msgspec import Meta
 
 from node.config import parse_table, parse_value
 from node.errors import ConfigInvalid
+from node.gateway.sources.base import CONCURRENCY_MAX, Notations, Source, SourceRegistry
+from node.gateway.sources.file_tables import FileKind
+from node.gateway.sources.files import FileSource
+from node.gateway.sources.http import HttpDeclaration, HttpSource
+from node.gateway.sources.locale_formats import Notation
+from node.gateway.sources.service import ServiceDeclaration, ServiceSource
 from node.outbound.http import Outgoing
 from node.outbound.upstream import create_secret_reader
-from node.sources.base import CONCURRENCY_MAX, Notations, Source, SourceRegistry
-from node.sources.file_tables import FileKind
-from node.sources.files import FileSource
-from node.sources.http import HttpDeclaration, HttpSource
-from node.sources.locale_formats import Notation
-from node.sources.service import ServiceDeclaration, ServiceSource
 
 DELIMITER_BYTES_MAX = 4
 """Maximum size of a CSV delimiter."""
@@ -234,7 +234,7 @@ def _file_source(name: str, settings: FileSettings, base: Path) -> Source:
 def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
     from sqlalchemy.exc import ArgumentError, NoSuchModuleError
 
-    from node.sources.sql import SqlSource
+    from node.gateway.sources.sql import SqlSource
 
     try:
         return SqlSource(

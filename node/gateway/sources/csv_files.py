@@ -10,9 +10,9 @@ from itertools import islice
 from pathlib import Path
 from typing import TextIO
 
-from node.sources.file_tables import FileTable, InvalidFile, create_database
-from node.sources.layouts import Layout, Record
-from node.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
+from node.gateway.sources.file_tables import FileTable, InvalidFile, create_database
+from node.gateway.sources.layouts import Layout, Record
+from node.gateway.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
 
 DELIMITERS = (",", ";", "\t", "|")
 """The common delimiters, which drafts and errors suggest."""

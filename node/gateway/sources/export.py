@@ -26,7 +26,7 @@ from typing import Literal
 import duckdb
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
-from node.sources.base import (
+from node.gateway.sources.base import (
     Row,
     Source,
     SourceDataError,
@@ -34,7 +34,7 @@ from node.sources.base import (
     SourceUnavailable,
     required_fields,
 )
-from node.sources.casts import (
+from node.gateway.sources.casts import (
     TIMESTAMPTZ,
     ZONED_TYPES,
     Cast,
@@ -43,8 +43,8 @@ from node.sources.casts import (
     can_cast,
     widen_float,
 )
-from node.sources.copy_runner import CopyRunner
-from node.sources.snapshots import CsvSnapshot, FileSnapshot, Snapshot, SnapshotColumn
+from node.gateway.sources.copy_runner import CopyRunner
+from node.gateway.sources.snapshots import CsvSnapshot, FileSnapshot, Snapshot, SnapshotColumn
 
 FileFormat = Literal["parquet", "csv"]
 

@@ -7,15 +7,15 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from contracts.catalogue import Condition
-from node.sources import locale_formats
-from node.sources.coercion import (
+from node.gateway.sources import locale_formats
+from node.gateway.sources.coercion import (
     ASCII_WHITESPACE,
     DAY,
     float_bounds,
     fold_identifiers,
     unicode_variants,
 )
-from node.sources.snapshots import SnapshotColumn
+from node.gateway.sources.snapshots import SnapshotColumn
 
 INTEGER_TYPES = re.compile(r"U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?")
 _TEMPORAL_TYPES = re.compile(r"DATE|TIMESTAMP.*")

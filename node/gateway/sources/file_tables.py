@@ -11,7 +11,7 @@ from typing import Literal
 import duckdb
 
 from contracts.catalogue import SourceField
-from node.sources.locale_formats import GROUPED, Notation
+from node.gateway.sources.locale_formats import GROUPED, Notation
 
 FileKind = Literal["csv", "parquet", "json", "xlsx", "xls", "ods"]
 

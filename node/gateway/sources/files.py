@@ -27,8 +27,8 @@ from weakref import WeakValueDictionary
 import duckdb
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.sources import csv_files
-from node.sources.base import (
+from node.gateway.sources import csv_files
+from node.gateway.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
     Column,
@@ -45,10 +45,10 @@ from node.sources.base import (
     get_codec,
     required_fields,
 )
-from node.sources.casts import build_cast, build_match, can_cast, widen_float
-from node.sources.digests import LocalFile
-from node.sources.file_filters import Clause, push_down
-from node.sources.file_tables import (
+from node.gateway.sources.casts import build_cast, build_match, can_cast, widen_float
+from node.gateway.sources.digests import LocalFile
+from node.gateway.sources.file_filters import Clause, push_down
+from node.gateway.sources.file_tables import (
     UNSUPPORTED_TYPES,
     FileHandle,
     FileKind,
@@ -56,12 +56,12 @@ from node.sources.file_tables import (
     InvalidFile,
     create_database,
 )
-from node.sources.json_documents import parse_location
-from node.sources.json_files import load_json
-from node.sources.layouts import Layout
-from node.sources.parquet_files import compute_memory_limit, get_field_type, open_parquet
-from node.sources.snapshots import FileSnapshot, SnapshotColumn
-from node.sources.spreadsheets import load_sheet
+from node.gateway.sources.json_documents import parse_location
+from node.gateway.sources.json_files import load_json
+from node.gateway.sources.layouts import Layout
+from node.gateway.sources.parquet_files import compute_memory_limit, get_field_type, open_parquet
+from node.gateway.sources.snapshots import FileSnapshot, SnapshotColumn
+from node.gateway.sources.spreadsheets import load_sheet
 
 DESCRIBE_TIMEOUT_S = 60.0
 

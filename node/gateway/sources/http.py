@@ -15,8 +15,7 @@ from typing import Any, cast
 
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField
-from node.outbound.http import Outgoing
-from node.sources.base import (
+from node.gateway.sources.base import (
     HTTP_CONCURRENCY,
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
@@ -30,9 +29,10 @@ from node.sources.base import (
     convert_and_filter,
     required_fields,
 )
-from node.sources.http_probe import Probe, Sample
-from node.sources.http_reader import HttpReader, ReaderSettings, RowPage
-from node.sources.http_rows import JsonRow, list_paths
+from node.gateway.sources.http_probe import Probe, Sample
+from node.gateway.sources.http_reader import HttpReader, ReaderSettings, RowPage
+from node.gateway.sources.http_rows import JsonRow, list_paths
+from node.outbound.http import Outgoing
 
 ROW_OVERHEAD_BYTES = 4096
 """Bytes of JSON that a response may have for each permitted row, beyond the result's size limit."""

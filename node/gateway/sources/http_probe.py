@@ -24,10 +24,10 @@ from typing import NamedTuple
 
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value
-from node.sources.base import SAMPLE_BYTES, SourceDataError, SourceUnavailable
-from node.sources.coercion import CoercionError, to_value
-from node.sources.http_reader import HttpReader, RowPage
-from node.sources.http_rows import JsonRow
+from node.gateway.sources.base import SAMPLE_BYTES, SourceDataError, SourceUnavailable
+from node.gateway.sources.coercion import CoercionError, to_value
+from node.gateway.sources.http_reader import HttpReader, RowPage
+from node.gateway.sources.http_rows import JsonRow
 
 PROBE_VALID_S = 60.0
 """How long a source is served after the start of a probe that passed."""

@@ -24,22 +24,14 @@ import msgspec
 
 from contracts.access_modes import named_identifiers, naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, normalize_text
-from node.outbound.failures import UpstreamUnavailable
-from node.outbound.http import Outgoing
-from node.outbound.upstream import (
-    UpstreamClient,
-    UpstreamSettings,
-    get_retry_after_s,
-    read_body,
-)
-from node.sources.base import (
+from node.gateway.sources.base import (
     Notations,
     SourceDataError,
     SourceUnavailable,
     translate_upstream_error,
 )
-from node.sources.coercion import CoercionError, build_matchers
-from node.sources.http_requests import (
+from node.gateway.sources.coercion import CoercionError, build_matchers
+from node.gateway.sources.http_requests import (
     LOOKUP_REQUESTS_MAX,
     REQUESTS_MAX,
     Request,
@@ -47,14 +39,22 @@ from node.sources.http_requests import (
     RequestTemplate,
     add_spellings,
 )
-from node.sources.http_rows import PARENT, JsonRow, RowSelector, WrongStructure, parse_json
-from node.sources.pagination import (
+from node.gateway.sources.http_rows import PARENT, JsonRow, RowSelector, WrongStructure, parse_json
+from node.gateway.sources.pagination import (
     IncompleteResponse,
     JsonObject,
     Page,
     PaginationSettings,
     Paginator,
     Selector,
+)
+from node.outbound.failures import UpstreamUnavailable
+from node.outbound.http import Outgoing
+from node.outbound.upstream import (
+    UpstreamClient,
+    UpstreamSettings,
+    get_retry_after_s,
+    read_body,
 )
 
 VALUE_BYTES_MIN = 32

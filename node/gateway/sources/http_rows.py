@@ -12,8 +12,8 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any, NamedTuple
 
-from node.sources.base import SourceDataError, find_similar_names, get_codec
-from node.sources.pagination import JsonObject, Page, Selector
+from node.gateway.sources.base import SourceDataError, find_similar_names, get_codec
+from node.gateway.sources.pagination import JsonObject, Page, Selector
 
 PARENT = "../"
 """The prefix of a column that belongs to the object around a row's list."""

@@ -11,9 +11,9 @@ from typing import Any
 
 import sqlalchemy
 
-from node.sources.drivers.base import Select
-from node.sources.lookup_keys import KEY_NAME, quote_name
-from node.sources.sql_statements import Predicate
+from node.gateway.sources.drivers.base import Select
+from node.gateway.sources.lookup_keys import KEY_NAME, quote_name
+from node.gateway.sources.sql_statements import Predicate
 
 INDEXED_ROWS_MIN = 5_000
 """Size from which a table should have an index. A smaller one is read in about 10 ms."""

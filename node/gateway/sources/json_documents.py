@@ -14,7 +14,7 @@ from jsonpath import JSONPath, JSONPathEnvironment, JSONPathError
 from jsonpath.selectors import IndexSelector, NameSelector
 from msgspec import Raw
 
-from node.sources.file_tables import InvalidFile
+from node.gateway.sources.file_tables import InvalidFile
 
 Location = tuple[str | int, ...]
 """The member names and array indexes that lead to a value."""

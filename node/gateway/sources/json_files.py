@@ -18,10 +18,10 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from node.sources import locale_formats
-from node.sources.file_tables import FileTable, InvalidFile, create_database
-from node.sources.json_documents import EXPECTED, Location, find_rows, read_documents
-from node.sources.memory_tables import TextRow, encode_batches, store_table
+from node.gateway.sources import locale_formats
+from node.gateway.sources.file_tables import FileTable, InvalidFile, create_database
+from node.gateway.sources.json_documents import EXPECTED, Location, find_rows, read_documents
+from node.gateway.sources.memory_tables import TextRow, encode_batches, store_table
 
 KEYS_MAX = 1_000
 """Maximum number of columns. If nested objects would exceed it, they are not divided."""

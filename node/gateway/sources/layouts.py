@@ -16,7 +16,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from node.sources.file_tables import InvalidFile
+from node.gateway.sources.file_tables import InvalidFile
 
 CHECKED_ROWS = 3
 """Number of rows at each end of a table that must not say "Total"."""

@@ -14,7 +14,7 @@ import zlib
 from collections.abc import Sequence
 
 from contracts.catalogue import TRIMMED_CHARACTERS
-from node.sources.coercion import ASCII_WHITESPACE, fold_identifiers
+from node.gateway.sources.coercion import ASCII_WHITESPACE, fold_identifiers
 
 KEY_NAME = "concordat_key"
 """The start of the name of a generated column or an index that holds lookup keys."""

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from node.sources.copy_runner import CopyRunner
-from node.sources.file_tables import FileHandle, FileTable, InvalidFile
+from node.gateway.sources.copy_runner import CopyRunner
+from node.gateway.sources.file_tables import FileHandle, FileTable, InvalidFile
 
 TABLE_BYTES_MAX = 1024 * 1024 * 1024
 """Maximum size of a table after compression."""

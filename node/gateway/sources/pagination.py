@@ -10,7 +10,7 @@ import httpx2
 from jsonpath import JSONPath, JSONPathEnvironment, JSONPathError
 from msgspec import Meta
 
-from node.sources.http_requests import Request
+from node.gateway.sources.http_requests import Request
 
 PAGES_MAX, ROWS_MAX = 1_000, 1_000_000
 """Limits on what is read for one request. A digest of each row is kept to detect repetitions."""

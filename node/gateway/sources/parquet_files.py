@@ -8,8 +8,8 @@ import re
 import duckdb
 
 from contracts.catalogue import FieldType
-from node.sources.file_filters import INTEGER_TYPES
-from node.sources.file_tables import DIGITS_MAX, FileHandle, FileTable, quote_literal
+from node.gateway.sources.file_filters import INTEGER_TYPES
+from node.gateway.sources.file_tables import DIGITS_MAX, FileHandle, FileTable, quote_literal
 
 MEMORY_BASE_BYTES, MEMORY_PER_FILE_BYTE = 128 * 1024 * 1024, 100
 """The memory that reading any file may take, and what each byte of the file adds to that."""

@@ -13,10 +13,7 @@ from msgspec import Meta
 
 from contracts.catalogue import Query, ServiceFieldType, SourceField
 from contracts.services import SAFE_METHODS, Call
-from node.outbound.failures import UpstreamUnavailable
-from node.outbound.http import Outgoing
-from node.outbound.upstream import UpstreamClient, UpstreamSettings, parse_url
-from node.sources.base import (
+from node.gateway.sources.base import (
     HTTP_CONCURRENCY,
     Column,
     FieldMismatch,
@@ -25,6 +22,9 @@ from node.sources.base import (
     SourceDataError,
     translate_upstream_error,
 )
+from node.outbound.failures import UpstreamUnavailable
+from node.outbound.http import Outgoing
+from node.outbound.upstream import UpstreamClient, UpstreamSettings, parse_url
 
 DESCRIPTION_BYTES_MAX = 8 * 1024 * 1024
 """Maximum size of an OpenAPI or WSDL file."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from node.sources.locale_formats import Notation
+from node.gateway.sources.locale_formats import Notation
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,14 +12,14 @@ from hashlib import sha256
 from pathlib import Path
 from weakref import WeakValueDictionary
 
-from node.sources.file_tables import FileTable, InvalidFile
-from node.sources.layouts import Layout, Record
-from node.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
-from node.sources.workbooks.archives import Archive
-from node.sources.workbooks.grid import Grid
-from node.sources.workbooks.ods import read_ods
-from node.sources.workbooks.sheet import Cell, MemoryBudget, Sheet, name_cell
-from node.sources.workbooks.xlsx import XlsxWorkbook
+from node.gateway.sources.file_tables import FileTable, InvalidFile
+from node.gateway.sources.layouts import Layout, Record
+from node.gateway.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
+from node.gateway.sources.workbooks.archives import Archive
+from node.gateway.sources.workbooks.grid import Grid
+from node.gateway.sources.workbooks.ods import read_ods
+from node.gateway.sources.workbooks.sheet import Cell, MemoryBudget, Sheet, name_cell
+from node.gateway.sources.workbooks.xlsx import XlsxWorkbook
 
 TABLE_COLUMNS_MAX = 1_024
 """Maximum width of a table. DuckDB needs about 100 kB to store each column."""
@@ -145,7 +145,7 @@ def _parse_workbook(
             return read_ods(archive, budget, is_wanted)
         workbook = XlsxWorkbook(archive, budget)
     else:
-        from node.sources.workbooks.xls import XlsWorkbook  # few nodes need to load xlrd
+        from node.gateway.sources.workbooks.xls import XlsWorkbook  # few nodes need to load xlrd
 
         workbook = XlsWorkbook(content, budget)
     return {

@@ -29,8 +29,8 @@ from cachetools import LRUCache
 from sqlalchemy import exc
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.sources import indexes, sql_columns, sql_errors, sql_statements
-from node.sources.base import (
+from node.gateway.sources import indexes, sql_columns, sql_errors, sql_statements
+from node.gateway.sources.base import (
     DATABASE_CONCURRENCY,
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
@@ -46,14 +46,14 @@ from node.sources.base import (
     find_column,
     required_fields,
 )
-from node.sources.digests import LocalFile
-from node.sources.drivers.base import Driver, Password, Select
-from node.sources.drivers.pool import ConnectionFailed
-from node.sources.drivers.sqlite import SqliteDriver
-from node.sources.lookup_keys import quote_name
-from node.sources.snapshots import CsvSnapshot, SnapshotColumn
-from node.sources.sql_columns import Table
-from node.sources.sql_statements import Predicate
+from node.gateway.sources.digests import LocalFile
+from node.gateway.sources.drivers.base import Driver, Password, Select
+from node.gateway.sources.drivers.pool import ConnectionFailed
+from node.gateway.sources.drivers.sqlite import SqliteDriver
+from node.gateway.sources.lookup_keys import quote_name
+from node.gateway.sources.snapshots import CsvSnapshot, SnapshotColumn
+from node.gateway.sources.sql_columns import Table
+from node.gateway.sources.sql_statements import Predicate
 
 STATEMENTS_MAX = 128
 """Size of the compiled statement cache. Queries that differ only in their values share an entry."""
@@ -473,7 +473,7 @@ class SqlSource(Source):
 
 def _parse_url(text: str) -> sqlalchemy.URL:
     if re.match(r"postgres(ql)?(\+\w+)?://", text):
-        from node.sources.drivers.postgresql import parse_url
+        from node.gateway.sources.drivers.postgresql import parse_url
 
         return parse_url(text)
     with suppress(ValueError):  # its message may quote a part of the password
@@ -489,13 +489,13 @@ def _create_driver(
     """Create the driver for a URL. Only that database's library is imported."""
     backend = url.get_backend_name()
     if backend == "postgresql":
-        from node.sources.drivers.postgresql import PostgresqlDriver
+        from node.gateway.sources.drivers.postgresql import PostgresqlDriver
 
         return PostgresqlDriver(url, password, source=source, allow_row_security=allow_row_security)
     if allow_row_security:
         raise ValueError("allow_row_security applies only to PostgreSQL; remove it")
     if backend in ("mysql", "mariadb"):
-        from node.sources.drivers.mariadb import MariadbDriver
+        from node.gateway.sources.drivers.mariadb import MariadbDriver
 
         return MariadbDriver(url, password, source=source)
     return SqliteDriver(url) if backend == "sqlite" else Driver(url, password)

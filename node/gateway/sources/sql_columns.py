@@ -17,17 +17,17 @@ from sqlalchemy import exc, types
 from sqlalchemy.dialects import postgresql
 
 from contracts.catalogue import FieldType, SourceField
-from node.sources import charsets
-from node.sources.base import (
+from node.gateway.sources import charsets
+from node.gateway.sources.base import (
     Column,
     SourceDataError,
     not_found_error,
 )
-from node.sources.charsets import Charset
-from node.sources.coercion import (
+from node.gateway.sources.charsets import Charset
+from node.gateway.sources.coercion import (
     UnconvertibleText,
 )
-from node.sources.lookup_keys import KEY_NAME
+from node.gateway.sources.lookup_keys import KEY_NAME
 
 ColumnKind = Literal[
     "integer", "decimal", "single", "float", "boolean", "date", "naive", "zoned", "text", "padded",

@@ -6,10 +6,10 @@ from typing import Any
 
 from sqlalchemy import exc
 
+from node.gateway.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.gateway.sources.coercion import UnconvertibleText
+from node.gateway.sources.drivers.pool import LOGIN_REJECTED, ConnectionFailed
 from node.outbound.failures import FailureCause
-from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
-from node.sources.coercion import UnconvertibleText
-from node.sources.drivers.pool import LOGIN_REJECTED, ConnectionFailed
 
 _NOT_FOUND_SQLSTATES = frozenset(["42P01", "42703", "42501", "3F000"])
 _MYSQL_NOT_FOUND = frozenset([1054, 1142, 1143, 1146])

@@ -23,8 +23,8 @@ from sqlalchemy import types
 from sqlalchemy.sql import expression, operators
 
 from contracts.catalogue import Condition
-from node.sources.charsets import Charset
-from node.sources.coercion import (
+from node.gateway.sources.charsets import Charset
+from node.gateway.sources.coercion import (
     DAY,
     NUMBER_PATTERN,
     CoercionError,
@@ -32,8 +32,8 @@ from node.sources.coercion import (
     to_value,
     unicode_variants,
 )
-from node.sources.lookup_keys import build_key_expression, compute_keys
-from node.sources.sql_columns import (
+from node.gateway.sources.lookup_keys import build_key_expression, compute_keys
+from node.gateway.sources.sql_columns import (
     FLOAT_KINDS,
     INTEGER_KINDS,
     NUMBER_KINDS,

@@ -1,8 +1,8 @@
 """Finds all accesses to a person's data at a provider, for auditors and access reports.
 
 Unlike her access log, the result includes the accesses under deferred grants
-(`node.usage_index.unindexed_accesses`). Periods are searched one at a time. A cancelled search
-stops at the end of its current period, and concurrent searches alternate between periods.
+(`node.privacy.usage_index.unindexed_accesses`). Periods are searched one at a time. A cancelled
+search stops at the end of its current period, and concurrent searches alternate between periods.
 """
 
 import asyncio
@@ -31,14 +31,14 @@ from contracts.subjects import subject_tag
 from contracts.usage_index import AccessTerms
 from ledger.codec import encode
 from ledger.store_keys import Get
-from node.access_logs.access_log import AccessLogService
 from node.errors import Unavailable
-from node.exchange.subject_tags import TagKeyUnavailable
-from node.exchange.vault import Scope, Vault
-from node.peers.rpc import RpcError
-from node.runtime.node import Node
+from node.gateway.exchange.subject_tags import TagKeyUnavailable
+from node.gateway.exchange.vault import Scope, Vault
+from node.privacy.access_logs.access_log import AccessLogService
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater, count_unindexed_losses
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
-from node.usage_index.unindexed_accesses import AccessTableUpdater, count_unindexed_losses
 
 UPDATE_TIMEOUT_S = 15.0
 """How long a search waits for the vault's table to catch up, for example after a restore."""

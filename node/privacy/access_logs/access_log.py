@@ -44,9 +44,9 @@ from contracts.catalogue import (
     normalize_identifier,
 )
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
+from contracts.external_exchanges import REPORTED_ID_SUFFIX
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import get_period
-from contracts.reports import REPORTED_ID_SUFFIX
 from contracts.state import View
 from contracts.subjects import tag_from_proof
 from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
@@ -55,20 +55,20 @@ from ledger.errors import Malformed
 from ledger.store_keys import Get
 from ledger.types import Hash, Identifier
 from ledger.vrf import VrfKey
-from node.access_logs.recent_accesses import RecentAccesses, RecentAccessFinder
 from node.errors import Unavailable
-from node.exchange.errors import SignInRefused
-from node.exchange.openings import queried_subjects
-from node.exchange.subject_tags import TagKeys, TagKeyUnavailable
-from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
-from node.oidc.id_token import VerifiedSubject, check_portal_node, verify_id_token
-from node.oidc.issuer_keys import IssuerKeys
-from node.peers.rpc import ResponsePart, RpcError
-from node.runtime.node import Node
-from node.sources.base import Column, Row, Source, SourceUnavailable
+from node.gateway.exchange.errors import SignInRefused
+from node.gateway.exchange.openings import queried_subjects
+from node.gateway.exchange.subject_tags import TagKeys, TagKeyUnavailable
+from node.gateway.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
+from node.gateway.sources.base import Column, Row, Source, SourceUnavailable
+from node.privacy.access_logs.recent_accesses import RecentAccesses, RecentAccessFinder
+from node.privacy.oidc.id_token import VerifiedSubject, check_portal_node, verify_id_token
+from node.privacy.oidc.issuer_keys import IssuerKeys
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.replication.peers.rpc import ResponsePart, RpcError
+from node.replication.runtime.node import Node
 from node.system.lookup_rate_limiter import LOOKUPS_MAX, LookupRateLimiter
 from node.system.threads import CancellationToken, in_thread
-from node.usage_index.indexer import UsageIndexer
 
 DESCRIPTION = Description(
     title="Access log for My data",

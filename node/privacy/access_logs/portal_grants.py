@@ -22,11 +22,11 @@ from contracts.state import View, consumer_grants_list, dataset_key
 from contracts.vocabularies import SUBJECT_ACCESS_TERMS
 from ledger.codec import Format, encode
 from ledger.store_keys import LIST_ITEM, hash_key, prefix_end, state_key
-from node.access_logs.access_log import DESCRIPTION
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.exchange.batcher import TIMEOUT_S
-from node.replica import ports
-from node.runtime.node import Node
+from node.gateway.exchange.batcher import TIMEOUT_S
+from node.privacy.access_logs.access_log import DESCRIPTION
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.replica import ports
+from node.replication.runtime.node import Node
 from node.system.periodic import run_periodically
 
 POLL_INTERVAL_S = 10.0

@@ -21,12 +21,12 @@ from contracts.usage_index import ACCESS_ID_BYTES, AccessTerms, is_disclosed
 from ledger.codec import Format
 from ledger.types import Hash, Natural
 from ledger.vrf import VrfKey
-from node.exchange.access_table import AccessRow
-from node.exchange.vault import Scope, Vault
-from node.peers.rpc import RpcError
-from node.runtime.node import Node
-from node.storage.ledger_view import LedgerView
-from node.usage_index.unindexed_accesses import AccessTableUpdater
+from node.gateway.exchange.access_table import AccessRow
+from node.gateway.exchange.vault import Scope, Vault
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.node import Node
+from node.replication.storage.ledger_view import LedgerView
 
 RECENT_ACCESSES_MAX = 1_000
 """Maximum number of recent accesses in a provider's response. Older ones wait for the index."""

@@ -2,15 +2,15 @@
 
 from typing import NamedTuple
 
-from node.access_logs.access_history import AccessHistory
-from node.access_logs.access_log import DETAILS_METHOD, AccessLogService
-from node.access_logs.portal_grants import PortalGrantManager
-from node.credentials.record_signer import RecordSigner
-from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import Vault
-from node.oidc.issuer_keys import IssuerKeys
-from node.runtime.lifecycle import Lifecycle
-from node.usage_index.indexer import UsageIndexer
+from node.gateway.exchange.subject_tags import TagKeys
+from node.gateway.exchange.vault import Vault
+from node.privacy.access_logs.access_history import AccessHistory
+from node.privacy.access_logs.access_log import DETAILS_METHOD, AccessLogService
+from node.privacy.access_logs.portal_grants import PortalGrantManager
+from node.privacy.oidc.issuer_keys import IssuerKeys
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.lifecycle import Lifecycle
 
 
 class AccessLogComponents(NamedTuple):

@@ -29,17 +29,17 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.tree import parse_list_head
 from ledger.types import Hash, Natural, NodeId
-from node.consent.lost_consents import LostConsents, TimeRange
-from node.consent.recovery import ConsentRecovery, RetryLater, get_provider
-from node.consent.store import ConsentStore
-from node.credentials.record_signer import RecordSigner
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
-from node.exchange.provider.authorizer import CATCH_UP_S
-from node.exchange.vault import Progress, Vault
-from node.peers.rpc import ResponsePart, RpcError
-from node.replica.errors import StoreCorrupt
-from node.runtime.department_rpc import RESPONSE_BYTES_MAX, RPC_TIMEOUT_S, call_node
-from node.runtime.node import Node
+from node.gateway.exchange.provider.authorizer import CATCH_UP_S
+from node.gateway.exchange.vault import Progress, Vault
+from node.privacy.consent.lost_consents import LostConsents, TimeRange
+from node.privacy.consent.recovery import ConsentRecovery, RetryLater, get_provider
+from node.privacy.consent.store import ConsentStore
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.peers.rpc import ResponsePart, RpcError
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.runtime.department_rpc import RESPONSE_BYTES_MAX, RPC_TIMEOUT_S, call_node
+from node.replication.runtime.node import Node
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 

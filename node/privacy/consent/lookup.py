@@ -5,11 +5,11 @@ from collections.abc import Collection
 from contracts.calendars import DAY_MS
 from contracts.consents import ConsentSet, get_deregistered_ms
 from contracts.grants import Grant
-from node.consent.messages import ConsentEntry
-from node.consent.store import ConsentStore, index_by_grant
-from node.consent.sync import ConsentSync
-from node.peers.rpc import RpcError
-from node.runtime.node import Node
+from node.privacy.consent.fetcher import ConsentSync
+from node.privacy.consent.messages import ConsentEntry
+from node.privacy.consent.store import ConsentStore, index_by_grant
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 
 

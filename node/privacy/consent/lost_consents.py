@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from node.exchange.vault import Listing, Scope, Vault
+from node.gateway.exchange.vault import Listing, Scope, Vault
 
 _KIND = "lost-consent"
 _OLDEST_FIRST = "lost-consent-ascending"

@@ -12,18 +12,23 @@ from contracts.consents import (
 )
 from contracts.grants import Grant, get_grant
 from ledger.codec import Format, encode
-from node.consent.messages import CONSENT_STORE_METHOD, ConsentEntry, SignedConsent, StoredConsent
-from node.consent.store import ConsentStore, index_by_person
-from node.consent.sync import ConsentGaps, ConsentSync
-from node.consent.terms import compute_nonce, derive_terms, require_consent_grant
-from node.credentials.record_signer import VALID_MS, RecordSigner, UnsignedRecord
-from node.exchange.batcher import ACTOR, TIMEOUT_S
-from node.exchange.errors import ExchangeRefused
-from node.oidc.id_token import VerifiedSubject
-from node.peers.rpc import RpcError
-from node.replica import ports
-from node.runtime.department_rpc import call_department
-from node.runtime.node import Node
+from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.consent.fetcher import ConsentGaps, ConsentSync
+from node.privacy.consent.messages import (
+    CONSENT_STORE_METHOD,
+    ConsentEntry,
+    SignedConsent,
+    StoredConsent,
+)
+from node.privacy.consent.store import ConsentStore, index_by_person
+from node.privacy.consent.terms import compute_nonce, derive_terms, require_consent_grant
+from node.privacy.oidc.id_token import VerifiedSubject
+from node.replication.credentials.record_signer import VALID_MS, RecordSigner, UnsignedRecord
+from node.replication.peers.rpc import RpcError
+from node.replication.replica import ports
+from node.replication.runtime.department_rpc import call_department
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 
 RECORDING_MS_MAX = 2 * VALID_MS

@@ -1,4 +1,4 @@
-"""Decides what a node does with the consents that it lacks (`node.consent.sync`).
+"""Decides what a node does with the consents that it lacks (`node.privacy.consent.fetcher`).
 
 1. A copy from the node's own department is trusted if it matches the record.
 2. The commitment names no person, so the other party could substitute the ID token. Its copy is
@@ -24,15 +24,15 @@ from contracts.retention import get_consent_retention_ms
 from contracts.state import View
 from ledger.codec import encode
 from ledger.errors import Malformed
-from node.consent.lost_consents import LostConsents
-from node.consent.messages import STORED_CONSENT
-from node.consent.store import ConsentStore, find_consent_end_ms, names_other_scope
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.exchange.batcher import ACTOR, TIMEOUT_S
-from node.exchange.errors import SignInRefused
-from node.exchange.vault import Scope, Vault
-from node.oidc.id_token import IDENTIFIERS_MAX, IssuerKeysUnavailable
-from node.runtime.node import Node
+from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
+from node.gateway.exchange.errors import SignInRefused
+from node.gateway.exchange.vault import Scope, Vault
+from node.privacy.consent.lost_consents import LostConsents
+from node.privacy.consent.messages import STORED_CONSENT
+from node.privacy.consent.store import ConsentStore, find_consent_end_ms, names_other_scope
+from node.privacy.oidc.id_token import IDENTIFIERS_MAX, IssuerKeysUnavailable
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.runtime.node import Node
 
 
 class RetryLater(Exception):

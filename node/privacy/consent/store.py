@@ -14,7 +14,11 @@ from contracts.state import View
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import NodeId
-from node.consent.messages import (
+from node.errors import Unavailable, describe_unavailable
+from node.gateway.exchange.errors import ExchangeRefused, SignInRefused
+from node.gateway.exchange.provider.authorizer import CATCH_UP_S
+from node.gateway.exchange.vault import Scope, Vault
+from node.privacy.consent.messages import (
     SIGNED_CONSENT,
     STORED_CONSENT,
     ConsentEntry,
@@ -22,20 +26,16 @@ from node.consent.messages import (
     Status,
     StoredConsent,
 )
-from node.consent.terms import compute_nonce, derive_terms, require_consent_grant
-from node.errors import Unavailable, describe_unavailable
-from node.exchange.errors import ExchangeRefused, SignInRefused
-from node.exchange.provider.authorizer import CATCH_UP_S
-from node.exchange.vault import Scope, Vault
-from node.oidc.id_token import (
+from node.privacy.consent.terms import compute_nonce, derive_terms, require_consent_grant
+from node.privacy.oidc.id_token import (
     VerifiedSubject,
     find_signing_key,
     verify_id_token,
     verify_recorded_id_token,
 )
-from node.oidc.issuer_keys import IssuerKeys
-from node.peers.rpc import ResponsePart, RpcError
-from node.runtime.node import Node
+from node.privacy.oidc.issuer_keys import IssuerKeys
+from node.replication.peers.rpc import ResponsePart, RpcError
+from node.replication.runtime.node import Node
 from node.system.lookup_rate_limiter import LookupRateLimiter
 from node.system.threads import in_thread
 

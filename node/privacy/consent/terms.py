@@ -4,8 +4,8 @@ from contracts.consents import ConsentTerms, get_consent_grant
 from contracts.grants import Grant
 from contracts.refusals import Refusal
 from ledger.timestamps import format_time
-from node.exchange.errors import ExchangeRefused
-from node.runtime.node import Node
+from node.gateway.exchange.errors import ExchangeRefused
+from node.replication.runtime.node import Node
 
 
 def require_consent_grant(node: Node, grant_id: bytes) -> Grant:

@@ -2,15 +2,15 @@
 
 from typing import NamedTuple
 
-from node.consent.lookup import ConsentLookup
-from node.consent.messages import CONSENT_STORE_METHOD
-from node.consent.portal import ConsentPortal
-from node.consent.store import ConsentStore
-from node.consent.sync import CONSENT_FETCH_METHOD, ConsentSync
-from node.credentials.record_signer import RecordSigner
-from node.exchange.vault import Vault
-from node.oidc.issuer_keys import IssuerKeys
-from node.runtime.lifecycle import Lifecycle
+from node.gateway.exchange.vault import Vault
+from node.privacy.consent.fetcher import CONSENT_FETCH_METHOD, ConsentSync
+from node.privacy.consent.lookup import ConsentLookup
+from node.privacy.consent.messages import CONSENT_STORE_METHOD
+from node.privacy.consent.portal import ConsentPortal
+from node.privacy.consent.store import ConsentStore
+from node.privacy.oidc.issuer_keys import IssuerKeys
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.lifecycle import Lifecycle
 
 
 class ConsentComponents(NamedTuple):

@@ -28,10 +28,10 @@ from contracts.issuers import get_portal
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.state import View
 from ledger.types import NodeId
-from node.exchange.errors import SignInRefused
-from node.oidc.issuer_keys import ALGORITHMS, IssuerKeys, PublicKey
-from node.runtime.ledger_time import is_postdated
-from node.runtime.node import Node
+from node.gateway.exchange.errors import SignInRefused
+from node.privacy.oidc.issuer_keys import ALGORITHMS, IssuerKeys, PublicKey
+from node.replication.runtime.ledger_time import is_postdated
+from node.replication.runtime.node import Node
 
 SIGN_IN_AGE_MS_MAX = 600_000
 """Maximum time since the person signed in."""

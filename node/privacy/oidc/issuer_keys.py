@@ -20,8 +20,8 @@ from joserfc.jwk import ECKey, OKPKey, RSAKey, import_key
 from contracts.issuers import ISSUERS_MAX, Issuer, get_issuers, get_portal
 from contracts.state import View
 from node.config import Config
-from node.oidc.issuer_client import IssuerUnavailable, discover, request_json
 from node.outbound.http import Outgoing
+from node.privacy.oidc.issuer_client import IssuerUnavailable, discover, request_json
 
 REFRESH_INTERVAL_S = 300.0
 """Interval between fetches. A key that the issuer has removed is accepted for this long."""

@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from node.oidc.issuer_keys import POLL_INTERVAL_S, IssuerKeys, list_issuer_urls
 from node.outbound.http import Outgoing
-from node.runtime.lifecycle import Lifecycle
+from node.privacy.oidc.issuer_keys import POLL_INTERVAL_S, IssuerKeys, list_issuer_urls
+from node.replication.runtime.lifecycle import Lifecycle
 from node.system.periodic import run_periodically
 
 

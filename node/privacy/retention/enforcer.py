@@ -19,15 +19,15 @@ from contracts.retention import (
     has_recounted,
 )
 from ledger.codec import Format
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.exchange.batcher import ACTOR, TIMEOUT_S
-from node.exchange.vault import Vault
-from node.replica import ports
-from node.retention.vault_sweeper import VaultSweeper
-from node.runtime.node import Node, OutcomeUnknown
+from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
+from node.gateway.exchange.vault import Vault
+from node.privacy.retention.vault_sweeper import VaultSweeper
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.replica import ports
+from node.replication.runtime.node import Node, OutcomeUnknown
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
-from node.usage_index.indexer import UsageIndexer
 
 INTERVAL_S = 3_600.0
 """Time between sweeps, unless usage indexes are published more often."""

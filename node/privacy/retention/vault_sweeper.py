@@ -1,7 +1,7 @@
 """Finds the vault's scopes that are due without reading the others, and destroys them.
 
-The schedule (`node.storage.scope_schedule`) only selects what to check. Whether a scope is
-destroyed always depends on the current ledger. These rules keep a check from coming late:
+The schedule (`node.replication.storage.scope_schedule`) only selects what to check. Whether a scope
+is destroyed always depends on the current ledger. These rules keep a check from coming late:
 
 1. A grant's periods fall due in order, and every sweep checks the oldest one of each grant. No date
    is stored that a hold, a deferral, a new retention or the other party's expiry could outdate.
@@ -33,11 +33,11 @@ from contracts.retention import (
 )
 from contracts.state import WITHDRAWALS_LIST, View
 from ledger.store_keys import hash_key, list_item_key
-from node.consent.store import find_consent_end_ms, find_verified_ms, list_related_consents
-from node.exchange.vault import Progress, Scope, Vault
-from node.replica.errors import NodeError, StoreCorrupt
-from node.runtime.node import Node
-from node.storage.scope_schedule import UNKNOWN, QueueEntry
+from node.gateway.exchange.vault import Progress, Scope, Vault
+from node.privacy.consent.store import find_consent_end_ms, find_verified_ms, list_related_consents
+from node.replication.replica.errors import NodeError, StoreCorrupt
+from node.replication.runtime.node import Node
+from node.replication.storage.scope_schedule import UNKNOWN, QueueEntry
 from node.system.threads import in_thread
 
 PAGE_SCOPES = 100

@@ -1,12 +1,12 @@
 """Sets up the enforcement of a department's retention periods."""
 
-from node.credentials.record_signer import RecordSigner
-from node.exchange.consumer.client import Consumer
-from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import Vault
-from node.retention.enforcer import RetentionEnforcer
-from node.runtime.lifecycle import Lifecycle
-from node.usage_index.indexer import UsageIndexer
+from node.gateway.exchange.consumer.client import Consumer
+from node.gateway.exchange.subject_tags import TagKeys
+from node.gateway.exchange.vault import Vault
+from node.privacy.retention.enforcer import RetentionEnforcer
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.lifecycle import Lifecycle
 
 
 def set_up_retention(

@@ -38,14 +38,14 @@ from ledger.errors import Malformed
 from ledger.store_keys import Get
 from ledger.types import Hash
 from node.errors import Unavailable
-from node.exchange.vault import ExchangeTags, Scope, Vault
-from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
-from node.runtime.department_rpc import get_outage_wait_ms, get_silence_s, list_siblings
-from node.runtime.node import Node
-from node.storage.ledger_view import LedgerView
+from node.gateway.exchange.vault import ExchangeTags, Scope, Vault
+from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.replication.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.replication.runtime.department_rpc import get_outage_wait_ms, get_silence_s, list_siblings
+from node.replication.runtime.node import Node
+from node.replication.storage.ledger_view import LedgerView
 from node.system.periodic import Step, run_periodically
 from node.system.threads import in_thread
-from node.usage_index.stores import IndexStores, StoreId
 
 OPEN_TAGS_METHOD = "open-tags"
 """Name of the RPC that takes a period and exchange ids, and returns the tags of the first ones."""

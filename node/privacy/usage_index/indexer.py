@@ -28,23 +28,28 @@ from ledger.errors import LedgerError
 from ledger.store_keys import find_header, read_leaf
 from ledger.tree import hashes_of
 from ledger.types import HASH_BYTES
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
-from node.exchange.batcher import TIMEOUT_S
-from node.exchange.openings import list_named_tags
-from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import Vault
-from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleRequestGuard
-from node.replica import ports
-from node.runtime.node import Node
-from node.runtime.prover import NotCertified
+from node.gateway.exchange.batcher import TIMEOUT_S
+from node.gateway.exchange.openings import list_named_tags
+from node.gateway.exchange.subject_tags import TagKeys
+from node.gateway.exchange.vault import Vault
+from node.privacy.usage_index.builder import (
+    OPEN_TAGS_IDS_MAX,
+    PERIOD_BYTES,
+    IndexBuilder,
+    SharedTags,
+)
+from node.privacy.usage_index.publisher import IndexPublisher
+from node.privacy.usage_index.recounter import IndexRecounter
+from node.privacy.usage_index.schedule import list_due_recounters
+from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleRequestGuard
+from node.replication.replica import ports
+from node.replication.runtime.node import Node
+from node.replication.runtime.prover import NotCertified
 from node.system.threads import in_thread
-from node.usage_index.builder import OPEN_TAGS_IDS_MAX, PERIOD_BYTES, IndexBuilder, SharedTags
-from node.usage_index.publisher import IndexPublisher
-from node.usage_index.recounter import IndexRecounter
-from node.usage_index.schedule import list_due_recounters
-from node.usage_index.stores import IndexStores, StoreId
-from node.usage_index.unindexed_accesses import AccessTableUpdater
 
 RESPONSE_TARGET_BYTES = 1024 * 1024
 """A response ends once its tags exceed this size."""

@@ -15,11 +15,11 @@ from contracts.usage_index import SubjectsIndex, get_index, get_latest_index, ne
 from ledger.codec import Format
 from ledger.store_keys import Get
 from node.errors import Unavailable
-from node.exchange.vault import Scope, Vault
-from node.runtime.node import Node
+from node.gateway.exchange.vault import Scope, Vault
+from node.privacy.usage_index.builder import IndexBuilder
+from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
-from node.usage_index.builder import IndexBuilder
-from node.usage_index.stores import IndexStores, StoreId
 
 RECENT_INDEXES_MAX = 3
 """Number of a period's recently published indexes with which a node compares its own store."""

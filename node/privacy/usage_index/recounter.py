@@ -33,15 +33,15 @@ from contracts.usage_index import (
 from ledger.codec import Format
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
-from node.replica.ports import Alarm
-from node.runtime.department_rpc import list_siblings
-from node.runtime.node import Node
-from node.runtime.prover import CertifiedSnapshot, create_prover
+from node.privacy.usage_index.builder import INDEX_ENTRY_METHOD, IndexBuilder
+from node.privacy.usage_index.schedule import is_recount_window_closed, list_due_recounters
+from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.replication.replica.ports import Alarm
+from node.replication.runtime.department_rpc import list_siblings
+from node.replication.runtime.node import Node
+from node.replication.runtime.prover import CertifiedSnapshot, create_prover
 from node.system.files import write_atomically
 from node.system.threads import in_thread
-from node.usage_index.builder import INDEX_ENTRY_METHOD, IndexBuilder
-from node.usage_index.schedule import is_recount_window_closed, list_due_recounters
-from node.usage_index.stores import IndexStores, StoreId
 
 
 class IndexRecounter:

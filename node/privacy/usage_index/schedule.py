@@ -19,7 +19,7 @@ from contracts.state import View
 from contracts.usage_index import IndexState, get_recounters
 from ledger.blocks import block_hash, parse_block_header
 from ledger.store_keys import find_header, read_leaf
-from node.runtime.node import Node
+from node.replication.runtime.node import Node
 
 RECEIPT_ALLOWANCE_MS = 5
 """Time allowed per receipt: several times what a throttled thread needs on an idle node."""

@@ -18,8 +18,8 @@ from common.files import sync_directory
 from contracts.periods import get_period
 from contracts.state import View
 from node.errors import Unavailable
-from node.storage.kv_store import KeyValueStore
-from node.system.alarms import Alarms
+from node.replication.storage.kv_store import KeyValueStore
+from node.system.active_alarms import Alarms
 from node.system.files import make_private_directory
 
 IDLE_STORES_MAX = 2

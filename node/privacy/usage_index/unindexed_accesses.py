@@ -56,15 +56,15 @@ from contracts.usage_index import is_disclosed
 from ledger.errors import Malformed
 from ledger.store_keys import Get
 from node.errors import Unavailable
-from node.exchange.access_table import AccessCursor, AccessRow, AccessTable
-from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import Scope, Vault
-from node.peers.rpc import PeerUnavailable, RpcError
-from node.runtime.department_rpc import list_siblings
-from node.runtime.node import Node
-from node.storage.ledger_view import LedgerView
-from node.usage_index.builder import IndexBuilder
-from node.usage_index.publisher import IndexPublisher, PublishedIndex
+from node.gateway.exchange.access_table import AccessCursor, AccessRow, AccessTable
+from node.gateway.exchange.subject_tags import TagKeys
+from node.gateway.exchange.vault import Scope, Vault
+from node.privacy.usage_index.builder import IndexBuilder
+from node.privacy.usage_index.publisher import IndexPublisher, PublishedIndex
+from node.replication.peers.rpc import PeerUnavailable, RpcError
+from node.replication.runtime.department_rpc import list_siblings
+from node.replication.runtime.node import Node
+from node.replication.storage.ledger_view import LedgerView
 
 UPDATE_INTERVAL_S, DEFERRED_INTERVAL_S = 15.0, 60.0
 """Seconds between the starts of two updates, of the disclosed and of the deferred grants."""

@@ -1,12 +1,12 @@
 """Sets up a department's usage indexes."""
 
 from node.config import Config
-from node.credentials.record_signer import RecordSigner
-from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import Vault
-from node.runtime.lifecycle import Lifecycle
-from node.usage_index.builder import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD
-from node.usage_index.indexer import UsageIndexer
+from node.gateway.exchange.subject_tags import TagKeys
+from node.gateway.exchange.vault import Vault
+from node.privacy.usage_index.builder import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.lifecycle import Lifecycle
 
 
 def set_up_usage_index(

@@ -16,10 +16,10 @@ key recovery generates another next record key, the earlier one is renamed to
 `record.next.TIME.key`.
 
 The checkpoint and record keys may be in a PKCS#11 token instead. Their files then contain two
-lines: the key's URI (`node.credentials.pkcs11`), and its public key in hexadecimal.
+lines: the key's URI (`node.replication.credentials.pkcs11`), and its public key in hexadecimal.
 
 The directory may also contain two marker files. `disabled.json` states why these keys must never be
-used again. `vault.made` records that this node has a vault (`node.exchange.vault`).
+used again. `vault.made` records that this node has a vault (`node.gateway.exchange.vault`).
 """
 
 import asyncio
@@ -45,8 +45,8 @@ from ledger.genesis import GenesisFile, NodeDescription, parse_enrolment_file, p
 from ledger.signatures import Signer, SigningKey
 from ledger.statements import key_recovery_statement, record_key_statement
 from node.config import Config
-from node.credentials.pkcs11 import PROBE_MESSAGE, SCHEME, Pkcs11Signer, Pkcs11Uri
 from node.errors import ConfigInvalid, IdentityInvalid, KeysLost, SigningUnavailable, Unavailable
+from node.replication.credentials.pkcs11 import PROBE_MESSAGE, SCHEME, Pkcs11Signer, Pkcs11Uri
 from node.system.files import (
     check_private,
     make_private_directory,

@@ -26,7 +26,7 @@ from urllib.parse import quote, unquote
 
 from ledger.signatures import PUBLIC_KEY_BYTES, verify
 from node.errors import ConfigInvalid, SigningUnavailable
-from node.replica.errors import NodeError
+from node.replication.replica.errors import NodeError
 from node.system.files import ENVIRONMENT_PREFIX, INVOKING_UID, read_secret
 
 SCHEME = "pkcs11:"

@@ -24,8 +24,8 @@ from ledger.codec import Format, encode
 from ledger.records import Record, RecordHeader, assemble_record, parse_leaf
 from ledger.statements import record_statement
 from ledger.store_keys import read_leaf
-from node.credentials.identity import Identity
-from node.replica.ports import Clock, StoreReader
+from node.replication.credentials.identity import Identity
+from node.replication.replica.ports import Clock, StoreReader
 
 CACHE_ENTRIES_MAX = 10_000
 """Maximum number of idempotency keys whose records are cached."""

@@ -11,8 +11,8 @@
 | `portal`   | show signed-in data subjects the access log of their data                |
 | `reporter` | report exchanges of datasets that are delivered outside the nodes        |
 
-All staff (`node.roles.READER_ROLES`) may read the ledger. `node.http.admission` authenticates
-each request, `node.http.authorization` checks its role, and `node.handlers.scope` what it
+All staff (`node.roles.READER_ROLES`) may read the ledger. `node.web.http.admission` authenticates
+each request, `node.web.http.authorization` checks its role, and `node.web.handlers.scope` what it
 refers to.
 
 A token is 32 random bytes. The token file contains its SHA-256 hash, so reading the file grants no

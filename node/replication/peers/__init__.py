@@ -41,11 +41,11 @@ are dropped, which the replica tolerates, and excess RPCs are rejected.
 | call an address whose key may be unknown        | `single_request`    |
 """
 
-from node.peers.dialer import DialFailure
-from node.peers.events import Peer
-from node.peers.frames import PeerLimits
-from node.peers.network import PeerNetwork
-from node.peers.rpc import CallTimeout, PeerUnavailable, RpcError
+from node.replication.peers.dialer import DialFailure
+from node.replication.peers.events import Peer
+from node.replication.peers.frames import PeerLimits
+from node.replication.peers.network import PeerNetwork
+from node.replication.peers.rpc import CallTimeout, PeerUnavailable, RpcError
 
 __all__ = [
     "CallTimeout",

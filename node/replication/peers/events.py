@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from node.peers.dialer import DialFailure
+from node.replication.peers.dialer import DialFailure
 
 
 @dataclass(frozen=True, slots=True)

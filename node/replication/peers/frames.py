@@ -66,7 +66,7 @@ OTHER_RPCS_MAX = 256
 
 @dataclass(frozen=True, slots=True)
 class PeerLimits:
-    """Queue limits, connection limits and timeouts. `node.peers` describes overload behaviour.
+    """Queue limits, connection limits and timeouts. `peers` describes overload behaviour.
 
     Attributes:
         bulk_bytes_min: Messages of at least this size use the bulk connection.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from node.peers.frames import OLDEST_VERSION, Goodbye, Hello, Purpose
+from node.replication.peers.frames import OLDEST_VERSION, Goodbye, Hello, Purpose
 
 SOFTWARE = "concordat/0.4"
 

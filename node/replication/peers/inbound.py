@@ -19,8 +19,8 @@ import msgspec
 
 from ledger.errors import Malformed
 from ledger.signatures import Signer
-from node.peers.events import Peer, PeerEvents
-from node.peers.frames import (
+from node.replication.peers.events import Peer, PeerEvents
+from node.replication.peers.frames import (
     HELLO,
     HELLO_BYTES_MAX,
     READ_BYTES,
@@ -32,13 +32,13 @@ from node.peers.frames import (
     encode_format_frame,
     read_frame,
 )
-from node.peers.handshake import LocalNode
-from node.peers.read_scheduler import ReadScheduler
-from node.peers.receiver import DirectReader, FrameReceiver
-from node.peers.rpc import BURST_S, RpcHandler, RpcServer
-from node.peers.send_queue import PeerConnection
-from node.peers.streams import CONNECTION_ERRORS, close_gracefully
-from node.peers.tls import add_trust_anchor, create_tls_context, get_peer_key
+from node.replication.peers.handshake import LocalNode
+from node.replication.peers.read_scheduler import ReadScheduler
+from node.replication.peers.receiver import DirectReader, FrameReceiver
+from node.replication.peers.rpc import BURST_S, RpcHandler, RpcServer
+from node.replication.peers.send_queue import PeerConnection
+from node.replication.peers.streams import CONNECTION_ERRORS, close_gracefully
+from node.replication.peers.tls import add_trust_anchor, create_tls_context, get_peer_key
 from node.system.listener import ConnectionSlot, Listener, bind
 from node.system.rate_limit import RateLimiter
 from node.system.rlimits import descriptors_max

@@ -8,28 +8,28 @@ from typing import Any
 
 from consensus.messages import PROTOCOL_VERSION
 from node.config import parse_address
-from node.peers.dialer import DialFailure, Resolver
-from node.peers.events import Peer, PeerEvents
-from node.peers.frames import (
+from node.replication.peers.dialer import DialFailure, Resolver
+from node.replication.peers.events import Peer, PeerEvents
+from node.replication.peers.frames import (
     FRAME_BYTES_MAX,
     FrameType,
     PeerLimits,
     encode_frame,
 )
-from node.peers.handshake import LocalNode
-from node.peers.inbound import InboundServer
-from node.peers.outbound import OutboundConnector
-from node.peers.read_scheduler import ReadScheduler
-from node.peers.rpc import (
+from node.replication.peers.handshake import LocalNode
+from node.replication.peers.inbound import InboundServer
+from node.replication.peers.outbound import OutboundConnector
+from node.replication.peers.read_scheduler import ReadScheduler
+from node.replication.peers.rpc import (
     CallTimeout,
     PeerUnavailable,
     RpcClient,
     RpcError,
     RpcHandler,
 )
-from node.peers.rpc_pool import RpcPool
-from node.peers.send_queue import PeerConnection
-from node.peers.single_request import call_address
+from node.replication.peers.rpc_pool import RpcPool
+from node.replication.peers.send_queue import PeerConnection
+from node.replication.peers.single_request import call_address
 
 DEFER_S = 0.05
 """Maximum delay of a deferred message, in seconds."""
@@ -337,7 +337,7 @@ class PeerNetwork:
     async def call_address(
         self, address: str, method: str, body: bytes, *, timeout_s: float
     ) -> bytes:
-        """Call a method at an address, accepting any TLS key. See `node.peers.single_request`."""
+        """Call a method at an address, accepting any TLS key. See `peers.single_request`."""
         return await call_address(
             address,
             method,

@@ -7,9 +7,9 @@ import ssl
 from collections.abc import Callable
 
 from ledger.errors import Malformed
-from node.peers.dialer import Resolver, explain_dial_error
-from node.peers.events import PeerEvents
-from node.peers.frames import (
+from node.replication.peers.dialer import Resolver, explain_dial_error
+from node.replication.peers.events import PeerEvents
+from node.replication.peers.frames import (
     GOODBYE,
     HELLO,
     HELLO_BYTES_MAX,
@@ -23,11 +23,16 @@ from node.peers.frames import (
     iter_frames,
     read_frame,
 )
-from node.peers.handshake import LocalNode
-from node.peers.read_scheduler import ReadScheduler
-from node.peers.send_queue import PeerConnection
-from node.peers.streams import CONNECTION_ERRORS, DIAL_ERRORS, close_gracefully, start_tls
-from node.peers.tls import create_tls_context, get_peer_key
+from node.replication.peers.handshake import LocalNode
+from node.replication.peers.read_scheduler import ReadScheduler
+from node.replication.peers.send_queue import PeerConnection
+from node.replication.peers.streams import (
+    CONNECTION_ERRORS,
+    DIAL_ERRORS,
+    close_gracefully,
+    start_tls,
+)
+from node.replication.peers.tls import create_tls_context, get_peer_key
 from node.system.listener import enable_keepalive
 
 TIME_BYTES = 8

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import SupportsIndex, cast
 
 from ledger.errors import Malformed
-from node.peers.frames import (
+from node.replication.peers.frames import (
     FRAME_BATCH_MAX,
     WRITE_BUFFER_BYTES_MAX,
     FrameBuffer,

@@ -31,8 +31,8 @@ from contracts.state import View
 from ledger.codec import text_error
 from ledger.errors import Malformed
 from ledger.types import NodeId
-from node.peers.coalescing_writer import CoalescingWriter
-from node.peers.frames import (
+from node.replication.peers.coalescing_writer import CoalescingWriter
+from node.replication.peers.frames import (
     CHUNK,
     ERROR_RESPONSE,
     GOODBYE,
@@ -51,7 +51,7 @@ from node.peers.frames import (
     encode_frame,
     iter_frames,
 )
-from node.replica.errors import NodeError
+from node.replication.replica.errors import NodeError
 from node.system import tracing
 from node.system.rate_limit import RateLimiter
 

@@ -14,12 +14,12 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
 
 from ledger.errors import Malformed
-from node.peers.dialer import explain_dial_error
-from node.peers.frames import PeerLimits, Purpose
-from node.peers.outbound import OutboundConnector
-from node.peers.rpc import CallTimeout, PeerUnavailable, RpcClient
-from node.peers.send_queue import PeerConnection
-from node.peers.streams import DIAL_ERRORS
+from node.replication.peers.dialer import explain_dial_error
+from node.replication.peers.frames import PeerLimits, Purpose
+from node.replication.peers.outbound import OutboundConnector
+from node.replication.peers.rpc import CallTimeout, PeerUnavailable, RpcClient
+from node.replication.peers.send_queue import PeerConnection
+from node.replication.peers.streams import DIAL_ERRORS
 
 TRANSFER_DIALS_MAX = 4
 """Concurrent handshakes for transfers. More would slow each other down until they time out."""

@@ -10,9 +10,9 @@ import asyncio
 import ssl
 from collections import OrderedDict, defaultdict, deque
 
-from node.peers.dialer import Dialer
-from node.peers.events import Peer
-from node.peers.frames import WRITE_BUFFER_BYTES_MAX, PeerLimits
+from node.replication.peers.dialer import Dialer
+from node.replication.peers.events import Peer
+from node.replication.peers.frames import WRITE_BUFFER_BYTES_MAX, PeerLimits
 
 
 class SendQueue:

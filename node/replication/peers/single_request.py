@@ -13,8 +13,8 @@ from contextlib import aclosing
 
 from ledger.errors import Malformed
 from node.errors import ConfigInvalid
-from node.peers.dialer import Dialer, Resolver
-from node.peers.frames import (
+from node.replication.peers.dialer import Dialer, Resolver
+from node.replication.peers.frames import (
     FRAME_BYTES_MAX,
     HELLO,
     HELLO_BYTES_MAX,
@@ -25,10 +25,10 @@ from node.peers.frames import (
     encode_format_frame,
     read_frame,
 )
-from node.peers.read_scheduler import ReadScheduler
-from node.peers.rpc import PeerUnavailable, RpcClient, read_response
-from node.peers.streams import start_tls
-from node.peers.tls import create_tls_context
+from node.replication.peers.read_scheduler import ReadScheduler
+from node.replication.peers.rpc import PeerUnavailable, RpcClient, read_response
+from node.replication.peers.streams import start_tls
+from node.replication.peers.tls import create_tls_context
 
 PROGRESS_CHUNK_BYTES = 64 * 1024
 """Size of the chunks of a large response. One takes half a second at 1 Mbit/s."""

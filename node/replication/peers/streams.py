@@ -5,8 +5,8 @@ import socket
 import ssl
 
 from node.errors import ConfigInvalid
-from node.peers.frames import PeerLimits, abort, close
-from node.peers.read_scheduler import ReadScheduler
+from node.replication.peers.frames import PeerLimits, abort, close
+from node.replication.peers.read_scheduler import ReadScheduler
 
 CONNECTION_ERRORS = (OSError, asyncio.IncompleteReadError)
 """Errors that mean that a connection is lost."""

@@ -1,4 +1,4 @@
-"""Backfills the blocks that a node skipped during state sync (`node.replica.state_sync`).
+"""Backfills the blocks that a node skipped during state sync (`replica.state_sync`).
 
 A second chain starts at genesis and executes every block up to the snapshot, with the same checks
 as on a node that never used state sync. It writes its leaves, tiles, lists and indexes to their
@@ -15,15 +15,15 @@ from contracts.state_machine import parse_tip
 from ledger import store_keys
 from ledger.genesis import GenesisFile
 from ledger.types import Height, NodeId
-from node.replica.block_sync import BlockSync, CertificateConflict, VerifiedBlock
-from node.replica.chain import Chain
-from node.replica.errors import LedgerDiverged
-from node.replica.execution import execute_verified
-from node.replica.mempool import Mempool
-from node.replica.messages import BlocksRequest, CertifiedBlocks
-from node.replica.nonce_filter import NonceFilter
-from node.replica.ports import Environment
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica.block_sync import BlockSync, CertificateConflict, VerifiedBlock
+from node.replication.replica.chain import Chain
+from node.replication.replica.errors import LedgerDiverged
+from node.replication.replica.execution import execute_verified
+from node.replication.replica.mempool import Mempool
+from node.replication.replica.messages import BlocksRequest, CertifiedBlocks
+from node.replication.replica.nonce_filter import NonceFilter
+from node.replication.replica.ports import Environment
+from node.replication.replica.write_buffer import WriteBuffer
 
 CLEANUP_BATCH_SIZE = 1_000
 """Keys of the backfill state that one tick deletes during cleanup, in a few milliseconds."""

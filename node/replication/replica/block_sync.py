@@ -48,10 +48,15 @@ from ledger.tree import (
     node_reader,
 )
 from ledger.types import Height, LeafIndex, NodeId, TreeSize
-from node.replica.chain import Chain
-from node.replica.effect_queue import DurableProgress
-from node.replica.messages import MESSAGE_BYTES_MAX, BlocksRequest, CertifiedBlocks, ServedBlock
-from node.replica.ports import SignatureChecker, StoreReader
+from node.replication.replica.chain import Chain
+from node.replication.replica.effect_queue import DurableProgress
+from node.replication.replica.messages import (
+    MESSAGE_BYTES_MAX,
+    BlocksRequest,
+    CertifiedBlocks,
+    ServedBlock,
+)
+from node.replication.replica.ports import SignatureChecker, StoreReader
 
 # Server side: serves certified blocks to peers that are behind the start of the Raft log.
 #

@@ -35,10 +35,10 @@ from ledger.state_tree import StateTree, changed_keys, unflushed_pages
 from ledger.store_keys import RecordLocation, find_record, hash_key
 from ledger.tree import RightEdge
 from ledger.types import Height, LeafIndex, TreeSize
-from node.replica.errors import StoreCorrupt, StoreTooNew
-from node.replica.nonce_filter import NonceFilter
-from node.replica.ports import Clock
-from node.replica.write_buffer import StoreView
+from node.replication.replica.errors import StoreCorrupt, StoreTooNew
+from node.replication.replica.nonce_filter import NonceFilter
+from node.replication.replica.ports import Clock
+from node.replication.replica.write_buffer import StoreView
 
 FLUSH_FACTOR = 4
 """Pages that a block flushes per page that it changed, or in total if it changed none."""
@@ -173,7 +173,7 @@ class Chain:
     Attributes:
         view: The state as of the tip.
         snapshot_height: 0 if all blocks are present. Otherwise the height of the state sync
-            snapshot, below which blocks may be missing (`node.replica.backfill`).
+            snapshot, below which blocks may be missing (`node.replication.replica.backfill`).
         voter_change_height: No block above this height changed the voters.
         grant_request_height: No block above this height requests or amends a grant.
     """
@@ -254,7 +254,8 @@ class Chain:
     def reuses_expired_nonce(self, record: Record) -> bool:
         """Return True if the ledger has an expired record with the same key and nonce.
 
-        Nodes that used state sync may not know such a nonce (`node.replica.state_sync`).
+        Nodes that used state sync may not know such a nonce
+        (`node.replication.replica.state_sync`).
         """
         nonce = store_keys.nonce_key(record.header.key, record.header.nonce)
         encoded_index = None if self._nonces.is_new(nonce) else self._buffer.get(nonce)

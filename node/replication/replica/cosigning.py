@@ -47,13 +47,13 @@ from ledger.checkpoints import (
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
-from node.replica.chain import AppendedBlock, Chain
-from node.replica.effect_queue import DurableProgress
-from node.replica.errors import SignerError
-from node.replica.evidence import EvidenceLog
-from node.replica.messages import COSIGNATURES_MAX, Cosignatures
-from node.replica.ports import Alarm, Environment, SignatureJob
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica.chain import AppendedBlock, Chain
+from node.replication.replica.effect_queue import DurableProgress
+from node.replication.replica.errors import SignerError
+from node.replication.replica.evidence import EvidenceLog
+from node.replication.replica.messages import COSIGNATURES_MAX, Cosignatures
+from node.replication.replica.ports import Alarm, Environment, SignatureJob
+from node.replication.replica.write_buffer import WriteBuffer
 
 DAY_S = 86_400
 

@@ -17,7 +17,7 @@ import msgspec
 
 from ledger.checkpoints import Certificate
 from ledger.types import Height
-from node.replica.ports import Batch, Certified, Effect, Executed, Persist
+from node.replication.replica.ports import Batch, Certified, Effect, Executed, Persist
 
 
 class DurableProgress(msgspec.Struct, frozen=True):

@@ -22,13 +22,13 @@ from ledger.blocks import Entry, VoterSets, parse_entry
 from ledger.checkpoints import Certificate
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
-from node.replica import ports
-from node.replica.block_sync import BlockSync, VerifiedBlock
-from node.replica.chain import AppendedBlock, Chain
-from node.replica.cosigning import Cosigner
-from node.replica.errors import LedgerDiverged
-from node.replica.mempool import Mempool
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica import ports
+from node.replication.replica.block_sync import BlockSync, VerifiedBlock
+from node.replication.replica.chain import AppendedBlock, Chain
+from node.replication.replica.cosigning import Cosigner
+from node.replication.replica.errors import LedgerDiverged
+from node.replication.replica.mempool import Mempool
+from node.replication.replica.write_buffer import WriteBuffer
 
 DEPARTING_BLOCKS_MAX = 1_000
 """Certified blocks after a node's removal at which its peers refuse it in any case."""

@@ -16,9 +16,9 @@ nodes still have the records.
 
 Both sets are limited in records and bytes (`Capacity`). Beyond the limit a submission is refused,
 never silently dropped. Each application and each forwarding node has a fair quota of the capacity,
-of each entry and of signature verification (`node.runtime.signature_pool`), so a flooding sender
-delays only itself. Malformed records and invalid signatures are dropped as soon as they are
-detected.
+of each entry and of signature verification (`node.replication.runtime.signature_pool`), so a
+flooding sender delays only itself. Malformed records and invalid signatures are dropped as soon as
+they are detected.
 """
 
 from collections import deque
@@ -36,12 +36,17 @@ from ledger.attachments import ITEMS_MAX
 from ledger.quotas import FairQuota
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from ledger.types import LeafIndex, NodeId
-from node.replica import ports
-from node.replica.chain import AppendedBlock, Chain
-from node.replica.effect_queue import EffectQueue
-from node.replica.messages import FORWARD_RECORDS_MAX, Forward, ForwardRefused, PeerMessage
-from node.replica.ports import AttachmentJob, Job, Sender, SignatureJob
-from node.replica.settings import MempoolLimits, QueueLimits
+from node.replication.replica import ports
+from node.replication.replica.chain import AppendedBlock, Chain
+from node.replication.replica.effect_queue import EffectQueue
+from node.replication.replica.messages import (
+    FORWARD_RECORDS_MAX,
+    Forward,
+    ForwardRefused,
+    PeerMessage,
+)
+from node.replication.replica.ports import AttachmentJob, Job, Sender, SignatureJob
+from node.replication.replica.settings import MempoolLimits, QueueLimits
 
 BACKOFF_FACTOR_MAX = 8
 """Maximum backoff between two resends, as a multiple of `resend_ticks`."""

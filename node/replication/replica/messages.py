@@ -67,7 +67,8 @@ class CertificateAnnouncement(Format, frozen=True, tag=103):
 class PromiseResponse(Format, frozen=True, tag=104):
     """The *receiver's* promises as recorded by the sender, in response to `PromiseRequest`.
 
-    The receiver trusts only its own signature and its own MACs (`node.replica.rollback_guard`).
+    The receiver trusts only its own signature and its own MACs
+    (`node.replication.replica.rollback_guard`).
 
     Attributes:
         checkpoint: The receiver's latest signature that the sender has. If it is above everything

@@ -8,7 +8,7 @@ an integer to its remainder modulo a prime.
 from itertools import islice
 
 from ledger import store_keys
-from node.replica.ports import (
+from node.replication.replica.ports import (
     StoreReader,
 )
 

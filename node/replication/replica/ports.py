@@ -1,7 +1,8 @@
 """The boundary between the replica and the runtime: all of the replica's inputs and effects.
 
-The replica (`node.replica.replica`) is one synchronous, sans-I/O object. The runtime passes inputs
-by calling its methods, then collects its effects with `effects()` and carries them out.
+The replica (`node.replication.replica.replica`) is one synchronous, sans-I/O object. The runtime
+passes inputs by calling its methods, then collects its effects with `effects()` and carries them
+out.
 
 | input (method)                    | when                                                |
 |-----------------------------------|-----------------------------------------------------|
@@ -32,7 +33,7 @@ by calling its methods, then collects its effects with `effects()` and carries t
 
 `RecordSettled`, `Executed` and `Certified` report only blocks that are durable on this node. A
 certificate's signatures are on their signers' disks, but may not be on this node's yet; the next
-batch writes them (`node.replica.effect_queue`).
+batch writes them (`node.replication.replica.effect_queue`).
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -43,7 +44,7 @@ import msgspec
 from consensus import NodeId as ConsensusNodeId
 from ledger.records import Record
 from ledger.types import Height, LeafIndex
-from node.replica.alarms import ALARMS
+from node.alarms import ALARMS
 
 
 class Clock(Protocol):
@@ -146,7 +147,7 @@ class Batch(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """A message (`node.replica.messages.PeerMessage`) for a peer."""
+    """A message (`node.replication.replica.messages.PeerMessage`) for a peer."""
 
     peer: ConsensusNodeId
     message: object
@@ -222,7 +223,7 @@ class BarrierReady(msgspec.Struct, frozen=True):
 
 
 class Alarm(msgspec.Struct, frozen=True):
-    """An alarm for the operator. `code` is a key of `node.replica.alarms.ALARMS`."""
+    """An alarm for the operator. `code` is a key of `node.alarms.ALARMS`."""
 
     code: str
     detail: str

@@ -18,12 +18,12 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import entry_hash, proposal_statement, term_statement
 from ledger.types import NodeId
-from node.replica.chain import Chain
-from node.replica.cosigning import UNCERTIFIED_BLOCKS_MAX, Cosigner
-from node.replica.errors import StoreCorrupt
-from node.replica.mempool import Mempool
-from node.replica.ports import Clock, Environment, StoreReader
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica.chain import Chain
+from node.replication.replica.cosigning import UNCERTIFIED_BLOCKS_MAX, Cosigner
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.mempool import Mempool
+from node.replication.replica.ports import Clock, Environment, StoreReader
+from node.replication.replica.write_buffer import WriteBuffer
 
 FUTURE_MS_MAX = 2_000
 """How far an entry's timestamp or a candidate's clock may be ahead of this node's clock."""

@@ -1,8 +1,8 @@
 """The replica: consensus, contracts and ledger combined into one deterministic state machine.
 
-`node.replica.ports` lists its inputs and effects. Production and the simulator run the same code.
-Nearly every input ends with one *iteration* of the main loop. An iteration repeats these steps
-until nothing changes, or until it pauses to let outgoing messages leave (`has_more`):
+`node.replication.replica.ports` lists its inputs and effects. Production and the simulator run the
+same code. Nearly every input ends with one *iteration* of the main loop. An iteration repeats these
+steps until nothing changes, or until it pauses to let outgoing messages leave (`has_more`):
 
 1. Collect Raft's output: messages, committed entries, confirmed reads and evidence.
 2. Execute the committed entries or certified blocks whose signatures are verified (`execution`),
@@ -11,8 +11,8 @@ until nothing changes, or until it pauses to let outgoing messages leave (`has_m
 4. Unless a batch is in flight, emit one with the log, hard state, blocks, state and signatures.
 
 Effects that depend on a batch (record outcomes, own signatures, executed and certified blocks) wait
-in `node.replica.effect_queue` until `on_persisted()`. A replica with a final `status` stops
-iterating and only persists what it has found.
+in `node.replication.replica.effect_queue` until `on_persisted()`. A replica with a final `status`
+stops iterating and only persists what it has found.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,17 +28,22 @@ from ledger.checkpoints import SIGNED_CHECKPOINT, Certificate, SignedCheckpoint
 from ledger.genesis import GenesisFile
 from ledger.records import Record
 from ledger.types import Height, NodeId
-from node.replica import ports
-from node.replica.backfill import Backfill
-from node.replica.block_sync import BlockServer, BlockSync, CertificateConflict, VerifiedBlock
-from node.replica.chain import Chain
-from node.replica.cosigning import Cosigner
-from node.replica.effect_queue import EffectQueue
-from node.replica.errors import StateSyncDiverged
-from node.replica.evidence import from_consensus
-from node.replica.execution import Executor, Membership
-from node.replica.mempool import Mempool
-from node.replica.messages import (
+from node.replication.replica import ports
+from node.replication.replica.backfill import Backfill
+from node.replication.replica.block_sync import (
+    BlockServer,
+    BlockSync,
+    CertificateConflict,
+    VerifiedBlock,
+)
+from node.replication.replica.chain import Chain
+from node.replication.replica.cosigning import Cosigner
+from node.replication.replica.effect_queue import EffectQueue
+from node.replication.replica.errors import StateSyncDiverged
+from node.replication.replica.evidence import from_consensus
+from node.replication.replica.execution import Executor, Membership
+from node.replication.replica.mempool import Mempool
+from node.replication.replica.messages import (
     BlocksRequest,
     CertificateAnnouncement,
     CertificateRequest,
@@ -51,10 +56,10 @@ from node.replica.messages import (
     PromiseResponse,
     is_supported,
 )
-from node.replica.nonce_filter import NonceFilter
-from node.replica.ports import BarrierReady
-from node.replica.raft import LogRetention, NodeProposals, Proposer, RaftLog
-from node.replica.rollback_guard import (
+from node.replication.replica.nonce_filter import NonceFilter
+from node.replication.replica.ports import BarrierReady
+from node.replication.replica.raft import LogRetention, NodeProposals, Proposer, RaftLog
+from node.replication.replica.rollback_guard import (
     PeerPromises,
     ReplicaStatus,
     RollbackCheck,
@@ -62,8 +67,8 @@ from node.replica.rollback_guard import (
     is_allowed_when_final,
     promises_in,
 )
-from node.replica.settings import ReplicaSettings
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica.settings import ReplicaSettings
+from node.replication.replica.write_buffer import WriteBuffer
 
 
 class ReadBarriers:
@@ -553,7 +558,7 @@ class Replica:
 
     @property
     def status(self) -> ReplicaStatus:
-        """Whether and how this node participates (see `node.replica.rollback_guard`)."""
+        """Whether and how this node participates (see `replica.rollback_guard`)."""
         return self._rollback_check.status
 
     @property

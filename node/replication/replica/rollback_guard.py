@@ -39,10 +39,10 @@ from ledger.blocks import VoterSets
 from ledger.checkpoints import SignedCheckpoint
 from ledger.codec import Decoder, encode
 from ledger.types import NodeId
-from node.replica import ports
-from node.replica.messages import CertificateAnnouncement, Cosignatures, PromiseResponse
-from node.replica.ports import StoreReader
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica import ports
+from node.replication.replica.messages import CertificateAnnouncement, Cosignatures, PromiseResponse
+from node.replication.replica.ports import StoreReader
+from node.replication.replica.write_buffer import WriteBuffer
 
 FLUSH_TICKS = 40
 """Ticks after which changed promises trigger a batch, if no other batch has included them."""

@@ -15,7 +15,8 @@ order, sorted by key within each kind:
 | state values               | by the contracts               | their page, immediately          |
 | items of the state's lists | by applications                | their page, at each list's end   |
 
-An interrupted sync starts over (`clear_ledger`). `node.replica.backfill` fetches earlier blocks.
+An interrupted sync starts over (`clear_ledger`). `node.replication.replica.backfill` fetches
+earlier blocks.
 """
 
 from bisect import bisect_left
@@ -80,10 +81,10 @@ from ledger.tree import (
     parse_list_head,
 )
 from ledger.types import Hash, Height, LeafIndex, Natural, TreeSize
-from node.replica.chain import initial_metadata
-from node.replica.ports import SignatureChecker, StoreReader
-from node.replica.raft import RaftLog
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica.chain import initial_metadata
+from node.replication.replica.ports import SignatureChecker, StoreReader
+from node.replication.replica.raft import RaftLog
+from node.replication.replica.write_buffer import WriteBuffer
 
 REPLAY_WINDOW_MS = SETTINGS["record-window-ms"].maximum + SETTINGS["record-skew-ms"].maximum
 """Time after which a record in a block cannot be replayed, because it has expired."""

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from node.replica.ports import Batch, StoreReader, Watermark
+from node.replication.replica.ports import Batch, StoreReader, Watermark
 
 
 @dataclass(slots=True)

@@ -11,11 +11,11 @@ import structlog
 from ledger.errors import LedgerError
 from ledger.timestamps import format_time
 from node.config import Config
-from node.credentials.identity import load_genesis
 from node.errors import ClockUnconfirmed, LocalizedText, Unavailable
-from node.replica.errors import NodeError
-from node.replica.ports import Alarm
-from node.system.alarms import Alarms
+from node.replication.credentials.identity import load_genesis
+from node.replication.replica.errors import NodeError
+from node.replication.replica.ports import Alarm
+from node.system.active_alarms import Alarms
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 from node.system.trusted_time import ClockReading, GuardedClock, TrustedTimeFile, system_time_ms

@@ -4,8 +4,8 @@ import asyncio
 
 from contracts.consortium import get_setting, list_serving_nodes
 from contracts.state import View
-from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
-from node.runtime.node import Node
+from node.replication.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.replication.runtime.node import Node
 
 RESPONSE_BYTES_MAX = 1024 * 1024
 

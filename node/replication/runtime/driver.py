@@ -8,10 +8,10 @@ import structlog
 from consensus.types import LogCorrupt
 from ledger.errors import LedgerError
 from node.errors import InternalError
-from node.replica.errors import NodeError, StoreCorrupt
-from node.replica.replica import Replica
-from node.runtime.election_monitor import ElectionMonitor
-from node.runtime.ticker import Ticker
+from node.replication.replica.errors import NodeError, StoreCorrupt
+from node.replication.replica.replica import Replica
+from node.replication.runtime.election_monitor import ElectionMonitor
+from node.replication.runtime.ticker import Ticker
 
 CLOCK_CHECK_TICKS = 20
 """Ticks between two comparisons of the clocks of this node, its peers and the ledger."""

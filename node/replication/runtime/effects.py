@@ -2,15 +2,15 @@
 
 from functools import partial
 
-from node.replica import ports
-from node.replica.replica import Replica
-from node.runtime.driver import ReplicaDriver
-from node.runtime.key_guard import KeyGuard
-from node.runtime.notifier import Notifier
-from node.runtime.signature_pool import Results, SignaturePool
-from node.runtime.store_writer import StoreWriter
-from node.runtime.transport import ReplicaTransport
-from node.system.alarms import Alarms
+from node.replication.replica import ports
+from node.replication.replica.replica import Replica
+from node.replication.runtime.driver import ReplicaDriver
+from node.replication.runtime.key_guard import KeyGuard
+from node.replication.runtime.notifier import Notifier
+from node.replication.runtime.signature_pool import Results, SignaturePool
+from node.replication.runtime.store_writer import StoreWriter
+from node.replication.runtime.transport import ReplicaTransport
+from node.system.active_alarms import Alarms
 
 
 class EffectExecutor:

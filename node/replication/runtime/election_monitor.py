@@ -10,7 +10,7 @@ from prometheus_client import Counter
 
 from consensus.types import Role
 from ledger.types import NodeId
-from node.storage.sync_monitor import WINDOW_S
+from node.replication.storage.fsync_monitor import WINDOW_S
 from node.system.rate_limit import RateLimiter
 
 LINE_INTERVAL_S = 6.0

@@ -3,17 +3,17 @@
 from contextlib import suppress
 from pathlib import Path
 
-from node.credentials.identity import (
+from node.errors import StoreBehind
+from node.replication.credentials.identity import (
     Identity,
     destroy_keys,
     load_identity,
     mark_keys_disabled,
     read_disabled_marker,
 )
-from node.errors import StoreBehind
-from node.replica.rollback_guard import ReplicaStatus
-from node.storage.leveldb import LedgerStore, check_store
-from node.storage.watermark import WatermarkFile
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.storage.leveldb import LedgerStore, check_store
+from node.replication.storage.watermark import WatermarkFile
 
 DISABLING_STATUSES = tuple(status.value for status in ReplicaStatus if status.disables_key)
 

@@ -10,8 +10,8 @@ from itertools import islice
 from ledger.blocks import parse_block_header
 from ledger.checkpoints import parse_certificate
 from ledger.store_keys import CERTIFICATE, Get, find_header, prefix_end, read_leaf
-from node.runtime.node import Node
-from node.runtime.peer_monitor import LEDGER_AHEAD_TOLERANCE_MS
+from node.replication.runtime.node import Node
+from node.replication.runtime.peer_monitor import LEDGER_AHEAD_TOLERANCE_MS
 
 STANDSTILL_BLOCKS_MIN = 10
 """Number of blocks with one timestamp that show a standstill. A busy leader can produce a few."""

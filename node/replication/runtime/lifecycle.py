@@ -20,8 +20,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 
-from node.peers.rpc import RpcHandler, hosted_method_name
-from node.runtime.node import Node
+from node.replication.peers.rpc import RpcHandler, hosted_method_name
+from node.replication.runtime.node import Node
 from node.system.periodic import Worker, background_tasks
 
 SHUTDOWN_TIMEOUT_S = 30.0
@@ -75,7 +75,7 @@ class Lifecycle:
 
         Args:
             needs_trusted_clock: Delay its start while the node is on hold after a clock jump or
-                a long shutdown (`node.runtime.clock_guard`).
+                a long shutdown (`node.replication.runtime.clock_guard`).
         """
 
         async def run() -> None:

@@ -1,6 +1,6 @@
 """The running node: a facade over the replica, its store, its peers and the clock.
 
-All decisions are made by the replica. `node.runtime` describes the parts that run it.
+All decisions are made by the replica. `node.replication.runtime` describes the parts that run it.
 """
 
 import asyncio
@@ -28,7 +28,6 @@ from ledger.state_tree import UnflushedPageCache
 from ledger.tree import TILE_ROOTS_MAX, TileRoots
 from ledger.types import Height, NodeId
 from node.config import Config, replica_settings
-from node.credentials.identity import is_hosted, load_genesis
 from node.errors import (
     IdentityInvalid,
     LocalizedText,
@@ -36,36 +35,37 @@ from node.errors import (
     describe_unavailable,
     join_localized,
 )
-from node.peers import Peer, PeerLimits, PeerNetwork, RpcError
-from node.peers.frames import OTHER_RPCS_MAX
-from node.peers.rpc import ResponsePart, RpcHandler
-from node.replica import ports
-from node.replica.chain import LedgerClock
-from node.replica.errors import NodeError
-from node.replica.messages import CertifiedBlocks
-from node.replica.ports import Rejected
-from node.replica.replica import Replica
-from node.replica.rollback_guard import ReplicaStatus
-from node.runtime.clock_guard import ClockGuard
-from node.runtime.driver import ReplicaDriver
-from node.runtime.effects import EffectExecutor
-from node.runtime.election_monitor import ElectionMonitor
-from node.runtime.key_guard import KeyGuard, replica_status
-from node.runtime.lag_monitor import LagMonitor
-from node.runtime.metrics import Metrics
-from node.runtime.notifier import Notifier
-from node.runtime.peer_monitor import PeerMonitor
-from node.runtime.store_writer import StoreWriter
-from node.runtime.transport import ReplicaTransport
-from node.storage import nonce_filter_file
-from node.storage.ledger_view import LedgerView
-from node.storage.leveldb import LedgerStore, open_node_store
-from node.storage.sync_monitor import SyncMonitor
-from node.storage.watermark import WatermarkFile
-from node.system.alarms import Alarms
+from node.replication.credentials.identity import is_hosted, load_genesis
+from node.replication.peers import Peer, PeerLimits, PeerNetwork, RpcError
+from node.replication.peers.frames import OTHER_RPCS_MAX
+from node.replication.peers.rpc import ResponsePart, RpcHandler
+from node.replication.replica import ports
+from node.replication.replica.chain import LedgerClock
+from node.replication.replica.errors import NodeError
+from node.replication.replica.messages import CertifiedBlocks
+from node.replication.replica.ports import Rejected
+from node.replication.replica.replica import Replica
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.runtime.clock_guard import ClockGuard
+from node.replication.runtime.driver import ReplicaDriver
+from node.replication.runtime.effects import EffectExecutor
+from node.replication.runtime.election_monitor import ElectionMonitor
+from node.replication.runtime.key_guard import KeyGuard, replica_status
+from node.replication.runtime.lag_monitor import LagMonitor
+from node.replication.runtime.metrics import Metrics
+from node.replication.runtime.notifier import Notifier
+from node.replication.runtime.peer_monitor import PeerMonitor
+from node.replication.runtime.store_writer import StoreWriter
+from node.replication.runtime.transport import ReplicaTransport
+from node.replication.storage import nonce_filter_file
+from node.replication.storage.fsync_monitor import SyncMonitor
+from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.leveldb import LedgerStore, open_node_store
+from node.replication.storage.watermark import WatermarkFile
+from node.system.active_alarms import Alarms
 
 SUCCESSOR_GENESIS_METHOD = "successor-genesis"
-"""The RPC method that `node.sync.successor_ledger` serves."""
+"""The RPC method that `node.replication.successor_ledger` serves."""
 
 BACKFILL_POLL_INTERVAL_S = 1.0
 """Seconds between two checks whether backfill has finished."""
@@ -406,7 +406,7 @@ class Node:
 
     @property
     def cut_off_reason(self) -> str | None:
-        """Why this node cannot follow the leader, or None if it can (`node.runtime.lag_monitor`).
+        """Why this node cannot follow the leader, or None if it can (`runtime.lag_monitor`).
 
         An ordinary election is no reason. The sentence contains no addresses, so other members may
         see it. This is cheap enough to read for each request, on the event loop.

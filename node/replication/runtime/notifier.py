@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from node.replica.ports import Accepted, Rejected
+from node.replication.replica.ports import Accepted, Rejected
 
 Outcome: TypeAlias = Accepted | Rejected
 

@@ -10,11 +10,11 @@ from ledger.checkpoints import signatures_needed
 from ledger.timestamps import format_time
 from ledger.types import NodeId
 from node.errors import LocalizedText
-from node.peers import DialFailure, Peer
-from node.replica.chain import LedgerClock
-from node.replica.ports import Alarm
-from node.replica.replica import Replica
-from node.system.alarms import Alarms
+from node.replication.peers import DialFailure, Peer
+from node.replication.replica.chain import LedgerClock
+from node.replication.replica.ports import Alarm
+from node.replication.replica.replica import Replica
+from node.system.active_alarms import Alarms
 from node.system.trusted_time import GuardedClock
 
 log = structlog.get_logger("concordat")

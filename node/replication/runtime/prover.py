@@ -8,8 +8,8 @@ from audit.proofs.build import Prover
 from contracts.state_machine import parse_tip
 from ledger.checkpoints import Certificate
 from ledger.store_keys import TIP_MARK
-from node.replica.ports import StoreReader
-from node.runtime.node import Node
+from node.replication.replica.ports import StoreReader
+from node.replication.runtime.node import Node
 
 CERTIFICATION_POLLS_MAX = 200
 CERTIFICATION_POLL_INTERVAL_S = 0.01

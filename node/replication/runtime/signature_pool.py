@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contracts.state_machine import find_attachment_error
 from ledger.attachments import ITEMS_MAX
 from ledger.signatures import verify
-from node.replica import ports
+from node.replication.replica import ports
 
 BATCH_SIGNATURES_PER_THREAD = 256
 """Signatures per thread in one batch. A larger request forms a batch of its own."""

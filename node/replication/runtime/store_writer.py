@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from node.replica.ports import Batch
-from node.storage.batch_writer import BatchWriter
-from node.storage.leveldb import LedgerStore
-from node.storage.sync_monitor import SyncMonitor
-from node.storage.watermark import WatermarkFile
+from node.replication.replica.ports import Batch
+from node.replication.storage.batch_writer import BatchWriter
+from node.replication.storage.fsync_monitor import SyncMonitor
+from node.replication.storage.leveldb import LedgerStore
+from node.replication.storage.watermark import WatermarkFile
 from node.system.threads import in_thread
 
 PREPARED_KEYS_MAX = 128

@@ -9,13 +9,13 @@ import structlog
 from consensus.messages import Append, AppendRefused, AppendReply
 from ledger.codec import encode
 from ledger.errors import Malformed
-from node.peers import Peer, PeerNetwork
-from node.replica.messages import PEER_MESSAGE, coalescing_key
-from node.replica.ports import Send
-from node.replica.replica import Replica
-from node.runtime.append_order import AppendOrder
-from node.runtime.driver import ReplicaDriver
-from node.runtime.peer_monitor import PeerMonitor
+from node.replication.peers import Peer, PeerNetwork
+from node.replication.replica.messages import PEER_MESSAGE, coalescing_key
+from node.replication.replica.ports import Send
+from node.replication.replica.replica import Replica
+from node.replication.runtime.append_order import AppendOrder
+from node.replication.runtime.driver import ReplicaDriver
+from node.replication.runtime.peer_monitor import PeerMonitor
 from node.system.logs import LogRateLimiter
 
 log = structlog.get_logger("concordat")

@@ -17,9 +17,9 @@ from threading import Condition, Lock
 from typing import Any
 
 from node.errors import Unavailable
-from node.replica.errors import NodeError
-from node.replica.ports import Alarm
-from node.storage.leveldb import (
+from node.replication.replica.errors import NodeError
+from node.replication.replica.ports import Alarm
+from node.replication.storage.leveldb import (
     DISK_ERRORS,
     LARGE_STORE_OPTIONS,
     error_message,
@@ -27,7 +27,7 @@ from node.storage.leveldb import (
     read_error,
     seek_value,
 )
-from node.system.alarms import Alarms
+from node.system.active_alarms import Alarms
 from node.system.files import remedy_for_message, unavailable
 from node.system.threads import in_thread
 

@@ -33,7 +33,7 @@ from ledger.checkpoints import Certificate, parse_certificate
 from ledger.errors import Malformed
 from ledger.records import Record, RecordHeader, parse_leaf, record_of_leaf
 from ledger.types import Height, LeafIndex
-from node.replica.ports import StoreReader
+from node.replication.replica.ports import StoreReader
 
 Item = TypeVar("Item")
 

@@ -2,10 +2,10 @@
 
 Databases are opened with paranoid checks. Every write is a synced batch, because a power loss after
 an unsynced write can leave a database that does not open. A write that a power loss interrupted is
-truncated before LevelDB sees it (`node.storage.torn_write`).
+truncated before LevelDB sees it (`node.replication.storage.torn_write`).
 
 Each ledger batch stores its sequence number. The watermark file records it too, which detects a
-store that has silently lost its latest writes (`node.storage.watermark`).
+store that has silently lost its latest writes (`node.replication.storage.watermark`).
 """
 
 import os
@@ -30,11 +30,11 @@ from ledger.store_keys import read_leaf
 from ledger.tree import NodeReader, TileRoots, node_reader
 from ledger.types import TreeSize
 from node.errors import StoreInUse, StoreMissing, Unavailable
-from node.replica.errors import StoreCorrupt
-from node.replica.ports import Batch, StoreReader, Watermark
-from node.replica.raft import read_hard_state
-from node.storage.torn_write import truncate_torn_writes
-from node.storage.watermark import WatermarkFile, check_not_behind
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.ports import Batch, StoreReader, Watermark
+from node.replication.replica.raft import read_hard_state
+from node.replication.storage.torn_write import truncate_torn_writes
+from node.replication.storage.watermark import WatermarkFile, check_not_behind
 from node.system.files import make_private_directory, remedy_for_message, unavailable
 
 LARGE_STORE_OPTIONS: Mapping[str, Any] = {

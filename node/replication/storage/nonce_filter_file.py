@@ -1,7 +1,7 @@
 """Saves the Bloom filter of used nonces on shutdown, in a file next to the store.
 
 Without the file, a node with a long ledger takes minutes after startup to read every nonce into the
-filter (`node.replica.nonce_filter`). The format is:
+filter (`node.replication.replica.nonce_filter`). The format is:
 
     file = CRC-32 of the rest (4 bytes) ‖ FORMAT ‖ SHA-256 of the store's encoded tip ‖ filter
 
@@ -20,11 +20,11 @@ import structlog
 
 from contracts.state_machine import parse_tip
 from ledger import store_keys
-from node.replica.nonce_filter import NonceFilter
-from node.storage.leveldb import LedgerStore
+from node.replication.replica.nonce_filter import NonceFilter
+from node.replication.storage.leveldb import LedgerStore
 
 FORMAT = b"concordat-nonces/1 %d " % sys.hash_info.modulus
-"""The format identifier. Change it when `node.replica.nonce_filter` changes.
+"""The format identifier. Change it when `node.replication.replica.nonce_filter` changes.
 
 It includes the interpreter's hash modulus, because the filter picks its bits with `hash()`.
 """

@@ -4,7 +4,7 @@ from audit.evidence.statements import encode_served_proposal
 from ledger import store_keys
 from ledger.checkpoints import Certificate
 from ledger.types import Height, LeafIndex
-from node.replica.ports import StoreReader
+from node.replication.replica.ports import StoreReader
 
 PAGE_BYTES_MAX = 8 * 1024 * 1024
 """A page ends once this many bytes have been read."""

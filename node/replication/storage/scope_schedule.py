@@ -1,4 +1,4 @@
-"""Lists a vault's scopes in the order in which they may fall due (`node.retention.enforcer`).
+"""Lists a vault's scopes in the order in which they may fall due (`retention.enforcer`).
 
 | LevelDB key         | value                                                             |
 |---------------------|-------------------------------------------------------------------|
@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from typing import NamedTuple, Self
 
-from node.storage.kv_store import KeyValueStore
+from node.replication.storage.kv_store import KeyValueStore
 
 SCOPE_BYTES = 40
 

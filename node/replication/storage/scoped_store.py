@@ -21,9 +21,9 @@ guess.
 | hash of the scope, `t`    | scope | hash of a search term: a back reference            |
 
 Search terms find their scopes without trying every key. Their hashes depend only on the node's
-secret, so they must be erased too. A scope is on the schedule (`node.storage.scope_schedule`) for
-as long as it has any row, and a back reference exists for as long as its term's row. Whatever a
-crash leaves can therefore be found and destroyed.
+secret, so they must be erased too. A scope is on the schedule
+(`node.replication.storage.scope_schedule`) for as long as it has any row, and a back reference
+exists for as long as its term's row. Whatever a crash leaves can therefore be found and destroyed.
 """
 
 import hmac
@@ -40,11 +40,11 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from node.errors import VaultLocked
-from node.replica.errors import StoreCorrupt
-from node.storage.erasable_table import ErasableTable
-from node.storage.kv_store import PAGE_KEYS, KeyValueStore
-from node.storage.scope_schedule import SCOPE_BYTES, ScopeSchedule, schedule_key
-from node.storage.scope_schedule import Scope as Scope
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.storage.erasable_table import ErasableTable
+from node.replication.storage.kv_store import PAGE_KEYS, KeyValueStore
+from node.replication.storage.scope_schedule import SCOPE_BYTES, ScopeSchedule, schedule_key
+from node.replication.storage.scope_schedule import Scope as Scope
 
 KEYRING_DIRECTORY = "keyring"
 """Name of the keyring's directory, inside the LevelDB directory."""

@@ -10,7 +10,7 @@ acknowledged data (R43 and A7 in docs/internals/pitfalls.md):
 
 A corrupt record that happens to be the last is indistinguishable from a torn one. Truncating it
 rolls the store back by one write, which the watermark and the peers detect
-(`node.storage.watermark`).
+(`node.replication.storage.watermark`).
 """
 
 import fcntl
@@ -33,7 +33,7 @@ from audit.sources.leveldb_files import (
 )
 from common.files import sync_directory
 from node.errors import StoreInUse
-from node.replica.errors import StoreCorrupt
+from node.replication.replica.errors import StoreCorrupt
 
 _RECORD_START_TYPES = re.compile(bytes(f"[\\x{FULL:02x}\\x{FIRST:02x}]", "ascii"))
 

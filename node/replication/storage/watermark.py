@@ -18,7 +18,7 @@ from pathlib import Path
 
 from common.files import copy_owner
 from node.errors import IdentityInvalid, StoreBehind
-from node.replica.ports import Watermark
+from node.replication.replica.ports import Watermark
 from node.system.files import check_private, unavailable
 
 _BODY_BYTES = 24 + 33

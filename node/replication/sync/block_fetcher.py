@@ -26,13 +26,13 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from node.config import Config
 from node.errors import Unavailable
-from node.peers import PeerUnavailable, RpcError
-from node.peers.frames import FRAME_BYTES_MAX
-from node.peers.rpc import read_response
-from node.peers.single_request import split_response
-from node.replica.messages import PEER_MESSAGE, BlocksRequest, CertifiedBlocks
-from node.runtime.node import Node
-from node.sync.trust_anchor import AnchorUpdater
+from node.replication.peers import PeerUnavailable, RpcError
+from node.replication.peers.frames import FRAME_BYTES_MAX
+from node.replication.peers.rpc import read_response
+from node.replication.peers.single_request import split_response
+from node.replication.replica.messages import PEER_MESSAGE, BlocksRequest, CertifiedBlocks
+from node.replication.runtime.node import Node
+from node.replication.sync.trust_anchor import AnchorUpdater
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread

@@ -1,7 +1,7 @@
 """State sync over RPC: a new node starts from a member's snapshot of a certified block's state.
 
-`node.replica.state_sync` verifies each row. If no member provides a snapshot, the new node executes
-every block from genesis instead.
+`node.replication.replica.state_sync` verifies each row. If no member provides a snapshot, the new
+node executes every block from genesis instead.
 
 A snapshot pins old data in the member's store, so each joining node has a lease on it:
 
@@ -30,14 +30,14 @@ from ledger.errors import LedgerError, Malformed
 from ledger.signatures import verify
 from ledger.store_keys import prefix_end
 from node.config import Config
-from node.credentials.identity import load_genesis, load_identity
-from node.peers import PeerLimits, PeerUnavailable, RpcError
-from node.peers.dialer import Resolver
-from node.peers.frames import Hello
-from node.peers.handshake import SOFTWARE
-from node.peers.rpc import RpcHandler, SingleRequestGuard
-from node.peers.single_request import call_address, split_response
-from node.replica.state_sync import (
+from node.replication.credentials.identity import load_genesis, load_identity
+from node.replication.peers import PeerLimits, PeerUnavailable, RpcError
+from node.replication.peers.dialer import Resolver
+from node.replication.peers.frames import Hello
+from node.replication.peers.handshake import SOFTWARE
+from node.replication.peers.rpc import RpcHandler, SingleRequestGuard
+from node.replication.peers.single_request import call_address, split_response
+from node.replication.replica.state_sync import (
     OFFER,
     ROWS,
     ROWS_REQUEST,
@@ -48,11 +48,11 @@ from node.replica.state_sync import (
     clear_ledger,
     verify_offer,
 )
-from node.replica.write_buffer import WriteBuffer
-from node.runtime.node import Node
-from node.storage.leveldb import LedgerStore, Snapshot, open_node_store
-from node.sync.block_sync import load_known_addresses
-from node.sync.trust_anchor import load_anchor
+from node.replication.replica.write_buffer import WriteBuffer
+from node.replication.runtime.node import Node
+from node.replication.storage.leveldb import LedgerStore, Snapshot, open_node_store
+from node.replication.sync.block_fetcher import load_known_addresses
+from node.replication.sync.trust_anchor import load_anchor
 from node.system.periodic import run_periodically
 from node.system.rate_limit import RateLimiter
 from node.system.threads import in_thread

@@ -18,9 +18,9 @@ from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
 from node.config import Config
 from node.errors import ConfigInvalid, Unavailable
-from node.replica.ports import Alarm
-from node.runtime.node import Node
-from node.runtime.prover import create_prover
+from node.replication.replica.ports import Alarm
+from node.replication.runtime.node import Node
+from node.replication.runtime.prover import create_prover
 from node.system.files import unreadable, write_atomically
 from node.system.threads import in_thread
 

@@ -1,12 +1,12 @@
 """The server-rendered web UI: `/console` for officials, and the public `/verify` and `/my-data`.
 
-Views call the same `node.handlers` as the API routes, and enforce no rules of their own.
+Views call the same `node.web.handlers` as the API routes, and enforce no rules of their own.
 Start with `app` (routing, error handling, security headers) and `page_context` (what a view gets).
 
 To add a page, write a view module and list its `PAGES` in `views/__init__.py`:
 
     def _show_voters(ctx: PageContext) -> PageResponse:
-        consortium = get_consortium(ctx.department)  # from node.handlers.consortium
+        consortium = get_consortium(ctx.department)  # from node.web.handlers.consortium
         return ctx.render("voters.html", voters=consortium.voters)
 
     PAGES = (WebPage("/console/voters", _show_voters, roles=("steward",)),)
@@ -19,9 +19,9 @@ Give it a tab in `navigation.SECTIONS`, and add `templates/voters.html`:
 
 The `h1` is a short title, followed by status tags (`tag` in `macros.html`).
 
-The path must match `CONSOLE_PATHS` in `node/http/admission.py`. A synchronous view runs in a worker
-thread and may read the store. An async view runs on the event loop, which writing to the ledger
-requires. Raise `Problem` for any error; it is rendered with its remedy.
+The path must match `CONSOLE_PATHS` in `node/web/http/admission.py`. A synchronous view runs in a
+worker thread and may read the store. An async view runs on the event loop, which writing to the
+ledger requires. Raise `Problem` for any error; it is rendered with its remedy.
 
 A form posts to its page's own URL and includes `{{ csrf_field }}`. The view then finds
 `ctx.submitted` set and the fields in `ctx.form`, and returns `ctx.redirect(url)` on success. Fill

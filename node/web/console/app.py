@@ -29,41 +29,41 @@ from contracts.consortium import get_node
 from contracts.issuers import get_portal
 from contracts.vocabularies import get_current_terms
 from ledger.checkpoints import Certificate
-from node.console import csrf, login, navigation, post_redirect, tables
-from node.console.confirmation import ConfirmationRequired
-from node.console.grant_cache import GrantCache
-from node.console.i18n import (
+from node.errors import StatsNotReady, Unavailable, describe_unavailable
+from node.replication.runtime.department_rpc import list_siblings
+from node.replication.runtime.ledger_time import get_standstill_end_ms
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console import csrf, login, navigation, post_redirect, tables
+from node.web.console.confirmation import ConfirmationRequired
+from node.web.console.grant_cache import GrantCache
+from node.web.console.i18n import (
     LANGUAGES,
     Translator,
     negotiate_language,
     strip_bidi_controls,
 )
-from node.console.next_step import find_next_step
-from node.console.oidc import ConsoleOpenIdClient
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, normalize_form
-from node.console.post_redirect import RenderedPage, RenderedPageStore
-from node.console.pseudonyms import Pseudonyms
-from node.console.quorum_svg import draw_seal
-from node.console.sessions import SESSION_COOKIE, Session, Sessions
-from node.console.static_files import STATIC_FILES
-from node.console.subject_sessions import HOME as MY_DATA_HOME
-from node.console.subject_sessions import SubjectSessions
-from node.console.views import PAGES
-from node.console.views.grant_history import dataset_title, grant_purpose
-from node.console.widgets import Widgets
-from node.errors import StatsNotReady, Unavailable, describe_unavailable
-from node.handlers.context import DepartmentContext
-from node.handlers.grant_descriptions import (
+from node.web.console.next_step import find_next_step
+from node.web.console.oidc import ConsoleOpenIdClient
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, normalize_form
+from node.web.console.post_redirect import RenderedPage, RenderedPageStore
+from node.web.console.pseudonyms import Pseudonyms
+from node.web.console.quorum_svg import draw_seal
+from node.web.console.sessions import SESSION_COOKIE, Session, Sessions
+from node.web.console.static_files import STATIC_FILES
+from node.web.console.subject_sessions import HOME as MY_DATA_HOME
+from node.web.console.subject_sessions import SubjectSessions
+from node.web.console.views import PAGES
+from node.web.console.views.grant_history import dataset_title, grant_purpose
+from node.web.console.widgets import Widgets
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_descriptions import (
     get_department_title,
     has_my_data,
     list_grant_terms,
     load_field_titles,
 )
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import PROBLEMS, Problem
-from node.runtime.department_rpc import list_siblings
-from node.runtime.ledger_time import get_standstill_end_ms
-from node.storage.ledger_view import LedgerView
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import PROBLEMS, Problem
 
 PACKAGE_DIR = Path(__file__).parent
 
@@ -76,7 +76,7 @@ PAGE_HEADERS = {
     "Referrer-Policy": "same-origin",
     "Vary": "Cookie, Accept-Language, Sec-Fetch-Site",
 }
-"""Headers that every page gets in addition to those that `node.http.middleware` sets."""
+"""Headers that every page gets in addition to those that `node.web.http.middleware` sets."""
 
 LANGUAGE_COOKIE = "concordat-language"
 LANGUAGE_COOKIE_AGE_S = 365 * 24 * 3_600
@@ -105,7 +105,7 @@ COOKIE_BYTES_MAX = 4_096
 
 
 class Console:
-    """The ASGI application that serves the pages. `node.http.admission` dispatches to it."""
+    """The ASGI application that serves the pages. `node.web.http.admission` dispatches to it."""
 
     def __init__(self, department: DepartmentContext) -> None:
         """Load templates, translations and static files. Takes a fraction of a second."""

@@ -9,12 +9,12 @@ from contracts.catalogue import get_dataset
 from contracts.consortium import get_member
 from contracts.grants import Grant
 from contracts.vocabularies import get_current_terms
-from node.console.dashboard import Period
-from node.console.field_labels import load_description
-from node.console.page_context import PageContext
-from node.console.tables import Cell
-from node.statistics.reader import Selection
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.dashboard import Period
+from node.web.console.field_labels import load_description
+from node.web.console.page_context import PageContext
+from node.web.console.tables import Cell
+from node.web.statistics.reader import Selection
 
 FIELDS_SHOWN_MAX = 12
 """Number of fields that a cell shows on the page. The download has all of them."""

@@ -8,8 +8,8 @@ between, so the view validates the second submission like the first.
 
 from typing import Any
 
-from node.console import csrf
-from node.console.page_context import PageContext, PageResponse
+from node.web.console import csrf
+from node.web.console.page_context import PageContext, PageResponse
 
 
 class ConfirmationRequired(Exception):

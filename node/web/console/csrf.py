@@ -13,7 +13,7 @@ from starlette.datastructures import FormData
 from starlette.requests import Request
 
 from node.errors import LocalizedText
-from node.handlers.problems import Problem
+from node.web.handlers.problems import Problem
 
 FIELD = "csrf_token"
 """Name of the hidden form field that carries the CSRF token."""

@@ -21,9 +21,9 @@ from contracts.consortium import (
 )
 from contracts.grants import Grant, find_grant_status_refusal, get_grant
 from contracts.state import View
-from node.console.page_context import PageContext
 from node.errors import StatsNotReady
-from node.statistics.reader import Dimension, FailingService, Selection, UsageStatsReader
+from node.web.console.page_context import PageContext
+from node.web.statistics.reader import Dimension, FailingService, Selection, UsageStatsReader
 
 LAG_MS_MAX = 20_000
 """How far the statistics may lag the newest block before the status is unknown."""

@@ -15,7 +15,7 @@ from xml.sax.saxutils import quoteattr
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
 from contracts.services import Operation, Service
-from node.protocols.soap import NAMESPACES
+from node.gateway.protocols.soap import NAMESPACES
 
 _HARMLESS = re.compile(r"[\w .~:/#+=@,;$*(){}-]*")
 _JSON = "application/json"

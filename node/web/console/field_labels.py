@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from common.i18n import Language
 from contracts.catalogue import Description, Field, get_dataset
-from node.console.i18n import Translator
-from node.handlers.grant_descriptions import get_field_title
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.i18n import Translator
+from node.web.handlers.grant_descriptions import get_field_title
 
 
 def load_description(

@@ -15,7 +15,7 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
 from contracts.grants import Grant, get_grant, get_next_action
 from ledger.quotas import select_fairly
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
 
 INCREMENTAL_LEAVES_MAX = 50_000
 """Number of new leaves above which a full rescan is faster than an incremental update."""

@@ -7,14 +7,14 @@ fills in a form, the sign-in form carries the input along in hidden fields.
 from starlette.datastructures import FormData
 from starlette.requests import Request
 
-from node.console import csrf
-from node.console.login_throttle import LoginThrottle
-from node.console.oidc import ConsoleOpenIdClient
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
-from node.console.sessions import SESSION_COOKIE, Session, Sessions
 from node.errors import LocalizedText
-from node.handlers.client_address import client_address
-from node.handlers.problems import Problem
+from node.web.console import csrf
+from node.web.console.login_throttle import LoginThrottle
+from node.web.console.oidc import ConsoleOpenIdClient
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
+from node.web.console.sessions import SESSION_COOKIE, Session, Sessions
+from node.web.handlers.client_address import client_address
+from node.web.handlers.problems import Problem
 
 RESERVED_FIELDS = (csrf.FIELD, "secret")
 """Form fields that the console handles itself and never passes to a view."""

@@ -15,12 +15,12 @@ from common.i18n import LOCALE_DIR, load_catalogue
 from contracts.consortium import SETTINGS
 from contracts.row_filters import ROW_FILTER_ERRORS
 from contracts.vocabularies import DEFAULT_TERMS, term_title
-from node.console.i18n import LANGUAGES
-from node.handlers.problems import PROBLEMS
-from node.replica.alarms import ALARMS
+from node.alarms import ALARMS
 from node.roles import ROLES
+from node.web.console.i18n import LANGUAGES
+from node.web.handlers.problems import PROBLEMS
 
-SOURCE_DIRS = tuple(Path(__file__).parents[2] / name for name in ("node", "audit", "common"))
+SOURCE_DIRS = tuple(Path(__file__).parents[3] / name for name in ("node", "audit", "common"))
 """The directories from which messages are extracted."""
 
 EXTRACTORS = {".py": "python", ".html": "jinja2.ext:babel_extract"}

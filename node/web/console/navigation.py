@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from common.i18n import N_
-from node.console.page_context import WebPage
+from node.web.console.page_context import WebPage
 
 
 class Section(NamedTuple):

@@ -6,9 +6,9 @@ from typing import Literal, NamedTuple
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_active_departments
 from contracts.grants import find_grant_usability_refusal, serves_my_data
-from node.console.page_context import PageContext
-from node.handlers.catalogue_search import is_internal
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.page_context import PageContext
+from node.web.handlers.catalogue_search import is_internal
 
 DATASETS_READ_MAX = 500
 """Maximum number of datasets that are read. Later ones do not affect the step."""

@@ -27,23 +27,23 @@ from contracts.governance import get_open_proposals
 from contracts.grants import Grant, NextAction, get_next_action
 from ledger.quotas import select_fairly
 from node.config import split_email_addresses
-from node.console.grant_cache import GrantCache
-from node.console.i18n import Translator
-from node.console.views.access_changes import list_access_changes
-from node.console.views.consortium import DepartmentTitles
-from node.console.views.grant_history import grant_title
-from node.console.views.inbox import EXPIRING_MS, SHOWN_MAX
-from node.handlers.consortium import action_to_json, list_members
-from node.handlers.context import DepartmentContext
-from node.handlers.grant_descriptions import get_department_title, list_grant_terms
-from node.handlers.ledger_reads import open_snapshot
 from node.outbound.mail import deliver
-from node.replica.errors import NodeError
-from node.replica.ports import Alarm
-from node.storage.ledger_view import LedgerView
+from node.replication.replica.errors import NodeError
+from node.replication.replica.ports import Alarm
+from node.replication.storage.ledger_view import LedgerView
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
+from node.web.console.grant_cache import GrantCache
+from node.web.console.i18n import Translator
+from node.web.console.views.access_changes import list_access_changes
+from node.web.console.views.consortium import DepartmentTitles
+from node.web.console.views.grant_history import grant_title
+from node.web.console.views.inbox import EXPIRING_MS, SHOWN_MAX
+from node.web.handlers.consortium import action_to_json, list_members
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_descriptions import get_department_title, list_grant_terms
+from node.web.handlers.ledger_reads import open_snapshot
 
 POLL_INTERVAL_S = 300.0
 """Interval between polls for pending items. A poll sends at most one email per role."""

@@ -2,8 +2,8 @@
 
 `ConsoleOpenIdClient` is the client for the department's own identity provider, which lists a
 user's groups in a claim, and `[roles]` in `node.toml` maps groups to roles. On the ledger, a user
-appears under a pseudonym that only this node can compute (`node.console.pseudonyms`). `/my-data`
-uses `OpenIdClient` with the issuers that the ledger lists.
+appears under a pseudonym that only this node can compute (`node.web.console.pseudonyms`).
+`/my-data` uses `OpenIdClient` with the issuers that the ledger lists.
 """
 
 import asyncio
@@ -26,15 +26,15 @@ from cachetools import TTLCache
 from starlette.requests import Request
 
 from node.config import Config
-from node.console.pseudonyms import Pseudonyms
-from node.console.sessions import SESSION_LIFETIME_MS, CookieSigner
 from node.errors import ConfigInvalid
-from node.exchange.errors import SignInRefused
-from node.handlers.problems import Problem
-from node.oidc.id_token import get_claim, validate_id_token
-from node.oidc.issuer_client import IssuerUnavailable, discover, request_json, request_token
-from node.oidc.issuer_keys import REFRESH_INTERVAL_S, IssuerKeys
+from node.gateway.exchange.errors import SignInRefused
 from node.outbound.http import Outgoing
+from node.privacy.oidc.id_token import get_claim, validate_id_token
+from node.privacy.oidc.issuer_client import IssuerUnavailable, discover, request_json, request_token
+from node.privacy.oidc.issuer_keys import REFRESH_INTERVAL_S, IssuerKeys
+from node.web.console.pseudonyms import Pseudonyms
+from node.web.console.sessions import SESSION_LIFETIME_MS, CookieSigner
+from node.web.handlers.problems import Problem
 
 STATE_COOKIE = "concordat-sign-in"
 

@@ -14,16 +14,16 @@ from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.consortium import get_setting
 from ledger.codec import has_long_marks, text_error
-from node.console.grant_cache import GrantCache
-from node.console.i18n import Translator
-from node.console.pseudonyms import Pseudonyms
-from node.console.sessions import Session
-from node.credentials.tokens import Token
 from node.errors import LocalizedText
-from node.handlers.context import DepartmentContext
-from node.handlers.downloads import Download
-from node.handlers.problems import Problem
+from node.replication.credentials.tokens import Token
 from node.roles import ROLES
+from node.web.console.grant_cache import GrantCache
+from node.web.console.i18n import Translator
+from node.web.console.pseudonyms import Pseudonyms
+from node.web.console.sessions import Session
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.downloads import Download
+from node.web.handlers.problems import Problem
 
 PUBLIC: tuple[str, ...] = ()
 """The `roles` of a page that requires no sign-in."""

@@ -7,11 +7,11 @@ from typing import ClassVar
 
 from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
-from node.console.dashboard import Period, find_sharing_start
-from node.console.page_context import PageContext
 from node.errors import LocalizedText
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
+from node.web.console.dashboard import Period, find_sharing_start
+from node.web.console.page_context import PageContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
 
 DAYS_MAX = 3_660
 """How many days ago a period may start. This bounds the number of points in a chart."""

@@ -9,7 +9,7 @@ import json
 import threading
 from pathlib import Path
 
-from node.credentials.identity import Identity
+from node.replication.credentials.identity import Identity
 from node.system.files import write_atomically
 
 PEOPLE_FILE = "people.json"

@@ -6,7 +6,7 @@ from common.client import concordat_client
 
 STATIC_FILES = {
     file.name: file
-    for directory in (files("node.console") / "static", files(concordat_client) / "browser")
+    for directory in (files("node.web.console") / "static", files(concordat_client) / "browser")
     for file in directory.iterdir()
 }
 """The console's own files and the client's JavaScript verifiers, by file name."""

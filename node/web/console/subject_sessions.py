@@ -20,18 +20,18 @@ from cachetools import LRUCache
 
 from contracts.issuers import get_issuers, get_portal
 from ledger.quotas import FairEvictionIndex
-from node.console import csrf
-from node.console.oidc import ClientRegistration, OpenIdClient
-from node.console.page_context import PageContext, PageResponse
-from node.console.sessions import CookieSigner
-from node.credentials.tokens import Token
 from node.errors import LocalizedText
-from node.handlers import my_data
-from node.handlers.context import DepartmentContext, SharedComponents
-from node.handlers.disconnects import cancel_on_disconnect
-from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
-from node.oidc.id_token import SIGN_IN_AGE_MS_MAX
+from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX
+from node.replication.credentials.tokens import Token
+from node.web.console import csrf
+from node.web.console.oidc import ClientRegistration, OpenIdClient
+from node.web.console.page_context import PageContext, PageResponse
+from node.web.console.sessions import CookieSigner
+from node.web.handlers import my_data
+from node.web.handlers.context import DepartmentContext, SharedComponents
+from node.web.handlers.disconnects import cancel_on_disconnect
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.my_data import AccessLogRequest, AccessLogView
 
 HOME = "/my-data"
 SESSION_COOKIE = "concordat-my-data"

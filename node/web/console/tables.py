@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from common.i18n import N_
 from common.workbook import Sheet, render_csv
 from ledger.timestamps import LATEST_MS, format_rfc3339
-from node.console.page_context import PageContext, PageResponse, file_response
 from node.errors import LocalizedText
-from node.handlers.problems import Problem
+from node.web.console.page_context import PageContext, PageResponse, file_response
+from node.web.handlers.problems import Problem
 
 QUERY_PARAMETER = "download"
 

@@ -5,19 +5,19 @@ from functools import partial
 
 from audit.reports.usage_stats import Purpose
 from contracts.grants import Grant, get_grant
-from node.console.cells import CellBuilder, total_cell
-from node.console.dashboard import (
+from node.web.console.cells import CellBuilder, total_cell
+from node.web.console.dashboard import (
     BreakdownRow,
     Period,
     get_breakdown,
     get_usage_stats,
     round_period,
 )
-from node.console.page_context import PageContext
-from node.console.periods import PeriodChoice
-from node.console.tables import Cell, Table, Value
-from node.handlers.ledger_reads import open_snapshot
-from node.statistics.reader import ROWS_MAX, Selection
+from node.web.console.page_context import PageContext
+from node.web.console.periods import PeriodChoice
+from node.web.console.tables import Cell, Table, Value
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.statistics.reader import ROWS_MAX, Selection
 
 
 def build_usage_table(

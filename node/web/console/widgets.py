@@ -11,13 +11,13 @@ from audit.reports.metrics import METRICS, Figure, Metric
 from common.charts import render_sparkline, render_time_series
 from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS
-from node.console.cells import total_cell
-from node.console.dashboard import Period, Series, round_period
-from node.console.i18n import Translator
-from node.console.page_context import PageContext
-from node.console.tables import Cell, Table, time_cell
-from node.handlers.exchange_list import OUTCOMES
-from node.statistics.reader import Selection
+from node.web.console.cells import total_cell
+from node.web.console.dashboard import Period, Series, round_period
+from node.web.console.i18n import Translator
+from node.web.console.page_context import PageContext
+from node.web.console.tables import Cell, Table, time_cell
+from node.web.handlers.exchange_list import OUTCOMES
+from node.web.statistics.reader import Selection
 
 STEP_LABELS = {
     MINUTE_MS: N_("per minute"),

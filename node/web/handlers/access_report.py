@@ -11,8 +11,9 @@ from common.workbook import Sheet
 from contracts.grants import Grant
 from contracts.usage_index import AccessTerms, is_disclosed
 from ledger.timestamps import format_time
-from node.access_logs.access_history import FoundAccesses
-from node.handlers.grant_descriptions import (
+from node.privacy.access_logs.access_history import FoundAccesses
+from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers.grant_descriptions import (
     describe_retention,
     describe_term,
     get_department_title,
@@ -20,7 +21,6 @@ from node.handlers.grant_descriptions import (
     iter_grants,
     load_field_titles,
 )
-from node.storage.ledger_view import LedgerView
 
 
 def build_access_report(

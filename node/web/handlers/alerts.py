@@ -7,9 +7,9 @@ from audit.reports.usage_stats import GrantNames
 from contracts.calendars import DAY_MS, get_working_days
 from contracts.state import consumer_grants_list
 from node.errors import StatsNotReady
-from node.handlers.context import DepartmentContext
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
 from node.system.disconnects import watch_client
+from node.web.handlers.context import DepartmentContext
 
 ALERT_DAYS = 7
 """How many days back alerts are reported, because an auditor may be away for a few."""

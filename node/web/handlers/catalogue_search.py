@@ -11,7 +11,7 @@ from typing import NamedTuple
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Field
 from contracts.consortium import get_member
 from ledger.translations import Translations
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
 
 QUERY_LENGTH_MAX = 100
 """Maximum length of a search, in characters."""

@@ -1,9 +1,9 @@
 """Tells an application where to send a person whose consent it lacks."""
 
 from contracts.issuers import get_portal
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem, refusal_problem
+from node.gateway.exchange.errors import ExchangeRefused
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem, refusal_problem
 
 
 def exchange_problem(

@@ -5,29 +5,29 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from audit.reports.anomalies import Alert
-from node.access_logs.wiring import AccessLogComponents
 from node.config import Config
-from node.consent.wiring import ConsentComponents
-from node.credentials.record_signer import RecordSigner
-from node.credentials.tokens import TokenStore
-from node.exchange.consumer.client import Consumer
-from node.exchange.consumer.export_jobs import ExportJobs
-from node.exchange.consumer.write_sender import WriteSender
-from node.exchange.provider.bulkhead import Bulkheads
-from node.exchange.provider.server import Provider
-from node.exchange.vault import Vault
-from node.exchange.wiring import BulkImportComponents
-from node.health.runtime_checks import Health
-from node.oidc.issuer_keys import IssuerKeys
+from node.gateway.exchange.consumer.client import Consumer
+from node.gateway.exchange.consumer.export_jobs import ExportJobs
+from node.gateway.exchange.consumer.write_sender import WriteSender
+from node.gateway.exchange.provider.bulkhead import Bulkheads
+from node.gateway.exchange.provider.server import Provider
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.wiring import BulkImportComponents
+from node.gateway.policies.auto_approval import AutoApprover
+from node.gateway.sources.base import SourceRegistry
 from node.outbound.http import Outgoing
-from node.policies.auto_approval import AutoApprover
-from node.retention.enforcer import RetentionEnforcer
-from node.runtime.node import Node
-from node.sources.base import SourceRegistry
-from node.statistics.updater import UsageStats
-from node.sync.witness_client import WitnessClient
+from node.privacy.access_logs.wiring import AccessLogComponents
+from node.privacy.consent.wiring import ConsentComponents
+from node.privacy.oidc.issuer_keys import IssuerKeys
+from node.privacy.retention.enforcer import RetentionEnforcer
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.credentials.tokens import TokenStore
+from node.replication.runtime.node import Node
+from node.replication.witness_client import WitnessClient
 from node.system.throttled_cache import ThrottledCache
-from node.usage_index.indexer import UsageIndexer
+from node.web.health.runtime_checks import Health
+from node.web.statistics.updater import UsageStats
 
 
 @dataclass(slots=True, kw_only=True)
@@ -53,7 +53,7 @@ class SharedComponents:
 
 @dataclass(slots=True, kw_only=True)
 class DepartmentContext:
-    """The components that serve one department, assembled in `node.server.wiring`.
+    """The components that serve one department, assembled in `node.admin.server.wiring`.
 
     Attributes:
         shared: The components of the whole node.

@@ -9,14 +9,16 @@ from contracts.dataset_lifecycle import RESERVED_NAME_MESSAGE
 from contracts.services import Operation, Service
 from ledger.codec import encode
 from ledger.translations import to_translations
-from node.credentials.tokens import Token
-from node.drafting.datasets import infer_draft
-from node.drafting.interfaces import InvalidDescription
-from node.drafting.review import check_expressions
-from node.drafting.source_checks import SourceCheck, examine_source
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import (
+from node.gateway.drafting.datasets import infer_draft
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.review import check_expressions
+from node.gateway.drafting.source_checks import SourceCheck, examine_source
+from node.gateway.sources.base import SourceDataError, SourceUnavailable
+from node.replication.credentials.tokens import Token
+from node.system.threads import in_thread
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import (
     DatasetBody,
     DatasetDraft,
     DryRunResult,
@@ -24,11 +26,9 @@ from node.handlers.schemas.sharing import (
     PublishResult,
     ServiceInterface,
 )
-from node.handlers.scope import check_scope
-from node.handlers.service_files import read_configured_file
-from node.handlers.submit import WriteOptions, write
-from node.sources.base import SourceDataError, SourceUnavailable
-from node.system.threads import in_thread
+from node.web.handlers.scope import check_scope
+from node.web.handlers.service_files import read_configured_file
+from node.web.handlers.submit import WriteOptions, write
 
 _NO_SOURCE = (
     "this node has no source for the dataset, so nothing could be checked; add it to node.toml and "

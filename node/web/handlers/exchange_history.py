@@ -5,18 +5,18 @@ from functools import partial
 
 from contracts.grants import get_grant
 from ledger.timestamps import format_time
-from node.credentials.tokens import Token
-from node.exchange.vault import ConsumerEntry
-from node.handlers.access_logging import log_data_access
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.pagination import PAGE_ROWS_MAX
-from node.handlers.problems import Problem, explain_failure
-from node.handlers.schemas.sharing import ExchangePage, ExchangeSummary
-from node.handlers.scope import check_scope
-from node.runtime.department_rpc import list_siblings
-from node.storage.ledger_view import LedgerView
+from node.gateway.exchange.vault import ConsumerEntry
+from node.replication.credentials.tokens import Token
+from node.replication.runtime.department_rpc import list_siblings
+from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import REQUEST_POOL, in_thread
+from node.web.handlers.access_logging import log_data_access
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.pagination import PAGE_ROWS_MAX
+from node.web.handlers.problems import Problem, explain_failure
+from node.web.handlers.schemas.sharing import ExchangePage, ExchangeSummary
+from node.web.handlers.scope import check_scope
 
 
 async def list_exchanges(

@@ -19,13 +19,14 @@ from typing import NamedTuple
 from audit.reports.reconciliation import was_sent_in_full
 from audit.reports.request_counter import classify_unserved
 from contracts.exchanges import Denial, Receipt, build_acknowledgement
+from contracts.external_exchanges import REPORTED_ID_SUFFIX
 from contracts.grants import Grant, get_grant
-from contracts.reports import REPORTED_ID_SUFFIX
 from contracts.state import receipts_list
 from ledger.attachments import ITEMS_MAX
 from ledger.timestamps import LATEST_MS
 from node.errors import StatsNotReady
-from node.handlers.exchange_replies import (
+from node.replication.storage.ledger_view import LedgerView, StoredRecord
+from node.web.handlers.exchange_replies import (
     CHUNK_LEAVES,
     COST_MAX,
     RECORD_COST,
@@ -34,9 +35,8 @@ from node.handlers.exchange_replies import (
     ScanBudget,
     iter_line_items,
 )
-from node.statistics.activity import ActivityQuery
-from node.statistics.reader import UsageStatsReader
-from node.storage.ledger_view import LedgerView, StoredRecord
+from node.web.statistics.activity import ActivityQuery
+from node.web.statistics.reader import UsageStatsReader
 
 OUTCOMES = ("served", "denied", "failed")
 """What the usage statistics count a request as."""

@@ -12,8 +12,8 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from contracts.exchanges import Acknowledgement, Item, Void
 from contracts.grants import get_grant
 from contracts.writes import WriteOutcome
-from node.handlers.proofs import BUNDLE_LEAVES_MAX
-from node.storage.ledger_view import LedgerView, StoredRecord
+from node.replication.storage.ledger_view import LedgerView, StoredRecord
+from node.web.handlers.proofs import BUNDLE_LEAVES_MAX
 
 COST_MAX = 100_000
 """The work after which a search stops. Skipping a leaf costs 1, and so does parsing an item."""

@@ -5,18 +5,18 @@ from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, find_request_refusal
 from contracts.grants import Grant, get_grant
 from contracts.refusals import REFUSALS
-from node.credentials.tokens import Token
-from node.exchange.consumer.client import DataRequest, DataResponse, encode_query
-from node.exchange.errors import ExchangeRefused
-from node.exchange.request_query import parse_request_query
-from node.exchange.spool import ResultDiscarded
-from node.handlers.catch_up import catch_up, get_usable_grant, retry_if_amended
-from node.handlers.consent_url import exchange_problem
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
-from node.handlers.scope import check_is_table, check_may_use
+from node.gateway.exchange.consumer.client import DataRequest, DataResponse, encode_query
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.request_query import parse_request_query
+from node.gateway.exchange.spool import ResultDiscarded
+from node.replication.credentials.tokens import Token
 from node.system.threads import in_thread
+from node.web.handlers.catch_up import catch_up, get_usable_grant, retry_if_amended
+from node.web.handlers.consent_url import exchange_problem
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
+from node.web.handlers.scope import check_is_table, check_may_use
 
 PAGE_CHUNKS = 16
 """Maximum chunks in one response, about 4 MiB."""

@@ -1,16 +1,16 @@
-"""Starts and finds the jobs that copy a dataset (`node.exchange.consumer.export_jobs`)."""
+"""Starts and finds the jobs that copy a dataset (`node.gateway.exchange.consumer.export_jobs`)."""
 
 from contracts.grants import get_grant
 from ledger.tree import root_of
-from node.credentials.tokens import Token
-from node.exchange.consumer.client import DataRequest, DataResponse, derive_owner
-from node.exchange.consumer.export_jobs import ExportJob, UnknownExport
-from node.exchange.errors import ExchangeRefused, IdempotencyConflict
-from node.handlers.catch_up import catch_up, get_usable_grant
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem, explain_failure, refusal_problem
-from node.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
-from node.handlers.scope import check_is_table, check_may_use
+from node.gateway.exchange.consumer.client import DataRequest, DataResponse, derive_owner
+from node.gateway.exchange.consumer.export_jobs import ExportJob, UnknownExport
+from node.gateway.exchange.errors import ExchangeRefused, IdempotencyConflict
+from node.replication.credentials.tokens import Token
+from node.web.handlers.catch_up import catch_up, get_usable_grant
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem, explain_failure, refusal_problem
+from node.web.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
+from node.web.handlers.scope import check_is_table, check_may_use
 
 
 async def start_export(

@@ -20,7 +20,7 @@ from contracts.state import View
 from contracts.state_machine import BlockExecution
 from ledger.codec import Format
 from ledger.types import Height
-from node.handlers.context import DepartmentContext
+from node.web.handlers.context import DepartmentContext
 
 
 def build_action_records(

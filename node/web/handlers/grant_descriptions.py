@@ -21,7 +21,7 @@ from contracts.issuers import get_portal
 from contracts.retention import get_holds
 from contracts.state import View, consumer_grants_list
 from contracts.vocabularies import get_current_terms
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
 
 
 def iter_grants(view: LedgerView, department: str) -> Iterator[Grant]:

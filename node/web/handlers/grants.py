@@ -1,7 +1,8 @@
 """Requests, amends and approves grants.
 
 The other decisions, such as refusing or revoking, need no preparation. Routes and pages pass their
-records straight to `node.handlers.submit.write`. `contracts.grant_lifecycle` has the rules for all.
+records straight to `node.web.handlers.submit.write`. `contracts.grant_lifecycle` has the rules for
+all.
 """
 
 from collections.abc import Sequence
@@ -17,11 +18,11 @@ from contracts.consortium import get_setting
 from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import InvalidRowFilter, RowCondition, RowFilter, normalize_row_filter
 from contracts.vocabularies import get_current_terms
-from node.credentials.tokens import Token
-from node.handlers.catch_up import catch_up, read_caught_up
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import (
+from node.replication.credentials.tokens import Token
+from node.web.handlers.catch_up import catch_up, read_caught_up
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import (
     DryRunResult,
     GrantLimits,
     GrantRequestBody,
@@ -29,7 +30,7 @@ from node.handlers.schemas.sharing import (
     RowFilterCondition,
     WriteResult,
 )
-from node.handlers.submit import WriteOptions, write
+from node.web.handlers.submit import WriteOptions, write
 
 YEAR_MS = 365 * 86_400_000
 """Default validity period of a grant."""

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import blocks_missing
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import blocks_missing
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 
 The store has no index by kind, author or exchange ID. Each request therefore scans a bounded range
 of leaves, and a list continues from the position at which its previous page ended. A node serves
-these requests only once it has all blocks (`node.http.availability`).
+these requests only once it has all blocks (`node.web.http.availability`).
 """
 
 import re
@@ -13,19 +13,19 @@ from itertools import islice
 from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from contracts.consortium import get_node
 from contracts.registry import CONTRACTS
-from node.credentials.tokens import Token
 from node.errors import LocalizedText
-from node.exchange.vault import ConsumerEntry, ProviderEntry
-from node.handlers.context import DepartmentContext
-from node.handlers.id_resolution import RESTRICTED_PREFIX_LENGTH_MIN, check_departments
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.pagination import PAGE_ROWS_MAX
-from node.handlers.problems import Problem
-from node.handlers.record_descriptions import RecordDescriber
-from node.handlers.schemas.sharing import BlockView, SearchResult
-from node.handlers.scope import may_see_record
-from node.handlers.serializers import to_jsonable
-from node.storage.ledger_view import LedgerView, StoredBlock, StoredRecord
+from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.replication.credentials.tokens import Token
+from node.replication.storage.ledger_view import LedgerView, StoredBlock, StoredRecord
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.id_resolution import RESTRICTED_PREFIX_LENGTH_MIN, check_departments
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.pagination import PAGE_ROWS_MAX
+from node.web.handlers.problems import Problem
+from node.web.handlers.record_descriptions import RecordDescriber
+from node.web.handlers.schemas.sharing import BlockView, SearchResult
+from node.web.handlers.scope import may_see_record
+from node.web.handlers.serializers import to_jsonable
 
 SCAN_LEAVES_MAX = 10_000
 """Maximum leaves that one request scans. It parses at most `PAGE_ROWS_MAX` of them."""

@@ -1,4 +1,4 @@
-"""Assembles a person's access log at a portal, from all providers (`node.access_logs`)."""
+"""Assembles a person's access log at a portal, from all providers (`node.privacy.access_logs`)."""
 
 import asyncio
 import base64
@@ -38,7 +38,10 @@ from ledger.codec import encode
 from ledger.errors import LedgerError
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
-from node.access_logs.access_log import (
+from node.errors import LocalizedText
+from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.errors import ExchangeRefused, SignInRefused
+from node.privacy.access_logs.access_log import (
     ACCESS_LOG_RESPONSE,
     DETAILS_EXCHANGES_MAX,
     DETAILS_METHOD,
@@ -47,17 +50,21 @@ from node.access_logs.access_log import (
     AccessDetailsRequest,
     AccessLogResponse,
 )
-from node.access_logs.portal_grants import latest_portal_grant
-from node.access_logs.recent_accesses import RecentAccesses
-from node.credentials.tokens import Token
-from node.errors import LocalizedText
-from node.exchange.consumer.client import DataRequest, DataResponse
-from node.exchange.errors import ExchangeRefused, SignInRefused
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.proofs import wait_until_certified
-from node.handlers.schemas.my_data import (
+from node.privacy.access_logs.portal_grants import latest_portal_grant
+from node.privacy.access_logs.recent_accesses import RecentAccesses
+from node.privacy.oidc.id_token import VerifiedSubject, verify_id_token
+from node.replication.credentials.tokens import Token
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.department_rpc import call_department
+from node.replication.runtime.ledger_time import was_skipped_by_clock_jump
+from node.replication.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
+from node.replication.storage.ledger_view import LedgerView
+from node.system.threads import REQUEST_POOL, CancellationToken, in_thread
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.proofs import wait_until_certified
+from node.web.handlers.schemas.my_data import (
     ENTRIES_MAX,
     AccessLogEntry,
     AccessLogRequest,
@@ -72,14 +79,7 @@ from node.handlers.schemas.my_data import (
     ReceiptView,
     RecentView,
 )
-from node.handlers.schemas.sharing import RowFilterCondition
-from node.oidc.id_token import VerifiedSubject, verify_id_token
-from node.peers.rpc import RpcError
-from node.runtime.department_rpc import call_department
-from node.runtime.ledger_time import was_skipped_by_clock_jump
-from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
-from node.storage.ledger_view import LedgerView
-from node.system.threads import REQUEST_POOL, CancellationToken, in_thread
+from node.web.handlers.schemas.sharing import RowFilterCondition
 
 PROVIDER_TIMEOUT_S = 10.0
 """Time for which a department may be silent. One that is still working gets three times as long."""

@@ -1,11 +1,11 @@
-"""Reports a node's status. `node.health` has the checks."""
+"""Reports a node's status. `node.web.health` has the checks."""
 
 from dataclasses import asdict
 
 from consensus.leader import PeerProgress
-from node.handlers.context import DepartmentContext
-from node.handlers.schemas.sharing import NodeStatus
-from node.health.checks import is_healthy
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.schemas.sharing import NodeStatus
+from node.web.health.checks import is_healthy
 
 
 def get_status(department: DepartmentContext) -> NodeStatus:

@@ -5,9 +5,9 @@ import binascii
 from collections.abc import Callable
 from typing import TypeVar
 
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.storage.ledger_view import KeyRange
+from node.replication.storage.ledger_view import KeyRange
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")

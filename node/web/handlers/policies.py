@@ -1,18 +1,18 @@
-"""Publishes and simulates policies. `node.policies` applies them to new grant requests."""
+"""Publishes and simulates policies. `node.gateway.policies` applies them to new grant requests."""
 
 from audit.cedar import evaluate_policy, find_policy_errors
 from contracts import policies as contract
 from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
 from contracts.state import grants_list
-from node.credentials.tokens import Token
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.schemas.policies import PolicyBody, PolicySimulationResult
-from node.handlers.schemas.sharing import DryRunResult, WriteResult
-from node.handlers.scope import check_scope
-from node.handlers.submit import WriteOptions, write
+from node.replication.credentials.tokens import Token
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.policies import PolicyBody, PolicySimulationResult
+from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
+from node.web.handlers.scope import check_scope
+from node.web.handlers.submit import WriteOptions, write
 
 SIMULATED_MAX = 1_000
 """How many of the latest grant requests a simulation covers."""

@@ -8,8 +8,8 @@ from starlette.responses import JSONResponse
 from common.error_codes import ERROR_CODES, UNKNOWN_ERROR, get_error_code
 from contracts.error_classes import Denied, ErrorCode, Failure, InvalidRequest
 from contracts.writes import WriteState
-from node.exchange.errors import ExchangeRefused, WriteNotRepeated
-from node.handlers.schemas.sharing import ExchangeFailure
+from node.gateway.exchange.errors import ExchangeRefused, WriteNotRepeated
+from node.web.handlers.schemas.sharing import ExchangeFailure
 
 MEDIA_TYPE = "application/problem+json"
 

@@ -1,15 +1,15 @@
-"""Exports a department's record of processing activities (`node.handlers.processing_record`)."""
+"""Exports a department's record of processing activities (`handlers.processing_record`)."""
 
 from typing import Literal
 
 from common.i18n import Language
-from node.credentials.tokens import Token
-from node.handlers.context import DepartmentContext
-from node.handlers.downloads import Download, render_sheet
-from node.handlers.grant_descriptions import iter_grants
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.processing_record import build_processing_record
-from node.handlers.scope import check_unscoped
+from node.replication.credentials.tokens import Token
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.downloads import Download, render_sheet
+from node.web.handlers.grant_descriptions import iter_grants
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.processing_record import build_processing_record
+from node.web.handlers.scope import check_unscoped
 
 
 def get_processing_record(

@@ -12,14 +12,14 @@ from common.workbook import Sheet
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
 from ledger.timestamps import format_time
-from node.handlers.grant_descriptions import (
+from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers.grant_descriptions import (
     describe_retention,
     describe_term,
     get_department_title,
     get_grant_dataset,
     load_field_titles,
 )
-from node.storage.ledger_view import LedgerView
 
 
 def build_processing_record(

@@ -6,11 +6,11 @@ from contextlib import aclosing
 
 from audit.proofs.build import Prover
 from ledger.checkpoints import Certificate
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.runtime.node import Node
-from node.runtime.prover import CertifiedSnapshot, create_prover
+from node.replication.runtime.node import Node
+from node.replication.runtime.prover import CertifiedSnapshot, create_prover
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
 
 BUNDLE_LEAVES_MAX = 10_000
 """How many leaves after a receipt the node searches for the other parts of its bundle."""

@@ -1,7 +1,7 @@
 """The recipients to notify when a person's data is corrected, erased or restricted (GDPR Art. 19).
 
 The list includes deferred grants, so it is only for the data protection officer. The person's
-document is `node.handlers.access_report`.
+document is `node.web.handlers.access_report`.
 """
 
 from collections import defaultdict
@@ -13,15 +13,15 @@ from contracts.catalogue import ACCESS_LOG_DATASET, Dataset
 from contracts.grants import Grant
 from contracts.usage_index import is_disclosed
 from ledger.timestamps import format_time
-from node.access_logs.access_history import FoundAccess, FoundAccesses
-from node.handlers.grant_descriptions import (
+from node.privacy.access_logs.access_history import FoundAccess, FoundAccesses
+from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers.grant_descriptions import (
     describe_term,
     get_department_title,
     get_grant_dataset,
     iter_grants,
     load_field_titles,
 )
-from node.storage.ledger_view import LedgerView
 
 
 def build_recipient_list(

@@ -1,6 +1,7 @@
 """Object-level authorization: the datasets, grants and records that a token may see or change.
 
-`node.http.authorization` decides which routes a role may call. Within a route, two limits apply:
+`node.web.http.authorization` decides which routes a role may call. Within a route, two limits
+apply:
 
 - A token with `datasets` is limited to these datasets and their grants, whatever its role.
 - An application's token is limited to the grants of its department that name its application.
@@ -15,12 +16,12 @@ from contracts.state import View
 from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import Record
-from node.credentials.tokens import Token
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import check_leaf_backfilled
-from node.handlers.problems import Problem
-from node.storage.ledger_view import LedgerView, StoredRecord
+from node.gateway.exchange.errors import ExchangeRefused
+from node.replication.credentials.tokens import Token
+from node.replication.storage.ledger_view import LedgerView, StoredRecord
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import check_leaf_backfilled
+from node.web.handlers.problems import Problem
 
 
 def check_scope(token: Token, dataset: str) -> None:

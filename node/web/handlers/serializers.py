@@ -19,8 +19,9 @@ from contracts.grants import (
 from contracts.limits import EXCHANGE_USAGE_MIN
 from contracts.retention import get_holds, list_unconfirmed_custodians
 from contracts.services import Service
-from node.handlers.grant_descriptions import is_in_my_data
-from node.handlers.schemas.sharing import (
+from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers.grant_descriptions import is_in_my_data
+from node.web.handlers.schemas.sharing import (
     CustodianView,
     DatasetView,
     EmergencyView,
@@ -32,7 +33,6 @@ from node.handlers.schemas.sharing import (
     RetentionView,
     ServiceInterface,
 )
-from node.storage.ledger_view import LedgerView
 
 
 def dataset_view(dataset: Dataset) -> DatasetView:

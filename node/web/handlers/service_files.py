@@ -14,22 +14,22 @@ from pathlib import Path
 from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import list_serving_nodes
 from contracts.services import Service
-from node.credentials.tokens import Token
-from node.handlers.context import DepartmentContext
-from node.handlers.downloads import Download
-from node.handlers.problems import Problem
-from node.handlers.scope import check_scope
-from node.peers.rpc import (
+from node.gateway.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
+from node.replication.credentials.tokens import Token
+from node.replication.peers.rpc import (
     TRANSFER_BYTES_PER_S_MIN,
     PeerUnavailable,
     RpcError,
     method_name_at,
     read_response,
 )
-from node.runtime.lifecycle import Lifecycle
-from node.runtime.node import Node
-from node.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
+from node.replication.runtime.lifecycle import Lifecycle
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.downloads import Download
+from node.web.handlers.problems import Problem
+from node.web.handlers.scope import check_scope
 
 SERVICE_FILE_METHOD = "service-file"
 

@@ -2,16 +2,16 @@
 
 from audit.proofs.format import BundleOpenings, OpenedText
 from contracts.writes import WriteState
-from node.credentials.tokens import Token
-from node.exchange.consumer.client import derive_owner
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem, refusal_problem
-from node.handlers.proofs import BUNDLE_LEAVES_MAX
-from node.handlers.schemas.service_writes import WriteStatus
-from node.handlers.scope import get_visible_grant
+from node.gateway.exchange.consumer.client import derive_owner
+from node.gateway.exchange.errors import ExchangeRefused
+from node.replication.credentials.tokens import Token
 from node.system.threads import REQUEST_POOL, in_thread
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem, refusal_problem
+from node.web.handlers.proofs import BUNDLE_LEAVES_MAX
+from node.web.handlers.schemas.service_writes import WriteStatus
+from node.web.handlers.scope import get_visible_grant
 
 
 async def get_write(department: DepartmentContext, token: Token, key: str) -> WriteStatus:

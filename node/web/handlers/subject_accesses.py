@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 
 from audit.usage_index import SubjectAccesses
-from node.access_logs.access_history import FoundAccesses
-from node.credentials.tokens import Token
-from node.handlers.access_logging import log_data_access
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.handlers.scope import check_unscoped
-from node.sources.base import SourceUnavailable
+from node.gateway.sources.base import SourceUnavailable
+from node.privacy.access_logs.access_history import FoundAccesses
+from node.replication.credentials.tokens import Token
+from node.web.handlers.access_logging import log_data_access
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
+from node.web.handlers.scope import check_unscoped
 
 RETRY_AFTER_MS = 10_000
 

@@ -13,18 +13,18 @@ from contracts.registry import CONTRACTS, decode_body
 from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
-from node.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
-from node.credentials.tokens import Token, principal_key
 from node.errors import Unavailable
-from node.exchange.batcher import TRANSIENT_REJECTIONS
-from node.handlers.catch_up import read_caught_up
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import DryRunResult, WriteResult
-from node.handlers.scope import check_write_scope
-from node.replica import ports
-from node.runtime.node import OutcomeUnknown, Wait
+from node.gateway.exchange.batcher import TRANSIENT_REJECTIONS
+from node.replication.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
+from node.replication.credentials.tokens import Token, principal_key
+from node.replication.replica import ports
+from node.replication.runtime.node import OutcomeUnknown, Wait
 from node.system import tracing
+from node.web.handlers.catch_up import read_caught_up
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
+from node.web.handlers.scope import check_write_scope
 
 
 class WriteOptions(BaseModel):

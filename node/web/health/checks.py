@@ -9,7 +9,7 @@ checks. A node is healthy if no check has failed.
 | `warning` | The node works, but action is needed within days.    |
 | `failed`  | Something is not working now.                        |
 
-The remaining checks are in `node.health.runtime_checks`.
+The remaining checks are in `node.web.health.runtime_checks`.
 """
 
 import json
@@ -28,19 +28,19 @@ from contracts.calendars import DAY_MS
 from contracts.issuers import Issuer
 from ledger.errors import LedgerError
 from ledger.timestamps import format_date, format_time
+from node.alarms import ALARMS
 from node.config import Config
-from node.credentials.identity import load_genesis, load_identity, read_disabled_marker
-from node.credentials.tls_certificate import create_tls_context, tls_files
-from node.credentials.tokens import Token, TokenStore
 from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, join_localized
-from node.exchange.vault import check_vault_exists
-from node.oidc.issuer_keys import IssuerStatus
-from node.peers import DialFailure
-from node.replica.alarms import ALARMS
-from node.replica.errors import NodeError
-from node.runtime.clock_guard import HOLD_REMEDY, describe_hold
-from node.runtime.peer_monitor import format_skew
-from node.storage.leveldb import check_store_exists
+from node.gateway.exchange.vault import check_vault_exists
+from node.privacy.oidc.issuer_keys import IssuerStatus
+from node.replication.credentials.identity import load_genesis, load_identity, read_disabled_marker
+from node.replication.credentials.tls_certificate import create_tls_context, tls_files
+from node.replication.credentials.tokens import Token, TokenStore
+from node.replication.peers import DialFailure
+from node.replication.replica.errors import NodeError
+from node.replication.runtime.clock_guard import HOLD_REMEDY, describe_hold
+from node.replication.runtime.peer_monitor import format_skew
+from node.replication.storage.leveldb import check_store_exists
 from node.system.files import FREE_BYTES_MIN, unavailable, write_atomically
 from node.system.trusted_time import ClockReading
 

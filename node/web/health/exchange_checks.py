@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from ledger.types import NodeId
 from node.errors import LocalizedText
-from node.exchange.consumer.balancer import Ejection
-from node.health.checks import HealthCheck, format_names
-from node.runtime.metrics import Metrics
+from node.gateway.exchange.consumer.balancer import Ejection
+from node.replication.runtime.metrics import Metrics
 from node.system.periodic import run_periodically
+from node.web.health.checks import HealthCheck, format_names
 
 SAMPLE_INTERVAL_S = 5.0
 SAMPLES_MAX = 12

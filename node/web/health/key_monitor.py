@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from node.credentials.pkcs11 import Pkcs11Signer
-from node.replica.ports import Alarm
-from node.system.alarms import Alarms
+from node.replication.credentials.pkcs11 import Pkcs11Signer
+from node.replication.replica.ports import Alarm
+from node.system.active_alarms import Alarms
 from node.system.threads import in_thread
 
 PROBE_INTERVAL_S = 2.0

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 
 from node.config import Config, RpcSection
 from node.errors import LocalizedText
-from node.health.checks import HealthCheck, format_names
-from node.storage.sync_monitor import SlowDisk, Store
+from node.replication.storage.fsync_monitor import SlowDisk, Store
+from node.web.health.checks import HealthCheck, format_names
 
 FREQUENT_ELECTIONS_MIN = 5
 """Elections per minute from which the check warns. A rolling restart causes fewer."""

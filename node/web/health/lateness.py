@@ -5,8 +5,8 @@
 2. The jobs go by block time, and an idle ledger has no new blocks. A delay therefore counts from
    the first block that allows the work.
 3. The time allowed for a rebuild, or for the recount of a closed period, is not a delay
-   (`node.usage_index.schedule`). Daily work has no such allowance: if it takes longer than a day,
-   the node is falling behind.
+   (`node.privacy.usage_index.schedule`). Daily work has no such allowance: if it takes longer than
+   a day, the node is falling behind.
 4. Work is *late* once its delay exceeds `index-interval-ms` plus `MARGIN_MS`.
 """
 
@@ -29,18 +29,18 @@ from contracts.retention import get_latest_expiry_ms
 from contracts.usage_index import IndexState, get_index, get_latest_index, get_recounters
 from ledger.timestamps import format_date, format_time
 from node.errors import LocalizedText, Unavailable
-from node.health.checks import HealthCheck, catch_as_failed_check, format_names
-from node.retention.enforcer import RetentionEnforcer
-from node.runtime.ledger_time import get_block_time_ms
-from node.runtime.node import Node
-from node.system.periodic import run_periodically
-from node.system.threads import in_thread
-from node.usage_index.indexer import UsageIndexer
-from node.usage_index.schedule import (
+from node.privacy.retention.enforcer import RetentionEnforcer
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.privacy.usage_index.schedule import (
     get_rebuild_allowance_ms,
     list_due_recounters,
 )
-from node.usage_index.stores import StoreId
+from node.privacy.usage_index.stores import StoreId
+from node.replication.runtime.ledger_time import get_block_time_ms
+from node.replication.runtime.node import Node
+from node.system.periodic import run_periodically
+from node.system.threads import in_thread
+from node.web.health.checks import HealthCheck, catch_as_failed_check, format_names
 
 INTERVAL_S = 60.0
 """Time between measurements. Each reads one state value per period and a few per grant."""

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
-from node.consent.sync import ConsentSync
 from node.errors import LocalizedText
-from node.health.checks import HealthCheck, format_names
+from node.privacy.consent.fetcher import ConsentSync
+from node.web.health.checks import HealthCheck, format_names
 
 _REMEDY = LocalizedText(
     "The node fetches them by itself. Check that the identity providers and all nodes of these "

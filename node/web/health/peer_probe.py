@@ -6,13 +6,13 @@ import msgspec
 
 from consensus.messages import PROTOCOL_VERSION
 from ledger.genesis import GenesisFile
-from node.credentials.identity import Identity
 from node.errors import ConfigInvalid
-from node.peers import DialFailure, PeerLimits, PeerUnavailable, RpcError
-from node.peers.dialer import Dialer, Resolver, explain_dial_error
-from node.peers.frames import Hello
-from node.peers.handshake import SOFTWARE
-from node.peers.single_request import call_address
+from node.replication.credentials.identity import Identity
+from node.replication.peers import DialFailure, PeerLimits, PeerUnavailable, RpcError
+from node.replication.peers.dialer import Dialer, Resolver, explain_dial_error
+from node.replication.peers.frames import Hello
+from node.replication.peers.handshake import SOFTWARE
+from node.replication.peers.single_request import call_address
 
 RESPONSE_TIMEOUT_S = 5.0
 """Timeout for connecting to a node, and for its response, in seconds."""

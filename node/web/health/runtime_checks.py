@@ -19,11 +19,25 @@ from contracts.consortium import RULES_SUPPORTED, get_next_rules, get_supported_
 from ledger.checkpoints import signatures_needed
 from ledger.timestamps import LATEST_MS
 from ledger.types import NodeId
-from node.consent.sync import ConsentSync
+from node.alarms import ALARMS
 from node.errors import LocalizedText, join_localized
-from node.exchange.consumer.balancer import LoadBalancer
-from node.exchange.provider.readiness import find_clock_skew_reason
-from node.health.checks import (
+from node.gateway.exchange.consumer.balancer import LoadBalancer
+from node.gateway.exchange.provider.readiness import find_clock_skew_reason
+from node.privacy.consent.fetcher import ConsentSync
+from node.privacy.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
+from node.privacy.retention.enforcer import RetentionEnforcer
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.replication.peers import DialFailure, PeerUnavailable, RpcError
+from node.replication.peers.dialer import KEY_MISMATCH
+from node.replication.peers.rpc import read_response
+from node.replication.replica.errors import NodeError
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.runtime.clock_guard import HOLD_REMEDY
+from node.replication.runtime.node import Node
+from node.replication.storage.fsync_monitor import Store
+from node.system.periodic import Step, run_periodically
+from node.system.threads import in_thread, run_in_daemon_thread
+from node.web.health.checks import (
     HealthCheck,
     LocalStats,
     PeerState,
@@ -39,25 +53,11 @@ from node.health.checks import (
     run_local_checks,
     sample_free_space,
 )
-from node.health.exchange_checks import SourceLoadMonitor, check_ejections
-from node.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
-from node.health.lateness import LatenessMonitor, ServedDepartment
-from node.health.missing_consents import check_missing_consents
-from node.health.siblings import SiblingComparison
-from node.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
-from node.peers import DialFailure, PeerUnavailable, RpcError
-from node.peers.dialer import KEY_MISMATCH
-from node.peers.rpc import read_response
-from node.replica.alarms import ALARMS
-from node.replica.errors import NodeError
-from node.replica.rollback_guard import ReplicaStatus
-from node.retention.enforcer import RetentionEnforcer
-from node.runtime.clock_guard import HOLD_REMEDY
-from node.runtime.node import Node
-from node.storage.sync_monitor import Store
-from node.system.periodic import Step, run_periodically
-from node.system.threads import in_thread, run_in_daemon_thread
-from node.usage_index.indexer import UsageIndexer
+from node.web.health.exchange_checks import SourceLoadMonitor, check_ejections
+from node.web.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
+from node.web.health.lateness import LatenessMonitor, ServedDepartment
+from node.web.health.missing_consents import check_missing_consents
+from node.web.health.siblings import SiblingComparison
 
 HEALTH_METHOD = "health"
 """The RPC method. It returns a `HealthResponse` as JSON."""
@@ -419,7 +419,7 @@ class Health:
         return HealthCheck("version", "ok", text)
 
     def _check_hsm(self) -> list[HealthCheck]:
-        """Report the latest results of `node.health.key_monitor`."""
+        """Report the latest results of `node.web.health.key_monitor`."""
         if failures := self._node.alarms.get_details("signing-unavailable"):
             return [HealthCheck("hsm", "failed", failures[0], ALARMS["signing-unavailable"].remedy)]
         text = LocalizedText("the PKCS#11 token signs with this node's keys")
@@ -452,7 +452,7 @@ class Health:
         return checks
 
     def _check_sources(self) -> HealthCheck:
-        """Report the latest results of `node.server.source_monitor`."""
+        """Report the latest results of `node.admin.server.source_monitor`."""
         problems = self._node.alarms.get_details("source-incompatible")
         if problems:
             return HealthCheck(

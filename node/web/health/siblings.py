@@ -14,15 +14,15 @@ from typing import NamedTuple
 import msgspec
 
 from ledger.types import NodeId
-from node.credentials.tokens import TokenStore
 from node.errors import LocalizedText
-from node.health.checks import HealthCheck, State, format_names
-from node.peers import RpcError
-from node.runtime.department_rpc import call_node, list_siblings
-from node.runtime.node import Node
-from node.sources.base import SourceRegistry
-from node.sources.digests import FileDigest, LocalFile
+from node.gateway.sources.base import SourceRegistry
+from node.gateway.sources.digests import FileDigest, LocalFile
+from node.replication.credentials.tokens import TokenStore
+from node.replication.peers import RpcError
+from node.replication.runtime.department_rpc import call_node, list_siblings
+from node.replication.runtime.node import Node
 from node.system.threads import run_in_daemon_thread
+from node.web.health.checks import HealthCheck, State, format_names
 
 DIGESTS_METHOD = "digests"
 """The RPC method. It returns JSON: a `Copy` by dataset name, and that of the tokens under ""."""

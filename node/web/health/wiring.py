@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from functools import partial
 
-from node.credentials.identity import Identity
-from node.health.key_monitor import PROBE_INTERVAL_S, probe_keys
-from node.health.runtime_checks import HEALTH_METHOD, Health
-from node.oidc.issuer_keys import IssuerKeys
-from node.runtime.lifecycle import Lifecycle
+from node.privacy.oidc.issuer_keys import IssuerKeys
+from node.replication.credentials.identity import Identity
+from node.replication.runtime.lifecycle import Lifecycle
 from node.system.periodic import run_periodically
+from node.web.health.key_monitor import PROBE_INTERVAL_S, probe_keys
+from node.web.health.runtime_checks import HEALTH_METHOD, Health
 
 
 def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys) -> Health:

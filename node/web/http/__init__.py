@@ -9,5 +9,5 @@ accepted.
 Start with `app`, which assembles the FastAPI application. A request passes through `middleware`
 (proxy and response headers), `admission` (authentication and limits) and `authorization` (roles) to
 a function in `routes`. The use cases, the schemas of bodies and the list of errors are in
-`node.handlers`. `exception_handlers` converts errors to responses.
+`node.web.handlers`. `exception_handlers` converts errors to responses.
 """

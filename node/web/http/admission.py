@@ -24,16 +24,16 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ledger.quotas import FairQuota
 from node.config import HttpSection
-from node.credentials.tokens import Token, principal_key
-from node.handlers.client_address import client_address
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.http.availability import check_backfilled, check_in_service
-from node.http.json_limits import check_json
-from node.protocols.headers import is_gzip
+from node.gateway.protocols.headers import is_gzip
+from node.replication.credentials.tokens import Token, principal_key
 from node.system.disconnects import watch_client
 from node.system.listener import ConnectionSlot
 from node.system.rlimits import descriptors_max
+from node.web.handlers.client_address import client_address
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
+from node.web.http.availability import check_backfilled, check_in_service
+from node.web.http.json_limits import check_json
 
 RETRY_AFTER_MS = 1_000
 
@@ -53,7 +53,7 @@ XROAD_SOAP_PATH = "/cgi-bin/consumer_proxy"
 """Where X-Road's SOAP clients post, if not to the root."""
 
 CALL_PATHS = re.compile(f"/(v1/services|r1)/.*|{XROAD_SOAP_PATH}", re.DOTALL)
-"""Routes of service calls. They accept HTTP Basic, and only `node.protocols` reads their bodies."""
+"""Routes of service calls. They accept HTTP Basic, and only `protocols` reads their bodies."""
 
 UPLOAD_PATHS = ("/v1/reports", "/v1/reports/acknowledgements")
 """Routes that read their bodies incrementally, so the body limit does not apply."""
@@ -136,7 +136,7 @@ class ConsoleUser(Protocol):
 
 
 class ConsoleApp(Protocol):
-    """The console's ASGI application (`node.console.app`)."""
+    """The console's ASGI application (`node.web.console.app`)."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a page."""

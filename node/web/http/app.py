@@ -8,9 +8,11 @@ from starlette.exceptions import HTTPException
 from starlette.types import Scope
 
 from node.errors import StatsNotReady, Unavailable
-from node.handlers.problems import Problem
-from node.handlers.service_grants import XRoadIndex
-from node.http.exception_handlers import (
+from node.replication.runtime.node import Node
+from node.system import tracing
+from node.web.handlers.problems import Problem
+from node.web.handlers.service_grants import XRoadIndex
+from node.web.http.exception_handlers import (
     handle_http_exception,
     handle_problem,
     handle_stats_not_ready,
@@ -18,8 +20,8 @@ from node.http.exception_handlers import (
     handle_unexpected_error,
     handle_validation_error,
 )
-from node.http.openapi import ERROR_RESPONSES
-from node.http.routes import (
+from node.web.http.openapi import ERROR_RESPONSES
+from node.web.http.routes import (
     alerts,
     api_docs,
     catalogue,
@@ -31,6 +33,7 @@ from node.http.routes import (
     events,
     exchanges,
     exports,
+    external_exchanges,
     grants,
     health,
     my_data,
@@ -39,7 +42,6 @@ from node.http.routes import (
     processing_activities,
     proofs,
     records,
-    reports,
     services,
     soap,
     subject_accesses,
@@ -47,8 +49,6 @@ from node.http.routes import (
     usage_stats,
     writes,
 )
-from node.runtime.node import Node
-from node.system import tracing
 
 
 def create_api(node: Node) -> FastAPI:
@@ -82,7 +82,7 @@ def create_api(node: Node) -> FastAPI:
         exports,
         writes,
         records,
-        reports,
+        external_exchanges,
         grants,
         consortium,
         catalogue,
@@ -125,7 +125,7 @@ def _configure_telemetry() -> TelemetryConfig:
         "tracing": tracing.get_provider() is not None,
         "exclude": _is_untraced,
         "operation_spans": False,
-        # FastAPI's own exporters would bypass the allow-list in `node.server.span_export`.
+        # FastAPI's own exporters would bypass the allow-list in `node.admin.server.span_export`.
         "auto_configure": False,
         "metrics": False,
         "logs": False,

@@ -8,17 +8,17 @@ from typing import Annotated
 
 from fastapi import Depends, Path, Request
 
-from node.credentials.tokens import Token
-from node.handlers.catch_up import resolve_grant_id
-from node.handlers.context import DepartmentContext
-from node.handlers.id_resolution import resolve_id
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import ShortId
+from node.replication.credentials.tokens import Token
 from node.roles import READER_ROLES, ROLES
+from node.web.handlers.catch_up import resolve_grant_id
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.id_resolution import resolve_id
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import ShortId
 
 
 def get_department(request: Request) -> DepartmentContext:
-    """Return the department for which `node.http.admission` admitted the request."""
+    """Return the department for which `node.web.http.admission` admitted the request."""
     department: DepartmentContext = request.scope["state"]["department"]
     return department
 

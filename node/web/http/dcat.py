@@ -1,6 +1,6 @@
 """Describes datasets in DCAT-AP 3.0.1, the vocabulary of European open-data portals.
 
-rdflib is slow to import, so `node.http.routes.dcat` imports this module on first use.
+rdflib is slow to import, so `node.web.http.routes.dcat` imports this module on first use.
 """
 
 from collections.abc import Iterable, Iterator

@@ -5,13 +5,13 @@ from contextlib import aclosing, suppress
 
 from fastapi import Request, Response
 
-from node.credentials.tokens import Token
 from node.errors import Unavailable
-from node.exchange.errors import ExchangeRefused
-from node.exchange.spool import ResultDiscarded
-from node.handlers.context import DepartmentContext
-from node.handlers.disconnects import wait_for_disconnect
-from node.handlers.downloads import Download
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.spool import ResultDiscarded
+from node.replication.credentials.tokens import Token
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.disconnects import wait_for_disconnect
+from node.web.handlers.downloads import Download
 
 
 def attachment_response(download: Download) -> Response:

@@ -16,10 +16,10 @@ from starlette.routing import compile_path
 
 from ledger.timestamps import format_time
 from node.errors import describe_unavailable
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import PATTERN_DESCRIPTIONS
-from node.http.authorization import get_department
-from node.runtime.ledger_time import get_standstill_end_ms
+from node.replication.runtime.ledger_time import get_standstill_end_ms
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import PATTERN_DESCRIPTIONS
+from node.web.http.authorization import get_department
 
 TIME_DEPENDENT_CODES = (
     "emergency-expired",

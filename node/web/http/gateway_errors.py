@@ -6,9 +6,9 @@ from typing import Any
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from node.handlers.problems import ERROR_HEADER
-from node.http.admission import CALL_PATHS, XROAD_SOAP_PATH
-from node.protocols import soap
+from node.gateway.protocols import soap
+from node.web.handlers.problems import ERROR_HEADER
+from node.web.http.admission import CALL_PATHS, XROAD_SOAP_PATH
 
 _XROAD_TYPES = {
     403: "Server.ServerProxy.AccessDenied",

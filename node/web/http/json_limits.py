@@ -2,7 +2,7 @@
 
 import json
 
-from node.handlers.problems import Problem
+from node.web.handlers.problems import Problem
 
 JSON_VALUES_MAX = 100_000
 """Values in one body, estimated from its commas and brackets. Parsing blocks the event loop."""

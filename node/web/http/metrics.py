@@ -1,7 +1,7 @@
 """Exposes a node's metrics in Prometheus format. `docker/monitoring` has alerts and a dashboard.
 
-Counters and latencies live in `node.runtime.metrics`. All other values are read here on each
-scrape. Their cardinality grows with members, datasets and tokens, but never with the ledger.
+Counters and latencies live in `node.replication.runtime.metrics`. All other values are read here on
+each scrape. Their cardinality grows with members, datasets and tokens, but never with the ledger.
 """
 
 from collections import Counter
@@ -13,9 +13,9 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from contracts.consortium import RULES_SUPPORTED
-from node.handlers.context import DepartmentContext
-from node.health.checks import STATES
-from node.health.runtime_checks import VERSION
+from node.web.handlers.context import DepartmentContext
+from node.web.health.checks import STATES
+from node.web.health.runtime_checks import VERSION
 
 
 def render_metrics(department: DepartmentContext) -> bytes:

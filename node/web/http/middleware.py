@@ -14,9 +14,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from node.config import parse_trusted_networks
-from node.handlers.problems import Problem
-from node.http.admission import CALL_PATHS, CONSOLE_PATHS, HEALTH_PATHS, STREAM_PATHS
-from node.runtime.node import Node
+from node.replication.runtime.node import Node
+from node.web.handlers.problems import Problem
+from node.web.http.admission import CALL_PATHS, CONSOLE_PATHS, HEALTH_PATHS, STREAM_PATHS
 
 SECURITY_HEADERS = (
     (b"x-content-type-options", b"nosniff"),

@@ -12,8 +12,8 @@ from typing import Any
 
 from fastapi import FastAPI
 
-from node.handlers.problems import MEDIA_TYPE
-from node.http.admission import HEALTH_PATHS
+from node.web.handlers.problems import MEDIA_TYPE
+from node.web.http.admission import HEALTH_PATHS
 
 Schema = dict[str, Any]
 

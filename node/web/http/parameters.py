@@ -5,10 +5,10 @@ from typing import Annotated, Literal
 
 from fastapi import Depends, Header, Query, Request
 
-from node.handlers.ledger_search import check_kind
-from node.handlers.problems import Problem
-from node.handlers.submit import WriteOptions
-from node.http.authorization import AnyRole, get_department
+from node.web.handlers.ledger_search import check_kind
+from node.web.handlers.problems import Problem
+from node.web.handlers.submit import WriteOptions
+from node.web.http.authorization import AnyRole, get_department
 
 BARRIER_RETRY_S = 0.1
 """Delay before a read barrier is repeated. It fails at once while there is no leader."""

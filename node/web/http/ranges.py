@@ -2,7 +2,7 @@
 
 import re
 
-from node.handlers.problems import Problem
+from node.web.handlers.problems import Problem
 
 _BYTE_RANGE = re.compile(r"bytes=([0-9]{0,20})-([0-9]{0,20})", re.IGNORECASE)
 

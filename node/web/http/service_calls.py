@@ -13,21 +13,21 @@ from starlette.types import Receive, Scope, Send
 
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
-from node.credentials.tokens import Token
-from node.exchange.consumer.client import CallRequest, DataResponse
-from node.exchange.consumer.export_jobs import BARRIER_INTERVAL_S
-from node.exchange.errors import ExchangeRefused
-from node.handlers.catch_up import retry_if_amended
-from node.handlers.consent_url import exchange_problem
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem, refusal_problem
-from node.handlers.service_grants import find_call_grant
-from node.http.authorization import get_department
-from node.http.downloads import stream_download
-from node.protocols.calls import parse_request
-from node.protocols.headers import is_digest, is_gzip, list_unforwarded_headers
-from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
-from node.protocols.rest import remove_base_path
+from node.gateway.exchange.consumer.client import CallRequest, DataResponse
+from node.gateway.exchange.consumer.export_jobs import BARRIER_INTERVAL_S
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.protocols.calls import parse_request
+from node.gateway.protocols.headers import is_digest, is_gzip, list_unforwarded_headers
+from node.gateway.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from node.gateway.protocols.rest import remove_base_path
+from node.replication.credentials.tokens import Token
+from node.web.handlers.catch_up import retry_if_amended
+from node.web.handlers.consent_url import exchange_problem
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem, refusal_problem
+from node.web.handlers.service_grants import find_call_grant
+from node.web.http.authorization import get_department
+from node.web.http.downloads import stream_download
 
 INLINE_PARSE_BYTES_MAX = 8 * 1024
 """A larger request body is parsed in a thread."""
@@ -57,7 +57,7 @@ async def read_request(request: Request, path: str) -> HttpRequest:
     query = request.scope["query_string"].decode("latin-1")
     headers = tuple(request.headers.items())
     if is_gzip(request.headers.getlist("content-encoding")):
-        # `node.http.admission` has decompressed the body, so these no longer describe it.
+        # `node.web.http.admission` has decompressed the body, so these no longer describe it.
         headers = tuple(h for h in headers if h[0] != "content-encoding" and not is_digest(h[0]))
     scope = request.scope
     base_path = quote(scope["raw_path"].removesuffix(path.encode("latin-1")), safe="/%").rstrip("/")

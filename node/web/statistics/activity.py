@@ -8,8 +8,8 @@ import sqlite3
 from dataclasses import asdict, dataclass
 
 from audit.reports.anomalies import HOUR_MS
-from node.statistics.buckets import BucketCalendar
-from node.statistics.database import ROLLUPS, SPAN_MS
+from node.web.statistics.buckets import BucketCalendar
+from node.web.statistics.database import ROLLUPS, SPAN_MS
 
 _SAME_BUCKET = "span = counts.span AND at = counts.at"
 _DENIALS = f"(SELECT total(number) FROM codes WHERE {_SAME_BUCKET} AND line = counts.line)"  # noqa: S608

@@ -19,7 +19,7 @@ from audit.reports.anomalies import (
 )
 from audit.reports.usage_stats import COUNTER_NAMES, GrantNames, Usage
 from ledger.quotas import select_fairly
-from node.statistics.database import COUNTER_SUMS, DAYS, HOURS, NO_USAGE
+from node.web.statistics.database import COUNTER_SUMS, DAYS, HOURS, NO_USAGE
 
 ALERT_CANDIDATES_MAX = 1_000
 """Maximum grants per day that are evaluated for alerts, divided fairly among providers."""

@@ -1,9 +1,9 @@
-"""Converts periods into the time buckets of the usage statistics (`node.statistics.database`)."""
+"""Converts periods into the time buckets of the usage statistics (`statistics.database`)."""
 
 from dataclasses import dataclass
 
 from contracts.calendars import MINUTE_MS
-from node.statistics.database import (
+from node.web.statistics.database import (
     DAYS,
     HOURLY_RETENTION_MINUTES,
     HOURS,

@@ -1,4 +1,4 @@
-"""Queries of the usage statistics, whose tables `node.statistics.database` describes.
+"""Queries of the usage statistics, whose tables `node.web.statistics.database` describes.
 
 Three SQLite idioms recur:
 
@@ -34,10 +34,11 @@ from audit.reports.usage_stats import (
 )
 from contracts.calendars import DAY_MS
 from node.errors import StatsNotReady
-from node.statistics.activity import ActivityQuery, query_last_activity
-from node.statistics.alert_candidates import query_alert_candidates
-from node.statistics.buckets import BucketCalendar, Buckets
-from node.statistics.database import (
+from node.system.disconnects import has_client_disconnected
+from node.web.statistics.activity import ActivityQuery, query_last_activity
+from node.web.statistics.alert_candidates import query_alert_candidates
+from node.web.statistics.buckets import BucketCalendar, Buckets
+from node.web.statistics.database import (
     ANY,
     COUNTER_SUMS,
     DAYS,
@@ -47,7 +48,6 @@ from node.statistics.database import (
     TOTAL_SUMS,
     cover_period,
 )
-from node.system.disconnects import has_client_disconnected
 
 ROWS_MAX = 2_000
 """Maximum rows in a query result.

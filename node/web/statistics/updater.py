@@ -1,8 +1,8 @@
 """The background task that keeps `usage_stats.sqlite` in the `node.data` directory up to date.
 
-A thread counts blocks in steps (`node.statistics.writer`), and a node that is far behind throttles
-itself between them. The database is created on the first query, so nodes whose statistics are never
-read pay nothing.
+A thread counts blocks in steps (`node.web.statistics.writer`), and a node that is far behind
+throttles itself between them. The database is created on the first query, so nodes whose statistics
+are never read pay nothing.
 """
 
 import asyncio
@@ -16,15 +16,15 @@ import structlog
 
 from contracts.calendars import get_working_days
 from node.errors import Unavailable
-from node.runtime.node import Node
-from node.statistics.database import (
+from node.replication.runtime.node import Node
+from node.system.files import remedy_for_message
+from node.system.threads import in_thread
+from node.web.statistics.database import (
     is_corruption,
     remove_database,
 )
-from node.statistics.reader import UsageStatsReader
-from node.statistics.writer import UsageStatsWriter
-from node.system.files import remedy_for_message
-from node.system.threads import in_thread
+from node.web.statistics.reader import UsageStatsReader
+from node.web.statistics.writer import UsageStatsWriter
 
 DATABASE_FILE = "usage_stats.sqlite"
 

@@ -1,7 +1,7 @@
 """Sets up the usage statistics."""
 
-from node.runtime.lifecycle import Lifecycle
-from node.statistics.updater import UsageStats
+from node.replication.runtime.lifecycle import Lifecycle
+from node.web.statistics.updater import UsageStats
 
 
 def set_up_statistics(lifecycle: Lifecycle) -> UsageStats | None:

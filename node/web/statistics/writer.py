@@ -1,4 +1,4 @@
-"""Aggregates certified blocks into the usage statistics (`node.statistics.database`).
+"""Aggregates certified blocks into the usage statistics (`node.web.statistics.database`).
 
 The counting rules are in `audit.reports.usage_stats` for amounts, and in
 `audit.reports.request_counter` for outcomes.
@@ -52,8 +52,10 @@ from ledger.store_keys import (
     read_number,
 )
 from ledger.types import LeafIndex
-from node.replica.ports import StoreReader
-from node.statistics.database import (
+from node.replication.replica.ports import StoreReader
+from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.leveldb import LedgerStore
+from node.web.statistics.database import (
     ANY,
     DAYS,
     HOURLY_RETENTION_MINUTES,
@@ -64,8 +66,6 @@ from node.statistics.database import (
     ROLLUPS,
     open_database,
 )
-from node.storage.ledger_view import LedgerView
-from node.storage.leveldb import LedgerStore
 
 STEP_LEAVES = 2_000
 """Number of leaves after which a step ends at the next block boundary."""

@@ -16,8 +16,8 @@ from bench.ageing.meter import Cost, LookupClient, Meter, get_pid, time_ms
 from bench.report import Figures
 from bench.settings import AgeingSizes
 from contracts.calendars import DAY_MS
-from node.exchange.batcher import ACKNOWLEDGEMENT_DELAY_S
-from node.exchange.vault import Scope
+from node.gateway.exchange.batcher import ACKNOWLEDGEMENT_DELAY_S
+from node.gateway.exchange.vault import Scope
 
 
 class Job(NamedTuple):

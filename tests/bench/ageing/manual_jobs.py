@@ -16,9 +16,9 @@ from functools import partial, partialmethod
 from typing import Any
 
 from contracts.calendars import DAY_MS
-from node.retention.enforcer import RetentionEnforcer
-from node.usage_index.indexer import UsageIndexer
-from node.usage_index.unindexed_accesses import AccessTableUpdater
+from node.privacy.retention.enforcer import RetentionEnforcer
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 
 LAUNCHER = (sys.executable, "-m", "bench.ageing.manual_jobs")
 

@@ -15,10 +15,10 @@ from support.aged_history import APPLICATION, CONSUMER, PROVIDER, History, Plan
 from audit.reports.metrics import TOTAL_NAMES
 from audit.reports.usage_stats import COUNTER_NAMES
 from contracts.calendars import DAY_MS, MINUTE_MS
-from node.credentials.identity import load_genesis
-from node.statistics import database
-from node.statistics.database import ANY, DAYS, HOURS, MINUTES, SPAN_MS
-from node.statistics.updater import DATABASE_FILE
+from node.replication.credentials.identity import load_genesis
+from node.web.statistics import database
+from node.web.statistics.database import ANY, DAYS, HOURS, MINUTES, SPAN_MS
+from node.web.statistics.updater import DATABASE_FILE
 
 OFFICE_HOURS = range(9, 17)
 

@@ -22,10 +22,10 @@ from support.source_values import (
 )
 
 from contracts.catalogue import SourceField
-from node.drafting.datasets import find_spelling_problems, infer_draft
-from node.drafting.file_settings import create_source, suggest_settings
-from node.drafting.questions import DeclarationRequired
-from node.sources.base import Source
+from node.gateway.drafting.datasets import find_spelling_problems, infer_draft
+from node.gateway.drafting.file_settings import create_source, suggest_settings
+from node.gateway.drafting.questions import DeclarationRequired
+from node.gateway.sources.base import Source
 
 ORDINARY_ROWS = 2_100
 """More than any sample, and than one vector of DuckDB."""

@@ -27,8 +27,8 @@ from support import databases
 from support import source_values as values
 from support.source_values import check_refused, check_values, make_fields, read_rows
 
-from node.sources import charsets
-from node.sources.sql import SqlSource
+from node.gateway.sources import charsets
+from node.gateway.sources.sql import SqlSource
 
 pytestmark = pytest.mark.slow
 

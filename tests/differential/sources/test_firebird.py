@@ -16,9 +16,9 @@ from support.requirements import needs_file, skip_or_fail
 from support.source_values import ROUTES, check_values, make_fields, read_rows
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.sources.base import Source
-from node.sources.config import load_sources
-from node.sources.sql import SqlSource
+from node.gateway.sources.base import Source
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.sql import SqlSource
 
 pytestmark = pytest.mark.interop
 

@@ -21,7 +21,7 @@ from support.source_values import (
 )
 
 from contracts.catalogue import QueryRefused
-from node.sources.base import Source
+from node.gateway.sources.base import Source
 
 TEXT_FIELDS = make_fields(id="text", v="text")
 

@@ -23,8 +23,8 @@ from support.source_values import (
     with_codes,
 )
 
-from node.drafting.file_settings import create_source, suggest_settings
-from node.sources.base import Source
+from node.gateway.drafting.file_settings import create_source, suggest_settings
+from node.gateway.sources.base import Source
 
 WRAPPERS = (
     "[ %s ]",

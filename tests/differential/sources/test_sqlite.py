@@ -21,9 +21,9 @@ from support.source_values import (
     with_codes,
 )
 
-from node.sources.base import SourceDataError
-from node.sources.export import LOOKAHEAD_BYTES
-from node.sources.sql import SqlSource
+from node.gateway.sources.base import SourceDataError
+from node.gateway.sources.export import LOOKAHEAD_BYTES
+from node.gateway.sources.sql import SqlSource
 
 TEXT_FIELDS = make_fields(id="text", v="text")
 MANY_SPELLINGS = ("e\u0301\u00e9" * 9, "a\0" + "e\u0301\u00e9" * 9, "x" + "\u0344" * 20)

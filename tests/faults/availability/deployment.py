@@ -36,7 +36,7 @@ from faults.load import wait_for
 from faults.network import Network, assign_hosts, temporary_network
 from ledger.genesis import Setting, parse_genesis_file
 from node.admin.init import init_node
-from node.credentials.tokens import TokenStore
+from node.replication.credentials.tokens import TokenStore
 
 PROVIDER_NODES = FIRST_NODE, SECOND_NODE = ("registry", "registry-2")
 PROVIDER, CONSUMER = "registry", "desk"

@@ -20,20 +20,20 @@ from support.in_process_cluster import bootstrap_cluster
 
 from audit.usage_index import iter_state_list, read_receipt
 from contracts.calendars import DAY_MS
+from contracts.external_exchanges import Report
 from contracts.grants import GrantApprove
-from contracts.reports import Report
 from contracts.state import receipts_list
 from ledger.codec import encode
 from ledger.store_keys import find_record
 from node.admin.dev import _submit
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.batcher import Batcher, CertifiedItem
-from node.exchange.receipt_lookup import read_items
-from node.exchange.report_receipts import PreparedReceipt, resolve_report
-from node.handlers.context import DepartmentContext
-from node.server.wiring import run_node
-from node.usage_index import unindexed_accesses
-from node.usage_index.indexer import UsageIndexer
+from node.gateway.exchange.batcher import Batcher, CertifiedItem
+from node.gateway.exchange.external_receipts import PreparedReceipt, resolve_report
+from node.gateway.exchange.receipt_lookup import read_items
+from node.privacy.usage_index import unindexed_accesses
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
@@ -198,7 +198,7 @@ def test_search_is_whole_only_if_every_receipt_was_opened(tmp_path: Path) -> Non
         await catch_up(one)  # the second node is lost for good, with the only opening
         found = await one.access_logs.history.find([ADA])
         assert (found.unsearched, found.unopened) == ({grant_id}, set())
-        with patch("node.usage_index.builder.get_outage_wait_ms", return_value=0):
+        with patch("node.privacy.usage_index.builder.get_outage_wait_ms", return_value=0):
             found = await one.access_logs.history.find([ADA])
         assert (found.unsearched, found.unopened) == (set(), {grant_id})
 

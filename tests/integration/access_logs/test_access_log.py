@@ -27,17 +27,17 @@ from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, GrantDecision, get_grant
 from contracts.membership import AddIssuer, RetireDepartment
 from contracts.state import View, consumer_grants_list
-from node.access_logs import portal_grants
 from node.admin.dev import YEAR_MS, _submit
-from node.exchange.consumer.client import DataRequest, DataResponse
-from node.exchange.errors import ExchangeRefused
-from node.handlers import my_data
-from node.handlers.disconnects import cancel_on_disconnect
-from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogRequest, MissingView, ProviderView
-from node.server.app import make_app
+from node.admin.server.app import make_app
+from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.access_logs import portal_grants
 from node.system import lookup_rate_limiter
 from node.system.threads import Abandoned
+from node.web.handlers import my_data
+from node.web.handlers.disconnects import cancel_on_disconnect
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.my_data import AccessLogRequest, MissingView, ProviderView
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
@@ -373,7 +373,9 @@ def test_work_stops_when_the_client_disconnects(
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
         await publish_index(pair)
-        monkeypatch.setattr("node.exchange.provider.query_adapter.ACCESS_LOG_TIMEOUT_S", 3_600)
+        monkeypatch.setattr(
+            "node.gateway.exchange.provider.query_adapter.ACCESS_LOG_TIMEOUT_S", 3_600
+        )
         if side == "provider":
             monkeypatch.setattr(pair.provider.access_logs.service, "build_access_log", work)
         else:

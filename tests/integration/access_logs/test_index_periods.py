@@ -30,12 +30,12 @@ from contracts.calendars import DAY_MS
 from contracts.periods import get_provider_periods
 from contracts.usage_index import IndexState, SubjectsRecount, get_latest_index
 from node.admin.dev import _submit
-from node.handlers.context import DepartmentContext
-from node.server.wiring import run_node
-from node.usage_index import builder
-from node.usage_index import indexer as usage_index
-from node.usage_index.schedule import list_due_recounters
-from node.usage_index.unindexed_accesses import AccessTableUpdater
+from node.admin.server.wiring import run_node
+from node.privacy.usage_index import builder
+from node.privacy.usage_index import indexer as usage_index
+from node.privacy.usage_index.schedule import list_due_recounters
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

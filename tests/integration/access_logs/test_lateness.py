@@ -28,12 +28,12 @@ from contracts.usage_index import IndexState, SubjectsRecount
 from ledger.genesis import Setting
 from node.admin import dev
 from node.admin.doctor.running_node import check_running_node
-from node.handlers.context import DepartmentContext
-from node.health import lateness
-from node.http.metrics import render_metrics
-from node.retention.enforcer import RetentionEnforcer
-from node.usage_index import schedule
-from node.usage_index.indexer import UsageIndexer
+from node.privacy.retention.enforcer import RetentionEnforcer
+from node.privacy.usage_index import schedule
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.web.handlers.context import DepartmentContext
+from node.web.health import lateness
+from node.web.http.metrics import render_metrics
 
 pytestmark = pytest.mark.slow
 

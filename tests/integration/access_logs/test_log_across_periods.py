@@ -26,9 +26,9 @@ from contracts.grants import GrantDecision
 from contracts.retention import list_unconfirmed_custodians
 from ledger.genesis import Setting
 from node.admin import dev
-from node.handlers.problems import Problem
+from node.privacy.usage_index import indexer
 from node.system.lookup_rate_limiter import LookupRateLimiter
-from node.usage_index import indexer
+from node.web.handlers.problems import Problem
 
 PERIOD_MS, MARGIN_MS = 4_000, 1_000
 SETTINGS = (Setting("index-interval-ms", 1_000), Setting("retention-period-ms", PERIOD_MS))

@@ -20,18 +20,18 @@ from support.usage_indexes import EVERY_SECOND, add_block, get_index
 from audit.proofs.verify import check_proof
 from common.i18n import Language
 from node.admin.dev import _set_up_sample_grant
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.identity import load_identity
-from node.credentials.tokens import Token
-from node.exchange.vault import Vault
-from node.handlers.access_report import build_access_report
-from node.handlers.context import DepartmentContext
-from node.handlers.exchange_history import list_exchanges
-from node.handlers.recipient_list import build_recipient_list
-from node.runtime import department_rpc
-from node.server.wiring import run_node
-from node.usage_index import indexer
-from node.usage_index.unindexed_accesses import AccessTableUpdater
+from node.gateway.exchange.vault import Vault
+from node.privacy.usage_index import indexer
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
+from node.replication.credentials.identity import load_identity
+from node.replication.credentials.tokens import Token
+from node.replication.runtime import department_rpc
+from node.web.handlers.access_report import build_access_report
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.exchange_history import list_exchanges
+from node.web.handlers.recipient_list import build_recipient_list
 
 pytestmark = pytest.mark.slow
 

@@ -25,15 +25,15 @@ from audit.proofs.verify import check_proof
 from contracts.catalogue import get_dataset
 from contracts.row_filters import RowCondition
 from ledger.genesis import Setting
-from node.console import subject_sessions
-from node.console.app import ANONYMOUS_THREADS_MAX
-from node.console.field_labels import load_description
-from node.console.views import my_data, my_data_contacts
-from node.exchange.consumer.client import DataRequest
-from node.handlers import my_data as handlers
-from node.http.routes import data_tracker
-from node.oidc.id_token import SIGN_IN_AGE_MS_MAX
-from node.sources.base import SourceUnavailable
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.sources.base import SourceUnavailable
+from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX
+from node.web.console import subject_sessions
+from node.web.console.app import ANONYMOUS_THREADS_MAX
+from node.web.console.field_labels import load_description
+from node.web.console.views import my_data, my_data_contacts
+from node.web.handlers import my_data as handlers
+from node.web.http.routes import data_tracker
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
@@ -127,7 +127,7 @@ def test_pages_do_not_claim_that_a_failed_read_released_data(
         await enable_portal(pair)
         timeout = Mock(side_effect=SourceUnavailable("slow", cause="timeout"))
         with monkeypatch.context() as patch:
-            patch.setattr("node.sources.sql.SqlSource.stream", timeout)
+            patch.setattr("node.gateway.sources.sql.SqlSource.stream", timeout)
             for where in ({"id_number": ADA}, {}):
                 assert await pair.refused(where) == "source-timeout"
         await wait_for_voids(pair, 2)

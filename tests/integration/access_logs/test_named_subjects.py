@@ -22,10 +22,10 @@ from contracts.services import Operation, Service, SubjectLocator
 from ledger.codec import encode
 from ledger.vrf import VrfKey
 from node.admin.dev import _submit
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
-from node.exchange.vault import ConsumerEntry, ProviderEntry
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
+from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
 
 pytestmark = pytest.mark.slow
 

@@ -27,8 +27,8 @@ from support.workbooks import open_workbook
 
 from contracts.access_modes import TABLE_MODES
 from contracts.grants import get_grant
-from node.exchange.provider.query_adapter import QueryAdapter
-from node.sources.config import SourceSettings, load_sources
+from node.gateway.exchange.provider.query_adapter import QueryAdapter
+from node.gateway.sources.config import SourceSettings, load_sources
 
 ANNA, FAILING = "2001", "9999"
 """The APIs are slow and then fail when they are asked for `FAILING`."""

@@ -15,13 +15,17 @@ from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.grants import Grant, GrantApprove, get_grant
 from ledger.codec import encode
-from node.access_logs import portal_grants
-from node.access_logs.access_log import DETAILS_METHOD, DETAILS_RESPONSE, AccessDetailsRequest
 from node.admin.dev import _submit
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.peers.rpc import RpcError, method_name_at
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.access_logs import portal_grants
+from node.privacy.access_logs.access_log import (
+    DETAILS_METHOD,
+    DETAILS_RESPONSE,
+    AccessDetailsRequest,
+)
+from node.replication.peers.rpc import RpcError, method_name_at
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 

@@ -21,12 +21,12 @@ from support.usage_indexes import EVERY_SECOND, add_block, publish_index
 from audit.usage_index import PendingReceipt
 from contracts.calendars import DAY_MS
 from ledger.genesis import Setting
-from node.access_logs import recent_accesses
-from node.console import subject_sessions
-from node.handlers import my_data
-from node.handlers.schemas.my_data import AccessLogView
-from node.usage_index.builder import IndexBuilder
-from node.usage_index.indexer import UsageIndexer
+from node.privacy.access_logs import recent_accesses
+from node.privacy.usage_index.builder import IndexBuilder
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.web.console import subject_sessions
+from node.web.handlers import my_data
+from node.web.handlers.schemas.my_data import AccessLogView
 
 
 @pytest.fixture(autouse=True)

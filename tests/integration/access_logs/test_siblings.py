@@ -15,9 +15,9 @@ from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, add_block, get_index
 
 from contracts.grants import Grant, get_subject_tag_key
-from node.exchange.errors import ExchangeRefused
-from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import TagKey
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.subject_tags import TagKeys
+from node.gateway.exchange.vault import TagKey
 
 pytestmark = pytest.mark.slow
 

@@ -16,10 +16,10 @@ from support.residents import ADA
 from support.subject_portal import enable_portal, fetch_access_log
 
 from audit.usage_index import PendingReceipt
-from node.usage_index import builder, unindexed_accesses
-from node.usage_index.builder import IndexBuilder
-from node.usage_index.indexer import UsageIndexer
-from node.usage_index.unindexed_accesses import AccessTableUpdater
+from node.privacy.usage_index import builder, unindexed_accesses
+from node.privacy.usage_index.builder import IndexBuilder
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 
 CASES = [str(number) for number in range(8)]
 run_updater = AccessTableUpdater.run

@@ -18,13 +18,13 @@ from support.node_pair import Pair, run
 from contracts.exchanges import group_tags, list_tags, subjects_root
 from contracts.grants import get_grant, get_subject_tag_key
 from contracts.subjects import subject_tag, verify_tag_proof
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange import subject_tags
-from node.exchange.provider.subject_collector import SubjectCollector
-from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
-from node.peers.rpc import RpcError
-from node.runtime import department_rpc
-from node.server.wiring import run_node
+from node.gateway.exchange import subject_tags
+from node.gateway.exchange.provider.subject_collector import SubjectCollector
+from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime import department_rpc
 
 pytestmark = pytest.mark.slow
 
@@ -63,7 +63,7 @@ def test_consumer_rejects_search_whose_receipt_states_a_lookup(
         (await pair.exchange(search)).close()
         assert grant_seen_by(pair.provider, pair.grant_id).searches == 1
         monkeypatch.setattr(
-            "node.exchange.provider.query_adapter.classify_query", lambda _: "lookup"
+            "node.gateway.exchange.provider.query_adapter.classify_query", lambda _: "lookup"
         )
         assert await pair.refused(search) == "receipt-mismatch"
 
@@ -120,7 +120,7 @@ def test_provider_cannot_bypass_tags_for_data_it_delivers(
         source = sources.for_dataset("residents")
         monkeypatch.setattr(sources, "for_dataset", lambda _: source)
         monkeypatch.setattr(
-            "node.exchange.provider.authorizer.find_request_refusal", lambda *_, **__: None
+            "node.gateway.exchange.provider.authorizer.find_request_refusal", lambda *_, **__: None
         )
         assert await harness.ask(row, grant_id) == "receipt-mismatch"
 

@@ -36,12 +36,12 @@ from contracts.exchanges import Receipt, group_tags, subjects_root
 from contracts.grants import Grant, get_grant
 from contracts.periods import period_of
 from contracts.subjects import subject_tag
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.vault import ProviderEntry
-from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError
-from node.server.wiring import run_node
-from node.usage_index import builder, indexer
-from node.usage_index.indexer import UsageIndexer
+from node.gateway.exchange.vault import ProviderEntry
+from node.privacy.usage_index import builder, indexer
+from node.privacy.usage_index.indexer import UsageIndexer
+from node.replication.peers.rpc import PeerUnavailable, ResponsePart, RpcError
 
 pytestmark = pytest.mark.slow
 

@@ -18,8 +18,8 @@ from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_device, needs_tool
 
-from node.http.middleware import SECURITY_HEADERS
-from node.peers.tls import create_certificate
+from node.replication.peers.tls import create_certificate
+from node.web.http.middleware import SECURITY_HEADERS
 
 pytestmark = pytest.mark.slow
 

@@ -30,7 +30,7 @@ from ledger.signatures import verify as verify_signature
 from ledger.statements import record_statement
 from ledger.tree import leaf_hash, parse_entries, root_of
 from ledger.types import TreeSize
-from node.handlers.problems import MEDIA_TYPE, PROBLEMS
+from node.web.handlers.problems import MEDIA_TYPE, PROBLEMS
 
 TITLES = {"health": "Health Commission", "housing": "Housing Bureau", "tourism": "Tourism Bureau"}
 

@@ -15,9 +15,9 @@ from support.grant_harness import Harness, run
 
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantApprove, get_grant
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.http.routes.events import EventFeed, Position
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.web.http.routes.events import EventFeed, Position
 
 pytestmark = pytest.mark.slow
 

@@ -7,14 +7,14 @@ import pytest
 from support import event_loop
 from support.minimal_consortium import DRAFT, STEWARD, create_configs, single_node
 
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.record_signer import RecordSigner
-from node.handlers.context import DepartmentContext
-from node.handlers.schemas.sharing import WriteResult
-from node.handlers.submit import WriteOptions, write
-from node.replica import ports
-from node.runtime.node import OutcomeUnknown
-from node.server.wiring import run_node
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.replica import ports
+from node.replication.runtime.node import OutcomeUnknown
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.schemas.sharing import WriteResult
+from node.web.handlers.submit import WriteOptions, write
 
 pytestmark = pytest.mark.slow
 

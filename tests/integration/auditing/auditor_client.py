@@ -3,8 +3,8 @@
 import httpx2
 from support.grant_harness import Harness
 
+from node.admin.server.app import make_app
 from node.roles import Role
-from node.server.app import make_app
 
 
 async def get_as_auditor(harness: Harness, path: str, *, role: Role = "auditor") -> httpx2.Response:

@@ -9,11 +9,11 @@ from support.audit_tables import query_ledger
 from support.grant_harness import Harness, run
 
 from integration.auditing.auditor_client import get_as_auditor
-from node.console.sessions import Sessions
-from node.credentials.tokens import TokenStore
-from node.health.checks import BACKUP_FILE
-from node.server import audit_log
-from node.server.audit_log import AuditLog
+from node.admin.server import audit_log
+from node.admin.server.audit_log import AuditLog
+from node.replication.credentials.tokens import TokenStore
+from node.web.console.sessions import Sessions
+from node.web.health.checks import BACKUP_FILE
 
 pytestmark = pytest.mark.slow
 

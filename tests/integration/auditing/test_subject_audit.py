@@ -19,11 +19,11 @@ from audit.mirror import Mirror, sync_mirror
 from cli.audit.subject import subject
 from cli.output import ExitCode
 from node.admin.dev import YEAR_MS
-from node.exchange.consumer.client import DataRequest
-from node.exchange.vault import ProviderEntry
-from node.handlers import access_logging
-from node.handlers.problems import Problem
-from node.usage_index import indexer
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.vault import ProviderEntry
+from node.privacy.usage_index import indexer
+from node.web.handlers import access_logging
+from node.web.handlers.problems import Problem
 
 pytestmark = pytest.mark.slow
 

@@ -19,13 +19,13 @@ from ledger.genesis import parse_genesis_file
 from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE, verifier_key
 from ledger.witnesses import parse_verifier_key
 from node.admin.commands import main as node_cli
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.identity import load_identity
 from node.errors import ConfigInvalid
-from node.handlers.context import DepartmentContext
-from node.handlers.submit import WriteOptions, write
-from node.http.routes.tlog import get_log_checkpoint
-from node.server.wiring import run_node
+from node.replication.credentials.identity import load_identity
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.submit import WriteOptions, write
+from node.web.http.routes.tlog import get_log_checkpoint
 
 pytestmark = pytest.mark.slow
 

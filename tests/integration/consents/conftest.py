@@ -6,7 +6,7 @@ from urllib.parse import parse_qsl
 import pytest
 from support import id_tokens
 
-from node.console import oidc
+from node.web.console import oidc
 
 
 @pytest.fixture

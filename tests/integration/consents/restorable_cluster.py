@@ -18,12 +18,12 @@ from contracts.membership import Action, AddIssuer
 from integration.consents.portal_browser import configure_portal
 from node.admin.backup import create_backup, restore_vault
 from node.admin.dev import _set_up_sample_grant
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.consent.lookup import ConsentLookup
-from node.handlers.context import DepartmentContext
-from node.handlers.schemas.consents import IdTokenBody
-from node.http.routes.consents import list_consents
-from node.server.wiring import run_node
+from node.privacy.consent.lookup import ConsentLookup
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.schemas.consents import IdTokenBody
+from node.web.http.routes.consents import list_consents
 
 DESK, REGISTRY, SIBLING, VOTER = "service-desk", "registry", "registry-2", "health"
 

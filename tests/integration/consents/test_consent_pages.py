@@ -26,11 +26,11 @@ from integration.consents.portal_browser import (
     next_url,
     open_my_data,
 )
-from node.consent import portal as consent_portal
-from node.consent.lookup import ConsentLookup
-from node.consent.sync import ConsentGaps, ConsentSync
-from node.console.app import Console
-from node.exchange.errors import ExchangeRefused
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.consent import portal as consent_portal
+from node.privacy.consent.fetcher import ConsentGaps, ConsentSync
+from node.privacy.consent.lookup import ConsentLookup
+from node.web.console.app import Console
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling", "fake_issuer")]
 

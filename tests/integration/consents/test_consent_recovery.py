@@ -26,15 +26,15 @@ from integration.consents.restorable_cluster import (
 )
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.consent import recovery, sync
-from node.consent.recovery import ConsentRecovery
-from node.console.app import Console
-from node.handlers.problems import Problem
-from node.health.missing_consents import check_missing_consents
-from node.oidc import issuer_keys
-from node.oidc.issuer_client import IssuerUnavailable
-from node.peers.rpc import RpcError
-from node.runtime.department_rpc import call_department
+from node.privacy.consent import fetcher, recovery
+from node.privacy.consent.recovery import ConsentRecovery
+from node.privacy.oidc import issuer_keys
+from node.privacy.oidc.issuer_client import IssuerUnavailable
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.department_rpc import call_department
+from node.web.console.app import Console
+from node.web.handlers.problems import Problem
+from node.web.health.missing_consents import check_missing_consents
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling", "fake_issuer")]
 
@@ -176,7 +176,7 @@ def test_other_party_cannot_substitute_the_person(
         assert reasons == [None, "unverifiable", "unverifiable"]
         assert await cluster.would_release("relabelled") and not await cluster.would_release(BEN)
         assert "active" not in await cluster.list_statuses(BEN)
-        body = encode(sync.FetchRequest(1, tuple(forged)))
+        body = encode(fetcher.FetchRequest(1, tuple(forged)))
         responses = await call_department(cluster[VOTER].node, liar, "consent-fetch", body)
         assert responses == [encode(())], "a third department gets no copy"
 
@@ -204,8 +204,8 @@ def test_empty_vault_is_filled_in_pages_and_a_restart_reads_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node's sibling is down, and the grant has been amended since the consents."""
-    monkeypatch.setattr(sync, "PAGE_ITEMS", 3)
-    monkeypatch.setattr(sync, "BATCH_ITEMS", 2)
+    monkeypatch.setattr(fetcher, "PAGE_ITEMS", 3)
+    monkeypatch.setattr(fetcher, "BATCH_ITEMS", 2)
     numbers = [f"SYN-{number}" for number in range(5)]
 
     async def scenario(cluster: RestorableCluster) -> None:
@@ -218,7 +218,7 @@ def test_empty_vault_is_filled_in_pages_and_a_restart_reads_nothing(
         await _submit(cluster[REGISTRY], "grant.approve", GrantApprove(grant_id, 2), None)
         await cluster.stop(REGISTRY)
         await cluster.restore(SIBLING)
-        while await cluster[SIBLING].consent.sync.poll() != sync.SYNC_INTERVAL_S:
+        while await cluster[SIBLING].consent.sync.poll() != fetcher.SYNC_INTERVAL_S:
             await asyncio.sleep(0.05)
 
         await cluster.stop(DESK)

@@ -21,23 +21,23 @@ from contracts.membership import AddIssuer, RemoveIssuer
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from ledger.codec import encode
 from node.admin.dev import _set_up_sample_grant, _submit
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.consent.lookup import ConsentLookup
-from node.consent.messages import CONSENT_STORE_METHOD, SignedConsent
-from node.consent.store import find_consent_end_ms
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.query_adapter import QueryAdapter
-from node.exchange.vault import ProviderEntry, Scope
-from node.handlers.consent_url import exchange_problem
-from node.handlers.context import DepartmentContext
-from node.handlers.my_data import authenticate_person
-from node.handlers.schemas.consents import IdTokenBody
-from node.http.routes import consents as routes
-from node.peers.rpc import RpcError
-from node.retention.vault_sweeper import UNRECORDED_MS
-from node.runtime.department_rpc import call_department
-from node.server.wiring import run_node
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.provider.query_adapter import QueryAdapter
+from node.gateway.exchange.vault import ProviderEntry, Scope
+from node.privacy.consent.lookup import ConsentLookup
+from node.privacy.consent.messages import CONSENT_STORE_METHOD, SignedConsent
+from node.privacy.consent.store import find_consent_end_ms
+from node.privacy.retention.vault_sweeper import UNRECORDED_MS
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.department_rpc import call_department
+from node.web.handlers.consent_url import exchange_problem
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.my_data import authenticate_person
+from node.web.handlers.schemas.consents import IdTokenBody
+from node.web.http.routes import consents as routes
 
 pytestmark = pytest.mark.slow
 

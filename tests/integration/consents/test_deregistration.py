@@ -17,10 +17,10 @@ from integration.consents.portal_browser import PORTAL, find, open_my_data
 from integration.consents.restorable_cluster import DESK, REGISTRY, VOTER, RestorableCluster, run
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.consent.messages import CONSENT_STORE_METHOD, SignedConsent
-from node.console.app import Console
-from node.exchange.errors import ExchangeRefused
-from node.runtime.department_rpc import call_department
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.consent.messages import CONSENT_STORE_METHOD, SignedConsent
+from node.replication.runtime.department_rpc import call_department
+from node.web.console.app import Console
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling", "fake_issuer")]
 

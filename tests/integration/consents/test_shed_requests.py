@@ -12,7 +12,7 @@ from support.node_pair import Pair, create_grant, pass_proposal, run
 from support.residents import ADA
 
 from contracts.membership import AddIssuer
-from node.consent.lookup import ConsentLookup
+from node.privacy.consent.lookup import ConsentLookup
 
 
 def test_request_is_shed_before_consents_are_read(

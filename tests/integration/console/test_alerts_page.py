@@ -24,14 +24,14 @@ from contracts.governance import Ballot, Propose
 from contracts.grants import GrantDecision
 from contracts.membership import ResumeDepartment, SuspendDepartment
 from ledger.codec import Format
-from node.console.grant_cache import RECENT_MS, GrantCache
-from node.console.notifications import Notifier
-from node.console.views import grants
-from node.console.views.access_changes import list_access_changes
-from node.handlers import alerts
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.server.app import make_app
+from node.admin.server.app import make_app
+from node.web.console.grant_cache import RECENT_MS, GrantCache
+from node.web.console.notifications import Notifier
+from node.web.console.views import grants
+from node.web.console.views.access_changes import list_access_changes
+from node.web.handlers import alerts
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ from support.node_pair import PURPOSE, Pair, create_grant, run
 from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.console.views import catalogue, grant_history
-from node.exchange.consumer.client import DataRequest
+from node.gateway.exchange.consumer.client import DataRequest
+from node.web.console.views import catalogue, grant_history
 
 pytestmark = pytest.mark.slow
 

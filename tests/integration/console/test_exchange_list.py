@@ -16,14 +16,14 @@ from support.node_pair import PURPOSE, Pair, catch_up, create_grant, run
 from cli.main import main
 from contracts.catalogue import ReceiptMode
 from contracts.exchanges import Receipt, Void
-from node.console.views import exchange_list
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.handlers.exchange_list import ExchangeList, ExchangeSearch, ListedExchange
-from node.handlers.exchange_replies import Replies, Reply
-from node.handlers.problems import Problem
-from node.http.availability import check_backfilled
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
 from node.roles import READER_ROLES
+from node.web.console.views import exchange_list
+from node.web.handlers.exchange_list import ExchangeList, ExchangeSearch, ListedExchange
+from node.web.handlers.exchange_replies import Replies, Reply
+from node.web.handlers.problems import Problem
+from node.web.http.availability import check_backfilled
 
 pytestmark = pytest.mark.slow
 

@@ -7,17 +7,17 @@ import pytest
 from starlette.requests import Request
 from support.grant_harness import Harness, run
 
-from node.console.grant_cache import GrantCache
-from node.console.i18n import Translator
-from node.console.page_context import PageContext
-from node.console.pseudonyms import Pseudonyms
-from node.console.sessions import Sessions
-from node.console.views import exchange
-from node.credentials.tokens import Token
-from node.exchange.consumer.client import DataRequest
-from node.handlers import exchange_replies
-from node.handlers.exchange_history import search_exchanges
+from node.gateway.exchange.consumer.client import DataRequest
+from node.replication.credentials.tokens import Token
 from node.roles import Role
+from node.web.console.grant_cache import GrantCache
+from node.web.console.i18n import Translator
+from node.web.console.page_context import PageContext
+from node.web.console.pseudonyms import Pseudonyms
+from node.web.console.sessions import Sessions
+from node.web.console.views import exchange
+from node.web.handlers import exchange_replies
+from node.web.handlers.exchange_history import search_exchanges
 
 pytestmark = pytest.mark.slow
 

@@ -14,10 +14,10 @@ from support.node_pair import Pair, catch_up, run
 
 from contracts.grants import GrantAmend
 from node.admin.dev import _submit
-from node.console.views import ledger
-from node.handlers import ledger_search
-from node.http.availability import NEEDS_BACKFILL, SERVED_DURING_BACKFILL
 from node.roles import READER_ROLES, ROLES
+from node.web.console.views import ledger
+from node.web.handlers import ledger_search
+from node.web.http.availability import NEEDS_BACKFILL, SERVED_DURING_BACKFILL
 
 pytestmark = pytest.mark.slow
 

@@ -27,17 +27,17 @@ from contracts.membership import ChangeSetting
 from ledger.codec import Format, encode
 from ledger.types import Identifier
 from node.admin.commands import main
+from node.admin.server.wiring import run_node
 from node.config import MailSection, load_config
-from node.console import grant_cache, notifications
-from node.console.grant_cache import GrantCache
-from node.console.notifications import ANNOUNCED_FILE, TAKEOVER_POLLS, Notifier
-from node.credentials.record_signer import UnsignedRecord
 from node.errors import Unavailable
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
 from node.outbound import mail as mailing
-from node.replica.ports import Accepted
-from node.server.wiring import run_node
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.replication.replica.ports import Accepted
+from node.web.console import grant_cache, notifications
+from node.web.console.grant_cache import GrantCache
+from node.web.console.notifications import ANNOUNCED_FILE, TAKEOVER_POLLS, Notifier
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
 
 
 @pytest.mark.slow

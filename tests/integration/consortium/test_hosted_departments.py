@@ -20,7 +20,7 @@ from support.proposals import pass_proposal
 from support.runbook_commands import page_command
 
 from cli.output import CommandError
-from node.credentials.tokens import TokenStore
+from node.replication.credentials.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
 

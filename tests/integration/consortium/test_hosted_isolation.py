@@ -21,14 +21,14 @@ from fastapi.routing import iter_route_contexts
 from support.node_pair import PURPOSE, Pair, catch_up, create_grant, run
 from support.openapi import APP
 
-from node.console.app import PAGES
-from node.console.page_context import PUBLIC
-from node.handlers.context import DepartmentContext, SharedComponents
-from node.http import app as api
-from node.http.admission import XROAD_SOAP_PATH
-from node.http.routes import events
+from node.admin.server.app import make_app
 from node.roles import ROLES, Role
-from node.server.app import make_app
+from node.web.console.app import PAGES
+from node.web.console.page_context import PUBLIC
+from node.web.handlers.context import DepartmentContext, SharedComponents
+from node.web.http import app as api
+from node.web.http.admission import XROAD_SOAP_PATH
+from node.web.http.routes import events
 
 AUTHENTICATION = ("AdmissionMiddleware._authenticate", "Sessions.")
 """The functions that go through the node's departments to find that of a token or session."""

@@ -6,9 +6,9 @@ from pathlib import Path
 from support import event_loop
 from support.minimal_consortium import create_configs
 
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.server.wiring import run_node
-from node.sync.block_sync import MEMBERS_FILE, BlockFetcher, load_known_addresses
+from node.replication.sync.block_fetcher import MEMBERS_FILE, BlockFetcher, load_known_addresses
 
 
 def test_member_addresses_are_saved_on_shutdown(tmp_path: Path) -> None:

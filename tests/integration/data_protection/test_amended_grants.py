@@ -15,8 +15,8 @@ from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.grants import GrantApprove
 from node.admin.dev import _submit
-from node.exchange.consumer.client import DataRequest
-from node.usage_index import indexer
+from node.gateway.exchange.consumer.client import DataRequest
+from node.privacy.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 

@@ -18,9 +18,9 @@ from support.ports import free_ports
 from contracts.access_modes import TABLE_MODES
 from contracts.grants import get_grant
 from node.admin.dev import _create_consortium, _set_up_sample_grant
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.consumer.client import DataRequest
-from node.server.wiring import run_node
+from node.gateway.exchange.consumer.client import DataRequest
 
 pytestmark = pytest.mark.slow
 

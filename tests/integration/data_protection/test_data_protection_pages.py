@@ -17,11 +17,11 @@ from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.grants import GrantDecision
 from node.admin.dev import YEAR_MS, _submit
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.handlers import access_logging
-from node.handlers.problems import Problem
-from node.usage_index import indexer
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.usage_index import indexer
+from node.web.handlers import access_logging
+from node.web.handlers.problems import Problem
 
 pytestmark = pytest.mark.slow
 

@@ -37,16 +37,16 @@ from contracts.grants import get_subject_tag_key
 from contracts.subjects import verify_tag_proof
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
-from node.exchange.consumer.client import DataRequest, encode_query
-from node.exchange.errors import ExchangeRefused
-from node.exchange.vault import ConsumerEntry, ProviderEntry
-from node.handlers import my_data
-from node.handlers.context import DepartmentContext
-from node.peers.rpc import RpcError
-from node.server.source_monitor import find_source_errors, published_fields
-from node.storage.leveldb import LedgerStore
+from node.admin.server.source_monitor import find_source_errors, published_fields
+from node.gateway.exchange.consumer.client import DataRequest, encode_query
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.privacy.usage_index.builder import IndexBuilder, SharedTags
+from node.replication.peers.rpc import RpcError
+from node.replication.storage.leveldb import LedgerStore
 from node.system.threads import in_thread
-from node.usage_index.builder import IndexBuilder, SharedTags
+from node.web.handlers import my_data
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 

@@ -23,20 +23,20 @@ from contracts.periods import get_provider_periods, period_of
 from contracts.retention import list_unconfirmed_custodians
 from integration.data_protection.retention_settings import SETTINGS
 from ledger.genesis import Setting
-from node.access_logs import portal_grants
 from node.admin import backup, dev
 from node.admin.backup_key import BackupKey
 from node.admin.recovery_key import RecoveryKey
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.tokens import Token
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.consumer.client import DataRequest
-from node.exchange.vault import ConsumerEntry, ProviderEntry
-from node.handlers.context import DepartmentContext
-from node.handlers.exchange_history import get_exchange
-from node.handlers.problems import Problem
-from node.server.wiring import run_node
-from node.usage_index import indexer
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.privacy.access_logs import portal_grants
+from node.privacy.usage_index import indexer
+from node.replication.credentials.tokens import Token
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.exchange_history import get_exchange
+from node.web.handlers.problems import Problem
 
 CASE, HELD_CASE = "CASE-EXPIRES-17", "CASE-HELD-18"
 

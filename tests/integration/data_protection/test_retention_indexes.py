@@ -20,8 +20,8 @@ from contracts.usage_index import COVERED_GRANTS_KEY
 from integration.data_protection.retention_settings import SETTINGS
 from node.admin import dev
 from node.admin.dev import _submit
-from node.exchange.vault import Scope
-from node.usage_index import indexer
+from node.gateway.exchange.vault import Scope
+from node.privacy.usage_index import indexer
 
 
 def has_file_with(directory: Path, content: bytes) -> bool:

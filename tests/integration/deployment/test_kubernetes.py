@@ -254,7 +254,8 @@ def change_configuration(operator: Operator) -> None:
     file, config = operator.volume / "node.toml", operator.values["config"]
     (operator.volume / "rows.csv").write_text("id\n1\n")
     edit = (
-        "import pathlib, node.drafting.config_editor as editor; editor.add_source(pathlib.Path("
+        "import pathlib, node.gateway.drafting.config_editor as editor; "
+        "editor.add_source(pathlib.Path("
         "'node.toml'), 'by-command', {'kind': 'csv', 'dataset': 'rows', 'path': 'rows.csv'})"
     )
     assert operator.pod.exec("node", "python3", "-c", edit).returncode == 0

@@ -18,7 +18,7 @@ from support.ports import free_ports
 from support.reverse_proxy import Proxy, run_haproxy, status_of
 from support.services import Received, RegistryService, Reply, registry_service
 
-from node.handlers.problems import CLASS_HEADER, Problem
+from node.web.handlers.problems import CLASS_HEADER, Problem
 
 pytestmark = pytest.mark.slow
 

@@ -26,7 +26,8 @@ from support.runbook_commands import page_section
 
 from ledger.genesis import parse_genesis_file
 from ledger.signatures import Signer
-from node.credentials.identity import (
+from node.errors import SigningUnavailable
+from node.replication.credentials.identity import (
     activate_record_key,
     create_identity,
     destroy_keys,
@@ -34,8 +35,7 @@ from node.credentials.identity import (
     generate_record_key,
     load_identity,
 )
-from node.credentials.pkcs11 import Pkcs11Signer, Pkcs11Uri
-from node.errors import SigningUnavailable
+from node.replication.credentials.pkcs11 import Pkcs11Signer, Pkcs11Uri
 
 pytestmark = pytest.mark.slow
 

@@ -22,7 +22,7 @@ from support.reverse_proxy import (
 )
 from support.services import Reply, registry_service
 
-from node.handlers.problems import CLASS_HEADER, Problem
+from node.web.handlers.problems import CLASS_HEADER, Problem
 
 pytestmark = pytest.mark.slow
 

@@ -15,9 +15,9 @@ from support.node_pair import Pair, catch_up, create_grant, exchange_for_case, r
 from support.residents import ADA
 
 from contracts.exchanges import LINES_MAX
-from node.exchange.consumer import acknowledger
-from node.exchange.consumer.acknowledger import Acknowledger
-from node.replica.ports import Rejected
+from node.gateway.exchange.consumer import acknowledger
+from node.gateway.exchange.consumer.acknowledger import Acknowledger
+from node.replication.replica.ports import Rejected
 
 pytestmark = pytest.mark.slow
 

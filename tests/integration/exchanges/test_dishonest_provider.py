@@ -19,7 +19,7 @@ from audit.proofs.verify import check_proof
 from contracts.exchanges import Acknowledgement, Receipt, parse_item
 from contracts.writes import WriteOutcome, get_write
 from ledger.codec import encode
-from node.exchange.provider.write_executor import WriteExecutor
+from node.gateway.exchange.provider.write_executor import WriteExecutor
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,9 @@ from support.node_pair import Pair, create_grant
 from support.sibling_cluster import FIRST, SECOND, Siblings, run
 
 from contracts.exchanges import ExchangeRequest
-from contracts.reports import reported_exchange_id
-from node.exchange.provider import authorizer
-from node.peers.rpc import RpcError
+from contracts.external_exchanges import reported_exchange_id
+from node.gateway.exchange.provider import authorizer
+from node.replication.peers.rpc import RpcError
 
 pytestmark = pytest.mark.slow
 

@@ -20,23 +20,23 @@ from contracts.grants import GrantDecision, get_grant
 from ledger.codec import encode
 from ledger.records import assemble_record
 from node.admin.dev import _submit
-from node.consent.lookup import ConsentLookup
-from node.credentials.record_signer import UnsignedRecord
-from node.credentials.tokens import Token
 from node.errors import Unavailable
-from node.exchange.batcher import ReceiptTerms
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import ReleaseHeader, Resume
-from node.exchange.provider.server import Provider
-from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
-from node.exchange.vault import UnfinishedExchange
-from node.handlers.problems import Problem
-from node.handlers.submit import block_releases, stopped_grant_id, submit_signed
-from node.peers.frames import Request
-from node.peers.rpc import ResponsePart, RpcError, RpcServer
-from node.replica.ports import Rejected
-from node.runtime.node import OutcomeUnknown
+from node.gateway.exchange.batcher import ReceiptTerms
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.messages import ReleaseHeader, Resume
+from node.gateway.exchange.provider.server import Provider
+from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
+from node.gateway.exchange.vault import UnfinishedExchange
+from node.privacy.consent.lookup import ConsentLookup
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.replication.credentials.tokens import Token
+from node.replication.peers.frames import Request
+from node.replication.peers.rpc import ResponsePart, RpcError, RpcServer
+from node.replication.replica.ports import Rejected
+from node.replication.runtime.node import OutcomeUnknown
+from node.web.handlers.problems import Problem
+from node.web.handlers.submit import block_releases, stopped_grant_id, submit_signed
 
 pytestmark = pytest.mark.slow
 
@@ -164,7 +164,7 @@ def test_expired_release_window_stops_release_and_voids_receipt(
 def test_temporarily_rejected_void_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.voids.RETRY_S", 0.01)
+    monkeypatch.setattr("node.gateway.exchange.provider.voids.RETRY_S", 0.01)
 
     async def scenario(pair: Pair) -> None:
         provider = pair.provider.provider
@@ -223,7 +223,7 @@ def test_receipt_certified_only_after_restart_is_voided(tmp_path: Path) -> None:
 def test_expired_suspension_record_blocks_exchanges_until_resubmitted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.revocations.RETRY_S", 0.01)
+    monkeypatch.setattr("node.gateway.exchange.provider.revocations.RETRY_S", 0.01)
 
     async def scenario(pair: Pair) -> None:
         department, grant_id = pair.provider, pair.grant_id
@@ -500,7 +500,7 @@ def test_outage_fills_only_affected_consumers_slots(
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         while provider.in_flight:
             await asyncio.sleep(0)
-        monkeypatch.setattr("node.exchange.provider.readiness.TIMEOUT_S", 0.05)
+        monkeypatch.setattr("node.gateway.exchange.provider.readiness.TIMEOUT_S", 0.05)
         monkeypatch.setattr(provider._clock, "monotonic_s", lambda: now_s)
         monkeypatch.setattr(node, "submit", after_the_outage)
         provider._table.slots.total = 4  # one consumer may use half
@@ -646,7 +646,9 @@ def test_endless_release_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         monkeypatch.setattr(pair.provider.provider, "_release", stall)
-        monkeypatch.setattr("node.exchange.consumer.release_fetcher.get_setting", lambda *_: 0)
+        monkeypatch.setattr(
+            "node.gateway.exchange.consumer.release_fetcher.get_setting", lambda *_: 0
+        )
         assert (
             await pair.refused({"id_number": "SYN-0001"}, timeout_s=SHORT_TIMEOUT_S)
             == "release-interrupted"

@@ -13,13 +13,13 @@ from support.services import Reply
 from contracts.exchanges import Void, verify_opening
 from contracts.grants import GrantDecision
 from ledger import store_keys
-from node.credentials.record_signer import UnsignedRecord
-from node.exchange.consumer import idempotency_store
-from node.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyStore
-from node.exchange.errors import ExchangeRefused
-from node.peers import rpc
-from node.replica.ports import Accepted
-from node.server.app import make_app
+from node.admin.server.app import make_app
+from node.gateway.exchange.consumer import idempotency_store
+from node.gateway.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyStore
+from node.gateway.exchange.errors import ExchangeRefused
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.replication.peers import rpc
+from node.replication.replica.ports import Accepted
 
 pytestmark = pytest.mark.slow
 

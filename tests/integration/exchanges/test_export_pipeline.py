@@ -26,18 +26,18 @@ from contracts.limits import Limits, round_up_count
 from integration.exchanges.large_results import set_limits, wait_for_counters
 from ledger.tree import leaf_hashes
 from node.admin.dev import _submit
-from node.exchange.consumer.client import DataRequest, DataResponse
-from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import FILE_CHUNK_BYTES, RESUME
-from node.peers.rpc import PeerUnavailable
-from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.messages import FILE_CHUNK_BYTES, RESUME
+from node.gateway.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.replication.peers.rpc import PeerUnavailable
 
 pytestmark = pytest.mark.slow
 
 ROWS = 2_000
 CHUNKS = 4
 ONE = {"id_number": "SYN-0001"}
-WRITE_EXPORT = "node.exchange.provider.export_adapter.write_export"
+WRITE_EXPORT = "node.gateway.exchange.provider.export_adapter.write_export"
 
 
 def fill_table(folder: Path) -> None:
@@ -155,7 +155,7 @@ def test_export_gets_new_release_window_only_through_read_barrier(
             return None
 
         async def isolate(sent: int) -> None:
-            monkeypatch.setattr("node.exchange.provider.exchange_table.RESUMABLE_S", 0.3)
+            monkeypatch.setattr("node.gateway.exchange.provider.exchange_table.RESUMABLE_S", 0.3)
             if sent == 2:
                 monkeypatch.setattr(node, "read_barrier", isolated)
                 await clock.expire_window()
@@ -248,10 +248,10 @@ def test_failure_after_reaching_the_source_has_voided_receipt(
             limited = msgspec.structs.replace(grant, request=terms)
             with monkeypatch.context() as patch:
                 patch.setattr(
-                    "node.exchange.provider.authorizer.get_grant", lambda *_, it=limited: it
+                    "node.gateway.exchange.provider.authorizer.get_grant", lambda *_, it=limited: it
                 )
                 patch.setattr(
-                    "node.exchange.provider.authorizer.find_request_refusal",
+                    "node.gateway.exchange.provider.authorizer.find_request_refusal",
                     lambda *_, **__: None,
                 )
                 assert (await refusal_of(pair)).code == code
@@ -306,10 +306,11 @@ def test_file_that_is_not_what_was_requested_is_rejected_despite_matching_receip
     async def scenario(pair: Pair) -> None:
         with monkeypatch.context() as patch:
             patch.setattr(
-                "node.exchange.provider.export_adapter.FILE_MEDIA_TYPES", {"csv": "text/html"}
+                "node.gateway.exchange.provider.export_adapter.FILE_MEDIA_TYPES",
+                {"csv": "text/html"},
             )
             assert "media type" in (await refusal_of(pair)).detail
-        monkeypatch.setattr("node.exchange.spool.FILE_CHUNK_BYTES", 16)
+        monkeypatch.setattr("node.gateway.exchange.spool.FILE_CHUNK_BYTES", 16)
         assert "wrong size" in (await refusal_of(pair)).detail
         query = {"all": True, "format": "csv"}
         request = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")

@@ -18,10 +18,10 @@ from contracts.limits import Limits
 from contracts.subjects import subject_tag
 from integration.exchanges.large_results import set_limits
 from node.admin.dev import _submit
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.exchange.vault import ProviderEntry
-from node.sources.base import Row, Source, SourceDataError, SourceUnavailable
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.sources.base import Row, Source, SourceDataError, SourceUnavailable
 
 pytestmark = pytest.mark.slow
 

@@ -18,8 +18,8 @@ from support.prism import run_prism
 from support.runbook_commands import code_blocks
 from support.table_sharing import Departments, describe
 
-from node.server import source_monitor
-from node.sources import http_probe
+from node.admin.server import source_monitor
+from node.gateway.sources import http_probe
 
 UNPROTECTED = [{"field": "protected", "operator": "=", "values": [None]}]
 

@@ -25,10 +25,10 @@ from integration.exchanges.large_results import (
     wait_for_counters,
 )
 from ledger.codec import encode
-from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import RESUME, Chunk, Row
-from node.peers.rpc import PeerUnavailable, ResponsePart
-from node.server.app import make_app
+from node.admin.server.app import make_app
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.messages import RESUME, Chunk, Row
+from node.replication.peers.rpc import PeerUnavailable, ResponsePart
 
 pytestmark = pytest.mark.slow
 
@@ -136,7 +136,7 @@ def test_rows_without_values_are_rejected_despite_matching_receipt(
         return [encode(Chunk(tuple(fields), tuple(() for _ in rows)))]
 
     async def scenario(pair: Pair) -> None:
-        monkeypatch.setattr("node.exchange.provider.query_adapter.encode_chunks", emptied)
+        monkeypatch.setattr("node.gateway.exchange.provider.query_adapter.encode_chunks", emptied)
         assert await pair.refused(ONE) == "malformed-response"
 
     run(tmp_path, scenario)
@@ -147,7 +147,7 @@ def test_exchange_beyond_concurrency_limit_is_refused(
 ) -> None:
     many = 200
     # small results are never retained
-    monkeypatch.setattr("node.exchange.consumer.client.RETAINED_MAX", 1)
+    monkeypatch.setattr("node.gateway.exchange.consumer.client.RETAINED_MAX", 1)
 
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
@@ -239,7 +239,7 @@ def test_large_result_uses_only_few_chunks_of_memory(tmp_path: Path) -> None:
 def test_application_verifies_paged_rows_against_receipt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.handlers.exchanges.PAGE_CHUNKS", 3)
+    monkeypatch.setattr("node.web.handlers.exchanges.PAGE_CHUNKS", 3)
 
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
@@ -270,7 +270,7 @@ def test_application_verifies_paged_rows_against_receipt(
 def test_last_page_of_rows_can_be_read_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.handlers.exchanges.PAGE_CHUNKS", 3)
+    monkeypatch.setattr("node.web.handlers.exchanges.PAGE_CHUNKS", 3)
 
     async def scenario(pair: Pair) -> None:
         department = pair.consumer

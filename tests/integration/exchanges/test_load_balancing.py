@@ -9,8 +9,8 @@ from support.residents import ADA
 from support.sibling_cluster import DESK, FIRST, SECOND, SECOND_DESK, Siblings, run
 
 from contracts.limits import Limits
-from node.exchange.consumer.balancer import LoadBalancer
-from node.runtime.peer_monitor import PeerClocks
+from node.gateway.exchange.consumer.balancer import LoadBalancer
+from node.replication.runtime.peer_monitor import PeerClocks
 
 pytestmark = pytest.mark.slow
 

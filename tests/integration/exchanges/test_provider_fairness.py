@@ -19,13 +19,13 @@ from contracts.grants import GrantApprove, get_grant
 from integration.exchanges.large_results import LONG_WINDOW_MS, ONE, set_limits
 from ledger.genesis import Setting
 from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.consumer.client import DataRequest, DataResponse
-from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.query_adapter import SHORT_QUERY_SUBJECTS_MAX, QueryAdapter
-from node.handlers.context import DepartmentContext
-from node.server.wiring import run_node
-from node.sources.base import Source
+from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.provider.query_adapter import SHORT_QUERY_SUBJECTS_MAX, QueryAdapter
+from node.gateway.sources.base import Source
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

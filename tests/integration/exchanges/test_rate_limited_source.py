@@ -6,9 +6,9 @@ import pytest
 from support.json_api import Call, Reply, json_api
 from support.sibling_cluster import FIRST, SECOND, Siblings, run
 
-from node.exchange.errors import ExchangeRefused
-from node.handlers.problems import refusal_problem
-from node.sources.base import SourceRegistry
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.sources.base import SourceRegistry
+from node.web.handlers.problems import refusal_problem
 
 pytestmark = pytest.mark.slow
 

@@ -19,10 +19,10 @@ from contracts.grants import (
 )
 from contracts.limits import Hours, Limits, Rate
 from ledger.codec import encode
-from node.exchange.batcher import CertifiedItem, ReceiptTerms
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.exchange.subject_tags import NO_SUBJECTS
+from node.gateway.exchange.batcher import CertifiedItem, ReceiptTerms
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.subject_tags import NO_SUBJECTS
 
 pytestmark = pytest.mark.slow
 
@@ -141,7 +141,7 @@ def test_burst_exceeds_no_limit_and_refusals_reveal_only_limit(
     limit = 50
     if another_node_uses_the_grant:  # this node's exact count then does not reflect it
         monkeypatch.setattr(
-            "node.exchange.provider.reservations._find_exact_quota_refusal", lambda *_: None
+            "node.gateway.exchange.provider.reservations._find_exact_quota_refusal", lambda *_: None
         )
 
     async def scenario(harness: Harness) -> None:
@@ -228,7 +228,7 @@ def test_consumer_rejects_ungranted_field_served_by_provider(
 ) -> None:
     async def scenario(harness: Harness) -> None:
         monkeypatch.setattr(
-            "node.exchange.provider.authorizer.find_request_refusal", lambda *_, **__: None
+            "node.gateway.exchange.provider.authorizer.find_request_refusal", lambda *_, **__: None
         )
         row = Row("field-not-granted", fields=("id_number", "born"))
         assert await harness.ask(row, harness.sample_grant_id) == row.code

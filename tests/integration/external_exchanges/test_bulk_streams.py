@@ -20,17 +20,22 @@ from support.paths import PROJECT
 from cli.xroad import MonitoringRecord, convert_records, iter_records, parse_record
 from contracts.access_modes import TABLE_MODES
 from contracts.exchanges import TOTAL_MAX
+from contracts.external_exchanges import reported_exchange_id
 from contracts.grants import GrantDecision
-from contracts.reports import reported_exchange_id
 from ledger.records import Record
 from node.admin.dev import _set_up_sample_grant, _submit
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.reported import bulk
-from node.exchange.reported.bulk import BATCH_ITEMS_MAX, IN_FLIGHT_MAX
-from node.http.routes.reports import BATCH_ENTRIES, ENTRY_BYTES_MAX, MALFORMED_MAX, NDJSON
-from node.replica import ports
-from node.runtime.node import OutcomeUnknown
-from node.server.wiring import run_node
+from node.gateway.exchange.external import bulk
+from node.gateway.exchange.external.bulk import BATCH_ITEMS_MAX, IN_FLIGHT_MAX
+from node.replication.replica import ports
+from node.replication.runtime.node import OutcomeUnknown
+from node.web.http.routes.external_exchanges import (
+    BATCH_ENTRIES,
+    ENTRY_BYTES_MAX,
+    MALFORMED_MAX,
+    NDJSON,
+)
 
 pytestmark = pytest.mark.slow
 

@@ -34,14 +34,14 @@ from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetOffer, Description, Field
+from contracts.external_exchanges import reported_exchange_id
 from contracts.grants import GrantDecision, get_grant
 from contracts.limits import Hours, Limits, Rate
-from contracts.reports import reported_exchange_id
 from contracts.services import Operation, Service, SubjectLocator
 from ledger.codec import encode
 from node.admin.dev import _set_up_sample_grant, _submit
-from node.exchange.openings import export_openings
-from node.peers.tls import create_certificate
+from node.gateway.exchange.openings import export_openings
+from node.replication.peers.tls import create_certificate
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 

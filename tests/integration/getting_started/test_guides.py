@@ -27,7 +27,7 @@ from support.shown_output import assert_shows
 from support.terminal import Terminal
 
 from cli.output import CommandError
-from node.credentials.tokens import TokenStore
+from node.replication.credentials.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
 

@@ -30,7 +30,7 @@ from contracts.limits import Rate
 from contracts.row_filters import RowCondition
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.console.i18n import Translator
+from node.web.console.i18n import Translator
 
 pytestmark = pytest.mark.slow
 

@@ -15,11 +15,11 @@ from contracts.grants import Grant, GrantAmend, GrantApprove, GrantDecision, Gra
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
 from node.admin.dev import YEAR_MS, _submit
-from node.exchange.consumer.client import DataRequest
-from node.handlers.context import DepartmentContext
-from node.policies import auto_approval
-from node.replica.ports import Accepted, Rejected
-from node.runtime.node import Node, OutcomeUnknown
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.policies import auto_approval
+from node.replication.replica.ports import Accepted, Rejected
+from node.replication.runtime.node import Node, OutcomeUnknown
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

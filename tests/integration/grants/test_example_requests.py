@@ -17,7 +17,7 @@ from support.pair_servers import add_token, serve
 from support.service_pair import ServicePair, run_service_pair
 
 from contracts.access_modes import TABLE_MODES
-from node.console.example_requests import build_example_requests
+from node.web.console.example_requests import build_example_requests
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,8 @@ from support.sibling_cluster import DESK, FIRST, SECOND_DESK, Siblings, run
 
 from contracts.grants import GrantAmend, GrantApprove
 from node.admin.dev import _submit
-from node.runtime.node import Node
-from node.usage_index.unindexed_accesses import AccessTableUpdater
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
+from node.replication.runtime.node import Node
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from support.subject_portal import enable_portal
 from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.handlers.context import DepartmentContext
 from node.roles import Role
+from node.web.handlers.context import DepartmentContext
 
 
 async def read_step(department: DepartmentContext, role: Role) -> tuple[str, list[str]]:

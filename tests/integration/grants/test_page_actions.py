@@ -25,8 +25,8 @@ from contracts.registry import CONTRACTS
 from contracts.state_machine import Candidate
 from ledger.codec import Format, encode
 from node.admin.dev import _submit
-from node.credentials.record_signer import UnsignedRecord
-from node.handlers.context import DepartmentContext
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from support.api_caller import Caller
 from support.grant_harness import PURPOSE, Harness, Row, run
 
 from contracts.catalogue import DatasetOffer
-from node.handlers.context import DepartmentContext
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

@@ -11,11 +11,11 @@ from support.grant_harness import Harness, emergency, make_query, run
 
 from contracts.catalogue import DatasetOffer, DatasetWithdraw
 from node.admin.dev import _PEOPLE
-from node.console import grant_cache
-from node.console.grant_cache import GrantCache
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.schemas.sharing import ExchangeRequestBody
-from node.server.app import make_app
+from node.admin.server.app import make_app
+from node.web.console import grant_cache
+from node.web.console.grant_cache import GrantCache
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.schemas.sharing import ExchangeRequestBody
 
 pytestmark = pytest.mark.slow
 

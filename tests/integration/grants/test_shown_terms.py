@@ -26,7 +26,7 @@ from cli.main import main
 from contracts.grants import GrantAmend, GrantApprove, GrantDecision, GrantReply, GrantRequest
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.handlers.context import DepartmentContext
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

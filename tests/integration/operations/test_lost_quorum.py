@@ -8,9 +8,9 @@ import pytest
 from support import event_loop
 from support.minimal_consortium import create_configs, write_records
 
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.health import latency_checks
-from node.server.wiring import run_node
+from node.web.health import latency_checks
 
 pytestmark = pytest.mark.slow
 

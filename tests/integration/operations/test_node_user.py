@@ -19,7 +19,7 @@ from support.requirements import needs_root
 
 from cli.main import main
 from node.admin.doctor import run_checks
-from node.peers.tls import create_certificate
+from node.replication.peers.tls import create_certificate
 
 pytestmark = pytest.mark.slow
 
@@ -150,7 +150,7 @@ def test_node_user_can_neither_keep_root_nor_have_it_load_a_module(tmp_path: Pat
     needs_root()
     script = """
         import os, pathlib, sys
-        from node.credentials.pkcs11 import resolve_library
+        from node.replication.credentials.pkcs11 import resolve_library
         from node.system.files import drop_privileges
         drop_privileges(pathlib.Path(sys.argv[1]))
         print(os.geteuid())

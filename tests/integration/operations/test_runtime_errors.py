@@ -11,10 +11,10 @@ from support import event_loop
 from support.minimal_consortium import DRAFT, single_node
 
 from contracts.catalogue import DatasetOffer
-from node.credentials.record_signer import UnsignedRecord
 from node.errors import InternalError
-from node.handlers.context import DepartmentContext
+from node.replication.credentials.record_signer import UnsignedRecord
 from node.system.logs import LINES_PER_MINUTE_MAX
+from node.web.handlers.context import DepartmentContext
 
 
 def offer(name: str) -> UnsignedRecord:

@@ -10,13 +10,13 @@ from support.sibling_cluster import DESK, FIRST, SECOND, Siblings, run
 
 from node.admin.commands.tokens import token
 from node.admin.doctor.running_node import check_running_node
-from node.health import runtime_checks
-from node.health import siblings as comparison
-from node.health.checks import HealthCheck
-from node.http.metrics import render_metrics
-from node.peers import RpcError
-from node.runtime.department_rpc import call_node
-from node.sources.config import load_sources
+from node.gateway.sources.config import load_sources
+from node.replication.peers import RpcError
+from node.replication.runtime.department_rpc import call_node
+from node.web.health import runtime_checks
+from node.web.health import siblings as comparison
+from node.web.health.checks import HealthCheck
+from node.web.http.metrics import render_metrics
 
 pytestmark = pytest.mark.slow
 

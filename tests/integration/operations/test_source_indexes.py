@@ -8,11 +8,11 @@ from support import event_loop
 from support.api_caller import Caller
 from support.in_process_cluster import bootstrap_single_node
 
-from node.admin.doctor.report import format_report
+from node.admin.doctor.output import format_report
 from node.admin.doctor.sources import check_all_sources
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.server.wiring import run_node
-from node.sources.indexes import INDEXED_ROWS_MIN
+from node.gateway.sources.indexes import INDEXED_ROWS_MIN
 
 SOURCE = """
 [sources.tenants]

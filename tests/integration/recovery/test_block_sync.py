@@ -10,13 +10,13 @@ from support.minimal_consortium import create_configs, write_records
 
 from contracts.consortium import get_active_nodes
 from node.admin.replace_identity import replace_identity
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.handlers.context import DepartmentContext
-from node.peers.dialer import KEY_MISMATCH
-from node.replica.messages import BlocksRequest
-from node.replica.rollback_guard import ReplicaStatus
-from node.server.wiring import run_node
-from node.sync import block_sync
+from node.replication.peers.dialer import KEY_MISMATCH
+from node.replication.replica.messages import BlocksRequest
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.sync import block_fetcher
+from node.web.handlers.context import DepartmentContext
 
 UNREACHABLE_ADDRESS = "127.0.0.1:9"
 """An address that nothing listens on."""
@@ -45,10 +45,10 @@ async def _fetch(folder: Path) -> None:
 async def _send_invalid_requests(server: DepartmentContext, caller: DepartmentContext) -> set[str]:
     codes = set()
     assert caller.node.network is not None
-    for body in (block_sync.encode(BlocksRequest(10**6, 10**6)), b"\xc1", b"\x91\x69"):
-        with pytest.raises(block_sync.RpcError) as refused:
+    for body in (block_fetcher.encode(BlocksRequest(10**6, 10**6)), b"\xc1", b"\x91\x69"):
+        with pytest.raises(block_fetcher.RpcError) as refused:
             await caller.node.network.call_address(
-                server.node.config.rpc.listen, block_sync.BLOCKS_METHOD, body, timeout_s=5
+                server.node.config.rpc.listen, block_fetcher.BLOCKS_METHOD, body, timeout_s=5
             )
         codes.add(refused.value.code)
     return codes
@@ -58,7 +58,7 @@ async def _send_invalid_requests(server: DepartmentContext, caller: DepartmentCo
 def test_node_without_reachable_voters_syncs_blocks_but_does_not_vote(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(block_sync, "POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr(block_fetcher, "POLL_INTERVAL_S", 0.05)
     event_loop.run(_fetch(tmp_path))
 
 

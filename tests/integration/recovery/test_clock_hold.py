@@ -18,18 +18,18 @@ from contracts.catalogue import DatasetOffer
 from node.admin import disaster_recovery
 from node.admin.commands import main as concordat_node
 from node.admin.doctor import run_checks
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.record_signer import UnsignedRecord
 from node.errors import ClockUnconfirmed
-from node.handlers.context import DepartmentContext
-from node.handlers.node_status import get_not_ready_reason
-from node.handlers.problems import Problem
-from node.http.availability import check_in_service
-from node.http.metrics import render_metrics
-from node.replica.ports import Accepted
-from node.runtime import clock_guard
-from node.server.wiring import run_node
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.replication.replica.ports import Accepted
+from node.replication.runtime import clock_guard
 from node.system.trusted_time import ClockReading
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.node_status import get_not_ready_reason
+from node.web.handlers.problems import Problem
+from node.web.http.availability import check_in_service
+from node.web.http.metrics import render_metrics
 
 pytestmark = pytest.mark.slow
 

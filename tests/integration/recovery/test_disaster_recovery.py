@@ -28,7 +28,7 @@ from ledger.genesis import Setting
 from node.admin import disaster_recovery
 from node.admin.dev import _create_consortium, _set_up_sample_grant
 from node.config import load_config
-from node.usage_index import indexer
+from node.privacy.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from contracts.calendars import DAY_MS
 from contracts.limits import Limits, Rate
 from contracts.periods import get_provider_periods
 from ledger.timestamps import format_time
-from node.exchange.errors import ExchangeRefused
+from node.gateway.exchange.errors import ExchangeRefused
 
 pytestmark = pytest.mark.slow
 

@@ -13,16 +13,16 @@ from support.minimal_consortium import create_configs, write_records
 
 from ledger.records import parse_leaf
 from ledger.store_keys import BACKFILL_MARK, find_header, read_leaf
+from node.admin.server.http_server import HttpServer
+from node.admin.server.main import bind_http_socket
+from node.admin.server.wiring import run_node
 from node.config import Config, load_config
-from node.credentials.tokens import TokenStore
-from node.handlers.context import DepartmentContext
-from node.peers import PeerUnavailable
-from node.replica.state_sync import ROWS_REQUEST
+from node.replication.credentials.tokens import TokenStore
+from node.replication.peers import PeerUnavailable
+from node.replication.replica.state_sync import ROWS_REQUEST
+from node.replication.sync import snapshot_transfer
 from node.roles import Role
-from node.server.http_server import HttpServer
-from node.server.main import bind_http_socket
-from node.server.wiring import run_node
-from node.sync import state_sync
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
@@ -62,7 +62,7 @@ async def _join(folder: Path) -> None:
     async with AsyncExitStack() as stack:
         first, _ = [await stack.enter_async_context(run_node(each)) for each in (health, housing)]
         height = await write_records(first, 12)
-        store = await state_sync.open_store(tourism, health.rpc.listen)
+        store = await snapshot_transfer.open_store(tourism, health.rpc.listen)
     # No other node is running, so the backfill cannot make progress.
     async with run_node(tourism, store) as new:
         assert new.node.events.height == height
@@ -90,14 +90,14 @@ async def _join(folder: Path) -> None:
 def test_node_serves_from_snapshot_and_reports_missing_blocks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
-    monkeypatch.setattr("node.runtime.node.BACKFILL_POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr(snapshot_transfer, "LEAVES_MIN", 10)
+    monkeypatch.setattr("node.replication.runtime.node.BACKFILL_POLL_INTERVAL_S", 0.05)
 
     async def write_nothing(*_: object) -> None:
         """Suppress the node's own records, which could follow the test's last record."""
 
-    monkeypatch.setattr("node.sync.wiring.announce", write_nothing)
-    monkeypatch.setattr("node.server.audit_log.AuditLog.run", write_nothing)
+    monkeypatch.setattr("node.replication.wiring.announce", write_nothing)
+    monkeypatch.setattr("node.admin.server.audit_log.AuditLog.run", write_nothing)
     event_loop.run(_join(tmp_path))
 
 
@@ -109,7 +109,7 @@ async def _read_during_backfill(folder: Path) -> None:
     async with AsyncExitStack() as stack:
         first, _ = [await stack.enter_async_context(run_node(each)) for each in (health, housing)]
         height = await write_records(first, 12)
-        store = await state_sync.open_store(tourism, health.rpc.listen)
+        store = await snapshot_transfer.open_store(tourism, health.rpc.listen)
         new = await stack.enter_async_context(run_node(tourism, store))
         height = await write_records(new, 1)
         end = find_header(new.node.store.get, height)
@@ -131,8 +131,8 @@ async def _read_during_backfill(folder: Path) -> None:
 def test_records_after_snapshot_are_served_and_proven_during_backfill(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
-    monkeypatch.setattr("node.replica.backfill.Backfill.next_request", lambda *_: None)
+    monkeypatch.setattr(snapshot_transfer, "LEAVES_MIN", 10)
+    monkeypatch.setattr("node.replication.replica.backfill.Backfill.next_request", lambda *_: None)
     event_loop.run(_read_during_backfill(tmp_path))
 
 
@@ -144,8 +144,8 @@ async def _discard_snapshot(folder: Path) -> None:
     async with AsyncExitStack() as stack:
         first, _ = [await stack.enter_async_context(run_node(each)) for each in (health, housing)]
         height = await write_records(first, 12)
-        (await state_sync.open_store(tourism, health.rpc.listen)).close()
-        store = await state_sync.open_store(tourism, state_sync.NO_SOURCE)
+        (await snapshot_transfer.open_store(tourism, health.rpc.listen)).close()
+        store = await snapshot_transfer.open_store(tourism, snapshot_transfer.NO_SOURCE)
         new = await stack.enter_async_context(run_node(tourism, store))
         assert not new.node.replica.blocks_missing
         async with asyncio.timeout(40):
@@ -157,7 +157,7 @@ async def _discard_snapshot(folder: Path) -> None:
 def test_node_that_discards_snapshot_executes_every_block(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
+    monkeypatch.setattr(snapshot_transfer, "LEAVES_MIN", 10)
     event_loop.run(_discard_snapshot(tmp_path))
 
 
@@ -175,19 +175,21 @@ async def _find_snapshot_source(folder: Path) -> None:
         # A leader that lies about the log's length cannot make a node discard its blocks.
         assert other.node.network is not None
         assert other.node.network.connected
-        assert await state_sync.find_offer(other.node) is None
+        assert await snapshot_transfer.find_offer(other.node) is None
         new = await stack.enter_async_context(run_node(tourism))
         async with asyncio.timeout(40):
-            source = await state_sync.wait_for_snapshot_source(new.node, tried=False)
+            source = await snapshot_transfer.wait_for_snapshot_source(new.node, tried=False)
         assert source in (health.rpc.listen, housing.rpc.listen)
 
 
 def test_node_far_behind_finds_snapshot_source(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
-    monkeypatch.setattr(state_sync, "POLL_INTERVAL_S", 0.05)
-    monkeypatch.setattr("node.replica.block_sync.RESPONSES_PER_TICK_MAX", 0)  # keeps it behind
+    monkeypatch.setattr(snapshot_transfer, "LEAVES_MIN", 10)
+    monkeypatch.setattr(snapshot_transfer, "POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr(
+        "node.replication.replica.block_sync.RESPONSES_PER_TICK_MAX", 0
+    )  # keeps it behind
     event_loop.run(_find_snapshot_source(tmp_path))
 
 
@@ -199,13 +201,16 @@ async def _join_slowly(folder: Path, monkeypatch: pytest.MonkeyPatch, obstacle: 
             file.write("\n[limits]\nlog_entries_retained = 10\n")
     health, housing, tourism = map(load_config, files)
     clock = SimpleNamespace(now_s=0.0)
-    monkeypatch.setattr(state_sync, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
-    servers: list[state_sync.SnapshotServer] = []
+    monkeypatch.setattr(snapshot_transfer, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    servers: list[snapshot_transfer.SnapshotServer] = []
     requests: list[bytes] = []
-    run = state_sync.SnapshotServer.run
-    request, clear = state_sync._SnapshotClient._request, state_sync._SnapshotClient._clear
+    run = snapshot_transfer.SnapshotServer.run
+    request, clear = (
+        snapshot_transfer._SnapshotClient._request,
+        snapshot_transfer._SnapshotClient._clear,
+    )
 
-    async def register(server: state_sync.SnapshotServer) -> None:
+    async def register(server: snapshot_transfer.SnapshotServer) -> None:
         servers.append(server)
         await run(server)
 
@@ -218,7 +223,7 @@ async def _join_slowly(folder: Path, monkeypatch: pytest.MonkeyPatch, obstacle: 
         for server in servers:
             await server._release_expired()
         response = await request(client, address, method, body)
-        if method == state_sync.ROWS_METHOD:
+        if method == snapshot_transfer.ROWS_METHOD:
             requests.append(body)
             if len(requests) == 1:
                 await write_records(other, 25)
@@ -226,15 +231,15 @@ async def _join_slowly(folder: Path, monkeypatch: pytest.MonkeyPatch, obstacle: 
                 raise PeerUnavailable("the connection was reset")
         return response
 
-    monkeypatch.setattr(state_sync.SnapshotServer, "run", register)
-    monkeypatch.setattr(state_sync._SnapshotClient, "_request", request_slowly)
-    monkeypatch.setattr(state_sync._SnapshotClient, "_clear", clear_slowly)
+    monkeypatch.setattr(snapshot_transfer.SnapshotServer, "run", register)
+    monkeypatch.setattr(snapshot_transfer._SnapshotClient, "_request", request_slowly)
+    monkeypatch.setattr(snapshot_transfer._SnapshotClient, "_clear", clear_slowly)
     async with AsyncExitStack() as stack:
         first, other = [
             await stack.enter_async_context(run_node(each)) for each in (health, housing)
         ]
         height = await write_records(first, 12)
-        store = await state_sync.open_store(tourism, health.rpc.listen)
+        store = await snapshot_transfer.open_store(tourism, health.rpc.listen)
         has_snapshot = store.get(BACKFILL_MARK) is not None
         new = await stack.enter_async_context(run_node(tourism, store))
         assert has_snapshot
@@ -248,8 +253,8 @@ async def _join_slowly(folder: Path, monkeypatch: pytest.MonkeyPatch, obstacle: 
 def test_state_sync_completes_as_long_as_it_makes_progress(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, obstacle: str
 ) -> None:
-    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
-    monkeypatch.setattr(state_sync, "RETRY_DELAY_S", 0.0)
-    monkeypatch.setattr("node.replica.state_sync.ROWS_MAX", 1)
-    monkeypatch.setattr("node.runtime.node.BACKFILL_POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr(snapshot_transfer, "LEAVES_MIN", 10)
+    monkeypatch.setattr(snapshot_transfer, "RETRY_DELAY_S", 0.0)
+    monkeypatch.setattr("node.replication.replica.state_sync.ROWS_MAX", 1)
+    monkeypatch.setattr("node.replication.runtime.node.BACKFILL_POLL_INTERVAL_S", 0.05)
     event_loop.run(_join_slowly(tmp_path, monkeypatch, obstacle))

@@ -33,15 +33,15 @@ from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 from audit.proofs.verify import check_proof
 from contracts.access_modes import TABLE_MODES
 from contracts.membership import AddIssuer, RemoveIssuer
-from node.access_logs import portal_grants
 from node.admin import disaster_recovery
 from node.admin.dev import _create_consortium, _set_up_sample_grant
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.consumer.client import DataRequest
-from node.exchange.consumer.release_fetcher import ReleaseFetcher
-from node.exchange.errors import ExchangeRefused
-from node.server.wiring import run_node
-from node.usage_index import indexer
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.consumer.release_fetcher import ReleaseFetcher
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.access_logs import portal_grants
+from node.privacy.usage_index import indexer
 
 pytestmark = pytest.mark.slow
 
@@ -297,7 +297,7 @@ def test_write_is_found_while_its_blocks_are_not_backfilled(
         await offer_service(pair)
         await write(pair, "key")
         with monkeypatch.context() as patch:
-            patch.setattr("node.exchange.receipt_lookup.find_record", lambda *_: None)
+            patch.setattr("node.gateway.exchange.receipt_lookup.find_record", lambda *_: None)
             assert (await get(pair, "/v1/writes/key")).json()["state"] == "completed"
             patch.setattr(type(pair.consumer.node.replica), "blocks_missing", 1)
             assert (await get(pair, "/v1/filings/key")).status_code == 503

@@ -18,11 +18,11 @@ from ledger.store_keys import TIP_MARK
 from node.admin.backup import create_backup, restore
 from node.admin.backup_key import BackupKey
 from node.admin.recovery_key import RecoveryKey
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.identity import load_genesis, load_identity
-from node.server.wiring import run_node
-from node.sync import block_sync, state_sync
-from node.sync.trust_anchor import AnchorUpdater
+from node.replication.credentials.identity import load_genesis, load_identity
+from node.replication.sync import block_fetcher, snapshot_transfer
+from node.replication.sync.trust_anchor import AnchorUpdater
 
 pytestmark = pytest.mark.slow
 
@@ -66,7 +66,9 @@ def back_up_and_restore(source: Path, target: Path) -> None:
 
 async def accepts_snapshot(joining: Path, pair: Pair) -> bool:
     config = load_config(joining / "node.toml")
-    with closing(await state_sync.open_store(config, pair.provider.config.rpc.listen)) as store:
+    with closing(
+        await snapshot_transfer.open_store(config, pair.provider.config.rpc.listen)
+    ) as store:
         return store.get(TIP_MARK) is not None
 
 
@@ -102,7 +104,7 @@ async def join_with_restored_anchor(folder: Path) -> None:
 def test_anchor_from_backup_exposes_ledger_of_former_voters(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_sync, "LEAVES_MIN", 5)
-    monkeypatch.setattr(state_sync, "ATTEMPTS_MAX", 1)
-    monkeypatch.setattr(block_sync, "POLL_INTERVAL_S", 0.1)
+    monkeypatch.setattr(snapshot_transfer, "LEAVES_MIN", 5)
+    monkeypatch.setattr(snapshot_transfer, "ATTEMPTS_MAX", 1)
+    monkeypatch.setattr(block_fetcher, "POLL_INTERVAL_S", 0.1)
     event_loop.run(join_with_restored_anchor(tmp_path))

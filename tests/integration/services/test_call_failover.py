@@ -11,10 +11,10 @@ from support.services import Reply
 from support.write_cluster import NOTICES, PROVIDERS
 
 from contracts.limits import Limits
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.server.wiring import run_node
+from node.gateway.exchange.errors import ExchangeRefused
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import pytest
 from support.service_application import Application, run_application
 from support.services import JSON, Reply
 
-from node.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault import ProviderEntry
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
 from audit.proofs.verify import check_proof
 from contracts.services import Operation, Parameter, Service, SubjectLocator
-from node.handlers.serializers import to_jsonable
+from node.web.handlers.serializers import to_jsonable
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 

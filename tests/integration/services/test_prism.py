@@ -26,10 +26,15 @@ from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from node.admin.dev import write_tokens
-from node.drafting.review import BulkCorrections, apply_review, correct_in_bulk, start_review
-from node.drafting.services import ServiceProposal, propose_service
-from node.handlers.serializers import to_jsonable
-from node.server.app import make_app
+from node.admin.server.app import make_app
+from node.gateway.drafting.review import (
+    BulkCorrections,
+    apply_review,
+    correct_in_bulk,
+    start_review,
+)
+from node.gateway.drafting.services import ServiceProposal, propose_service
+from node.web.handlers.serializers import to_jsonable
 
 pytestmark = [
     pytest.mark.interop,

@@ -9,8 +9,8 @@ import pytest
 from concordat_client import AsyncClient, NodeUnreachable, Problem
 from support.service_pair import ServicePair, run_service_pair
 
-from node.exchange.provider.authorizer import RequestAuthorizer
-from node.peers.rpc import PeerUnavailable, RpcError
+from node.gateway.exchange.provider.authorizer import RequestAuthorizer
+from node.replication.peers.rpc import PeerUnavailable, RpcError
 
 pytestmark = pytest.mark.slow
 

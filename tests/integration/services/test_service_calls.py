@@ -28,13 +28,13 @@ from ledger.codec import encode
 from ledger.tree import leaf_hashes
 from ledger.vrf import VrfKey
 from node.admin.dev import _submit
-from node.exchange.consumer.client import DataRequest
-from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import FILE_CHUNK_BYTES
-from node.exchange.provider.call_adapter import CallAdapter
-from node.exchange.vault import ConsumerEntry, ProviderEntry
-from node.peers.rpc import RpcError
-from node.sources.service import ServiceSource
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.messages import FILE_CHUNK_BYTES
+from node.gateway.exchange.provider.call_adapter import CallAdapter
+from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.gateway.sources.service import ServiceSource
+from node.replication.peers.rpc import RpcError
 
 pytestmark = pytest.mark.slow
 
@@ -186,7 +186,7 @@ def test_neither_node_trusts_the_others_account_of_a_call(
         with monkeypatch.context() as patch, pytest.raises(ExchangeRefused, match="is a service"):
             everything = Query((), limit=None, select_all=True)
             patch.setattr(
-                "node.exchange.consumer.client.parse_request_query", lambda *_: everything
+                "node.gateway.exchange.consumer.client.parse_request_query", lambda *_: everything
             )
             await harness.pair.consumer.consumer.exchange(query, timeout_s=10)
         assert not harness.service.received and not harness.pair.receipts()
@@ -214,7 +214,7 @@ def test_neither_node_trusts_the_others_account_of_a_call(
             ("spool.FILE_CHUNK_BYTES", 16, "wrong size"),
         ]:
             with monkeypatch.context() as patch:
-                patch.setattr(f"node.exchange.{target}", value)
+                patch.setattr(f"node.gateway.exchange.{target}", value)
                 assert complaint in (await harness.refusal_of(CERTIFICATE)).detail
 
     run_service_pair(
@@ -289,7 +289,7 @@ def test_only_large_bodies_need_further_requests(
         assert harness.service.received[-1].body == upload.parsed.body
         assert methods[1:] == ["call", "call-body"]
         with monkeypatch.context() as patch:
-            patch.setattr("node.exchange.provider.call_receiver.BODIES_MAX", 0)
+            patch.setattr("node.gateway.exchange.provider.call_receiver.BODIES_MAX", 0)
             assert (await harness.refusal_of(upload)).code == "source-overloaded"
         assert not pair.provider.provider._calls._body_quota.used
 

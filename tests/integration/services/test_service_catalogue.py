@@ -12,7 +12,7 @@ from support.service_operations import MOVE, PERSONS, varied
 
 from contracts.catalogue import Description
 from contracts.services import SubjectLocator
-from node.handlers.serializers import to_jsonable
+from node.web.handlers.serializers import to_jsonable
 
 pytestmark = pytest.mark.slow
 

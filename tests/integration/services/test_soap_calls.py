@@ -18,10 +18,10 @@ from support.services import Reply
 from support.soap import CLIENT, PROVIDER, SERVICE, WSDL, build_envelope, build_xroad_header
 from support.wsdl_service import OfflineTransport, call_with_samples, serve_wsdl
 
-from node.drafting.services import propose_service
-from node.handlers.context import DepartmentContext
-from node.protocols.soap import NAMESPACES
-from node.server.app import make_app
+from node.admin.server.app import make_app
+from node.gateway.drafting.services import propose_service
+from node.gateway.protocols.soap import NAMESPACES
+from node.web.handlers.context import DepartmentContext
 
 URL, XROAD_URL = "/v1/services/registry/persons", "/cgi-bin/consumer_proxy"
 XML = {"Content-Type": "text/xml; charset=utf-8", "SOAPAction": '""'}

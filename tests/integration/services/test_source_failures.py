@@ -9,9 +9,9 @@ import pytest
 from support.service_application import NAMED, Application, run_application
 from support.services import Reply
 
-from node.exchange.errors import ExchangeRefused
-from node.sources.base import SourceUnavailable
-from node.sources.service import ServiceSource
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.sources.base import SourceUnavailable
+from node.gateway.sources.service import ServiceSource
 
 pytestmark = pytest.mark.slow
 

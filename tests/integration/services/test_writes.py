@@ -24,23 +24,23 @@ from contracts.grants import Grant, GrantDecision, get_grant
 from contracts.limits import Limits
 from contracts.writes import WriteState, derive_write_id, get_write
 from node.admin.dev import _submit
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.identity import Identity
 from node.errors import InternalError, SigningUnavailable
-from node.exchange.consumer import balancer, release_fetcher, write_sender
-from node.exchange.consumer.client import derive_owner
-from node.exchange.consumer.kinds import ExchangeKind
-from node.exchange.errors import ExchangeRefused
-from node.exchange.provider import write_executor
-from node.exchange.provider.receipt_certifier import ReceiptCertifier
-from node.exchange.provider.response_builder import ResponseBuilder
-from node.exchange.provider.write_executor import WriteExecutor
-from node.exchange.vault import ProviderEntry
-from node.handlers.context import DepartmentContext
-from node.runtime.node import Node
-from node.server.wiring import run_node
-from node.sources.base import SourceNotReached
-from node.sources.service import ServiceSource
+from node.gateway.exchange.consumer import balancer, release_fetcher, write_sender
+from node.gateway.exchange.consumer.client import derive_owner
+from node.gateway.exchange.consumer.kinds import ExchangeKind
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.provider import write_executor
+from node.gateway.exchange.provider.receipt_certifier import ReceiptCertifier
+from node.gateway.exchange.provider.response_builder import ResponseBuilder
+from node.gateway.exchange.provider.write_executor import WriteExecutor
+from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.sources.base import SourceNotReached
+from node.gateway.sources.service import ServiceSource
+from node.replication.credentials.identity import Identity
+from node.replication.runtime.node import Node
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

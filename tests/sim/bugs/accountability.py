@@ -7,7 +7,7 @@ ACCOUNTABILITY = (
         "a certificate is built from a minority",
         "A5",
         (
-            "node.replica.cosigning:Cosigner._is_quorum",
+            "node.replication.replica.cosigning:Cosigner._is_quorum",
             "< needed",
             "< needed - 1",
         ),
@@ -16,7 +16,7 @@ ACCOUNTABILITY = (
         "a signature is sent before its block is durable",
         "A6",
         (
-            "node.replica.replica:Replica._flush_batch",
+            "node.replication.replica.replica:Replica._flush_batch",
             "self._effects.emit_when_durable(ports.Send(peer, cosignatures))",
             "self._effects.emit(ports.Send(peer, cosignatures))",
         ),
@@ -30,7 +30,7 @@ ACCOUNTABILITY = (
             "return None",
         ),
         (
-            "node.replica.rollback_guard:initial_status",
+            "node.replication.replica.rollback_guard:initial_status",
             "return ReplicaStatus.CHECKING",
             "return ReplicaStatus.ACTIVE",
         ),
@@ -95,14 +95,14 @@ ACCOUNTABILITY = (
     bug(
         "an invalid signature is counted",
         "A5",
-        ("node.replica.cosigning:Cosigner.on_verified", "if not valid:", "if False:"),
+        ("node.replication.replica.cosigning:Cosigner.on_verified", "if not valid:", "if False:"),
         mode="byzantine",
     ),
     bug(
         "the signed height is not persisted",
         "A6",
         (
-            "node.replica.cosigning:Cosigner._sign",
+            "node.replication.replica.cosigning:Cosigner._sign",
             'self._buffer.put(store_keys.SIGNED_MARK, height.to_bytes(8, "big"))',
             "pass",
         ),
@@ -134,7 +134,7 @@ ACCOUNTABILITY = (
         "evidence omits data that its signatures cover",
         "A9",
         (
-            "node.replica.evidence:_signed_proposal",
+            "node.replication.replica.evidence:_signed_proposal",
             "previous_hash=previous_hash",
             "previous_hash=bytes(32)",
         ),

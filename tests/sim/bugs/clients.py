@@ -36,7 +36,7 @@ CLIENTS = (
     bug(
         "a read runs before its read index is executed",
         "R51",
-        ("node.replica.replica:ReadBarriers.release", "if index <= height", "if True"),
+        ("node.replication.replica.replica:ReadBarriers.release", "if index <= height", "if True"),
     ),
     bug(
         "a duplicate record is accepted again",
@@ -47,7 +47,7 @@ CLIENTS = (
             "if False:",
         ),
         (
-            "node.replica.mempool:Mempool._enqueue",
+            "node.replication.replica.mempool:Mempool._enqueue",
             "and self._chain.find(record) is None",
             "",
         ),
@@ -63,7 +63,7 @@ CLIENTS = (
         "a record is acknowledged before it is durable",
         "R45",
         (
-            "node.replica.mempool:Mempool._settle",
+            "node.replication.replica.mempool:Mempool._settle",
             "self._effects.emit_when_durable(",
             "self._effects.emit(",
         ),
@@ -71,9 +71,9 @@ CLIENTS = (
     bug(
         "a lost forwarded record is never resent",
         "R52",
-        ("node.replica.mempool:Mempool._resend", "if remaining:", "if False:"),
+        ("node.replication.replica.mempool:Mempool._resend", "if remaining:", "if False:"),
         (
-            "node.replica.mempool:Mempool.on_leader_changed",
+            "node.replication.replica.mempool:Mempool.on_leader_changed",
             "if self._raft.leader is not None:",
             "if False:",
         ),
@@ -81,14 +81,14 @@ CLIENTS = (
     bug(
         "a block's time is accepted from a fast clock",
         "clock",
-        ("node.replica.raft:NodeProposals.is_early", "return", "return False and"),
+        ("node.replication.replica.raft:NodeProposals.is_early", "return", "return False and"),
         profile="jumping clocks",
     ),
     bug(
         "a record whose proposal was lost is reported as refused",
         "R53",
         (
-            "node.replica.mempool:Mempool.on_leader_changed",
+            "node.replication.replica.mempool:Mempool.on_leader_changed",
             "if self._raft.leader is not None:",
             "for lost in list(self._pending._records):\n"
             "            self._settle_pending(lost, ports.Rejected('lost', 'the leader fell'))\n"
@@ -99,7 +99,7 @@ CLIENTS = (
         "the mempool accepts records without limit",
         "limit",
         (
-            "node.replica.mempool:Mempool.submit",
+            "node.replication.replica.mempool:Mempool.submit",
             "if not self._capacity.reserve(raw, raw, sender):",
             "if False:",
         ),
@@ -115,7 +115,7 @@ CLIENTS = (
         "confirmed reads wait for the disk without limit",
         "limit",
         (
-            "node.replica.replica:ReadBarriers.add",
+            "node.replication.replica.replica:ReadBarriers.add",
             " or len(self._waiting) >= self._reads_max",
             "",
         ),

@@ -16,7 +16,7 @@ ELECTIONS = (
         "a vote is lost on restart",
         "R2",
         (
-            "node.replica.raft:RaftLog.write",
+            "node.replication.replica.raft:RaftLog.write",
             "_ENCODER.encode(unwritten.hard_state)",
             "_ENCODER.encode(msgspec.structs.replace(unwritten.hard_state, vote=None))",
         ),

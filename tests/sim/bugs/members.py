@@ -27,7 +27,7 @@ MEMBERS = (
         "relayed signatures are counted before verification",
         "member",
         (
-            "node.replica.cosigning:Cosigner._queue_relayed",
+            "node.replication.replica.cosigning:Cosigner._queue_relayed",
             "        if unknown:",
             "        for claim in unknown:\n            self._add_signature(*claim)\n"
             "        if unknown:",

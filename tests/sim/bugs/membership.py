@@ -5,7 +5,7 @@ from sim.bugs.patching import bug
 PROFILE = "changing members"
 
 NO_WAIT_FOR_EXECUTION = (
-    "node.replica.raft:Proposer._due_config_change",
+    "node.replication.replica.raft:Proposer._due_config_change",
     "if self._raft.applied_index < self._raft.last_index:",
     "if False:",
 )
@@ -26,7 +26,7 @@ MEMBERSHIP = (
         "a configuration change takes effect when proposed",
         "R29",
         (
-            "node.replica.raft:Proposer._propose",
+            "node.replication.replica.raft:Proposer._propose",
             "        if not records:",
             "        if step is not None:\n"
             "            known = self._raft.configuration\n"
@@ -80,7 +80,7 @@ MEMBERSHIP = (
         "a snapshot is installed with the target voters",
         "R34",
         (
-            "node.replica.execution:Executor._install",
+            "node.replication.replica.execution:Executor._install",
             "self._raft.install(point, self._membership.configuration())",
             "known = self._membership.configuration()\n"
             "            from contracts.consortium import target_voters\n"
@@ -94,7 +94,7 @@ MEMBERSHIP = (
         "a node retires while it is still a voter",
         "R35",
         (
-            "node.replica.execution:Membership._update_members",
+            "node.replication.replica.execution:Membership._update_members",
             "node not in voting",
             "True",
         ),
@@ -110,7 +110,7 @@ MEMBERSHIP = (
             "        self.watermark = self.watermark_before = EMPTY_WATERMARK",
         ),
         (
-            "node.replica.rollback_guard:_is_lost",
+            "node.replication.replica.rollback_guard:_is_lost",
             "if raft.term ==",
             "return False\n    if raft.term ==",
         ),
@@ -120,7 +120,7 @@ MEMBERSHIP = (
         "a node retires before its removal is certified",
         "A11",
         (
-            "node.replica.execution:Membership.is_retired",
+            "node.replication.replica.execution:Membership.is_retired",
             "removal_height is not None and certified_height >= removal_height",
             "removal_height is not None",
         ),
@@ -130,7 +130,7 @@ MEMBERSHIP = (
         "a joint configuration ends before its start is certified",
         "A11",
         (
-            "node.replica.raft:Proposer._due_config_change",
+            "node.replication.replica.raft:Proposer._due_config_change",
             "return step if self._cosigner.uncertified_change() is None else None",
             "return step",
         ),
@@ -140,7 +140,7 @@ MEMBERSHIP = (
         "a leaderless node never uses fallback block sync",
         "R37",
         (
-            "node.replica.replica:Replica.fallback_blocks_request",
+            "node.replication.replica.replica:Replica.fallback_blocks_request",
             "self.status is ReplicaStatus.CHECKING or self._block_sync.is_leaderless",
             "self.status is ReplicaStatus.CHECKING",
         ),

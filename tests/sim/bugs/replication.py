@@ -171,7 +171,7 @@ REPLICATION = (
         "R25",
         ("consensus.leader:Leader.propose", "if self.uncommitted_bytes and (", "if False and ("),
         (
-            "node.replica.raft:Proposer.propose",
+            "node.replication.replica.raft:Proposer.propose",
             "if raft.last_index - raft.commit_index >= self._in_flight_max:",
             "if False:",
         ),

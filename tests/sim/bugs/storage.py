@@ -7,7 +7,7 @@ STORAGE = (
         "truncated entries are not deleted from the disk",
         "R40",
         (
-            "node.replica.raft:RaftLog.write",
+            "node.replication.replica.raft:RaftLog.write",
             "range(unwritten.last_index + 1, self._last + 1)",
             "range(0)",
         ),
@@ -16,7 +16,11 @@ STORAGE = (
     bug(
         "the hard state is not in the batch of its entries",
         "R39",
-        ("node.replica.raft:RaftLog.write", "unwritten.hard_state is not None", "False"),
+        (
+            "node.replication.replica.raft:RaftLog.write",
+            "unwritten.hard_state is not None",
+            "False",
+        ),
     ),
     bug(
         "a failed write is treated as durable",
@@ -54,7 +58,7 @@ STORAGE = (
             "        self.corrupt = set()",
         ),
         (
-            "node.replica.rollback_guard:_is_lost",
+            "node.replication.replica.rollback_guard:_is_lost",
             "if raft.term ==",
             "return False\n    if raft.term ==",
         ),
@@ -70,7 +74,7 @@ STORAGE = (
             "        self.watermark = self.watermark_before = EMPTY_WATERMARK",
         ),
         (
-            "node.replica.rollback_guard:initial_status",
+            "node.replication.replica.rollback_guard:initial_status",
             "return ReplicaStatus.CHECKING",
             "return ReplicaStatus.ACTIVE",
         ),
@@ -96,7 +100,7 @@ STORAGE = (
         "a snapshot is installed in a later batch than its blocks",
         "R40",
         (
-            "node.replica.execution:Executor.execute",
+            "node.replication.replica.execution:Executor.execute",
             "            self._install()",
             "            if not progressed and not self._buffer.in_flight:\n"
             "                self._install()",
@@ -122,7 +126,7 @@ STORAGE = (
         "a lost block request is never retried",
         "R37",
         (
-            "node.replica.block_sync:BlockSync.tick",
+            "node.replication.replica.block_sync:BlockSync.tick",
             "query.ticks >= query.timeout_ticks:",
             "False:",
         ),
@@ -154,7 +158,7 @@ STORAGE = (
         "a served certificate is accepted without verification",
         "R41",
         (
-            "node.replica.block_sync:BlockSync._check_signatures",
+            "node.replication.replica.block_sync:BlockSync._check_signatures",
             "if not self._verify_signature(",
             "if False and not self._verify_signature(",
         ),

@@ -54,8 +54,8 @@ from ledger.codec import encode
 from ledger.errors import Malformed, ProofMismatch
 from ledger.records import Record
 from ledger.vrf import VrfKey
-from node.replica import ports
-from node.storage.ledger_view import LedgerView
+from node.replication.replica import ports
+from node.replication.storage.ledger_view import LedgerView
 
 PERIOD_MS = 20_000
 PERIOD, END_MS = START_MS // PERIOD_MS, START_MS + PERIOD_MS

@@ -11,7 +11,7 @@ from cli.client import connect
 from cli.grant import _confirm_version
 from cli.grant_text import list_term_changes, summarize_version
 from cli.output import CommandError
-from node.handlers.serializers import grant_view
+from node.web.handlers.serializers import grant_view
 from unit.contracts.builders import amendment
 from unit.contracts.harness import Scenario
 

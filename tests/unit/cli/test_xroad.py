@@ -17,7 +17,7 @@ from cli.xroad import (
     iter_records,
     parse_record,
 )
-from contracts.reports import parse_report
+from contracts.external_exchanges import parse_report
 
 GRANT = "ab" * 32
 CLIENT = "ee-dev/COM/11022625/ef-dev-gas"

@@ -17,18 +17,18 @@ from support.private_ca import issue_certificates
 from cli.client import _network_error
 from node.admin.doctor.external_systems import _check_urls
 from node.admin.doctor.sources import _check_service
+from node.admin.server.source_monitor import find_source_errors
 from node.config import MailSection
 from node.errors import Unavailable
-from node.exchange.provider.adapter import Adapter
-from node.health.checks import check_issuers
-from node.oidc.issuer_keys import IssuerKeys
+from node.gateway.exchange.provider.adapter import Adapter
+from node.gateway.sources.base import SourceNotReached, SourceUnavailable
+from node.gateway.sources.http import HttpDeclaration, HttpSource
+from node.gateway.sources.service import ServiceDeclaration, ServiceSource
 from node.outbound import mail
 from node.outbound.http import Outgoing
-from node.peers.dialer import KEY_MISMATCH, explain_dial_error
-from node.server.source_monitor import find_source_errors
-from node.sources.base import SourceNotReached, SourceUnavailable
-from node.sources.http import HttpDeclaration, HttpSource
-from node.sources.service import ServiceDeclaration, ServiceSource
+from node.privacy.oidc.issuer_keys import IssuerKeys
+from node.replication.peers.dialer import KEY_MISMATCH, explain_dial_error
+from node.web.health.checks import check_issuers
 
 WORDS = {
     "expired": "renew",

@@ -7,8 +7,8 @@ from audit.reports.request_counter import classify_unserved
 from common.error_codes import ERROR_CODES
 from contracts.error_classes import Denied, Failure, InvalidRequest
 from contracts.exchanges import Denial
-from node.exchange.errors import ExchangeRefused
-from node.handlers.problems import CLASS_HEADER, PROBLEMS, Problem, refusal_problem
+from node.gateway.exchange.errors import ExchangeRefused
+from node.web.handlers.problems import CLASS_HEADER, PROBLEMS, Problem, refusal_problem
 
 FAILURES = [code for code, error in ERROR_CODES.items() if isinstance(error, Failure)]
 OTHERS = [code for code in ERROR_CODES if code not in FAILURES]

@@ -19,7 +19,7 @@ from common.terms.grants import GrantDescriber
 from common.terms.rows import Row
 from contracts.catalogue import DatasetOffer, Description
 from contracts.row_filters import RowCondition
-from node.console.i18n import Translator
+from node.web.console.i18n import Translator
 
 ENGLISH = Language("en")
 REQUEST = build_full_request(1_800_000_012_345)

@@ -20,7 +20,7 @@ from contracts.row_filters import RowCondition
 from contracts.services import Operation, Service
 from ledger.codec import encode
 from ledger.records import Record
-from node.exchange.provider.subject_collector import SubjectCollector
+from node.gateway.exchange.provider.subject_collector import SubjectCollector
 from unit.contracts.harness import DATASET, PROVIDER, Scenario, description, offer
 
 ADULTS = (RowCondition("insured", ">=", ("18",)),)

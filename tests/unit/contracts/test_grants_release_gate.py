@@ -1,6 +1,6 @@
 """Tests for each rule of the release gate, against an in-memory ledger."""
 
-from node.exchange.provider.release_gate import GateContext, PendingRevocations, ReleaseGate
+from node.gateway.exchange.provider.release_gate import GateContext, PendingRevocations, ReleaseGate
 from unit.contracts.harness import PROVIDER, Scenario
 
 

@@ -10,8 +10,8 @@ from support.service_operations import FIND, GET, MOVE, PERSONS, describe, varie
 from audit.cedar import evaluate_policy
 from contracts.access_modes import TABLE_MODES, default_modes
 from contracts.catalogue import Dataset, Description, Field, get_dataset
+from contracts.external_exchanges import Report, classify_report
 from contracts.grants import GrantAmend, GrantApprove
-from contracts.reports import Report, classify_report
 from contracts.row_filters import RowCondition
 from contracts.service_rules import find_invalid_service
 from contracts.services import (

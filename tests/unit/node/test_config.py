@@ -1,4 +1,4 @@
-"""`node.config`: errors identify the file, the setting and the closest valid name."""
+"""`config`: errors identify the file, the setting and the closest valid name."""
 
 from pathlib import Path
 

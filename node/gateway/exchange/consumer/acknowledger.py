@@ -19,8 +19,7 @@ from msgspec import msgpack
 
 from contracts.exchanges import Acknowledgement
 from ledger.codec import encode
-from node.credentials.record_signer import RecordSigner
-from node.exchange.batcher import (
+from node.gateway.exchange.batcher import (
     ACKNOWLEDGEMENT_DELAY_S,
     QUEUE_LENGTH_MAX,
     TIMEOUT_S,
@@ -29,11 +28,12 @@ from node.exchange.batcher import (
     CertifiedItem,
     Outcome,
 )
-from node.exchange.receipt_lookup import find_unrecorded
-from node.exchange.task_set import TaskSet
-from node.exchange.vault import Progress, Vault
-from node.replica.ports import Rejected
-from node.runtime.node import Node
+from node.gateway.exchange.receipt_lookup import find_unrecorded
+from node.gateway.exchange.task_set import TaskSet
+from node.gateway.exchange.vault import Progress, Vault
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.replica.ports import Rejected
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 
 ACKNOWLEDGED_MAX = 20_000

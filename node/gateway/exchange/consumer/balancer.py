@@ -26,8 +26,8 @@ from contracts.consortium import list_serving_nodes
 from contracts.error_classes import Failure
 from contracts.grants import Grant
 from ledger.types import NodeId
-from node.exchange.errors import ExchangeRefused
-from node.runtime.node import Node
+from node.gateway.exchange.errors import ExchangeRefused
+from node.replication.runtime.node import Node
 
 EJECTION_S = 10.0
 """How long a failed node is avoided. Then one request tests whether it has recovered."""

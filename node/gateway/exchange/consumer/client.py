@@ -36,11 +36,10 @@ from contracts.periods import period_of
 from contracts.refusals import Refusal
 from contracts.services import CALL_MEDIA_TYPE, ResponseHead, encode_call
 from ledger.quotas import FairQuota, select_eviction
-from node.credentials.record_signer import RecordSigner
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
-from node.exchange.consumer.acknowledger import Acknowledger
-from node.exchange.consumer.balancer import READY_POLL_S, Failover, LoadBalancer
-from node.exchange.consumer.kinds import (
+from node.gateway.exchange.consumer.acknowledger import Acknowledger
+from node.gateway.exchange.consumer.balancer import READY_POLL_S, Failover, LoadBalancer
+from node.gateway.exchange.consumer.kinds import (
     AccessLogQuery,
     Call,
     ExchangeKind,
@@ -49,24 +48,25 @@ from node.exchange.consumer.kinds import (
     TableQuery,
     Write,
 )
-from node.exchange.consumer.receipt_verifier import (
+from node.gateway.exchange.consumer.receipt_verifier import (
     ReceiptVerifier,
 )
-from node.exchange.consumer.release_fetcher import (
+from node.gateway.exchange.consumer.release_fetcher import (
     LONG_IDLE_S,
     Attempt,
     IncomingTransfer,
     Progress,
     ReleaseFetcher,
 )
-from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import CHUNK, Chunk
-from node.exchange.request_query import parse_request_query
-from node.exchange.span_attributes import describe_grant
-from node.exchange.spool import Spool, SpooledResult, SpoolFull
-from node.exchange.vault import ConsumerEntry, StoredFailure, Vault
-from node.protocols.messages import ParsedRequest
-from node.runtime.node import Node
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.messages import CHUNK, Chunk
+from node.gateway.exchange.request_query import parse_request_query
+from node.gateway.exchange.span_attributes import describe_grant
+from node.gateway.exchange.spool import Spool, SpooledResult, SpoolFull
+from node.gateway.exchange.vault import ConsumerEntry, StoredFailure, Vault
+from node.gateway.protocols.messages import ParsedRequest
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.node import Node
 from node.system import tracing
 from node.system.threads import in_thread
 
@@ -277,8 +277,8 @@ class Consumer:
 
         Args:
             blinding: The request blinding, which identifies a write across retries
-                (`node.exchange.consumer.write_sender`). By default it is random, so the write is a
-                new one.
+                (`node.gateway.exchange.consumer.write_sender`). By default it is random, so the
+                write is a new one.
 
         Raises:
             ExchangeRefused: The call was refused, or there is no complete and valid response.

@@ -17,11 +17,11 @@ from dataclasses import dataclass, replace
 import structlog
 
 from ledger.quotas import FairQuota
-from node.exchange.consumer.client import Consumer, DataRequest, DataResponse, derive_owner
-from node.exchange.errors import ExchangeRefused, IdempotencyConflict
-from node.exchange.messages import FILE_CHUNK_BYTES
-from node.exchange.spool import ResultDiscarded
-from node.runtime.node import Node
+from node.gateway.exchange.consumer.client import Consumer, DataRequest, DataResponse, derive_owner
+from node.gateway.exchange.errors import ExchangeRefused, IdempotencyConflict
+from node.gateway.exchange.messages import FILE_CHUNK_BYTES
+from node.gateway.exchange.spool import ResultDiscarded
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 
 JOBS_MAX = 64

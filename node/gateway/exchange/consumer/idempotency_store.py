@@ -24,12 +24,12 @@ import structlog
 from contracts.exchanges import Acknowledgement
 from ledger.quotas import FairEvictionIndex
 from node.errors import Unavailable
-from node.exchange.consumer.client import DataResponse
-from node.exchange.vault import Scope, Vault
-from node.replica.errors import StoreCorrupt
-from node.storage.group_commit import GroupCommitWriter
-from node.storage.kv_store import KeyValueStore
-from node.system.alarms import Alarms
+from node.gateway.exchange.consumer.client import DataResponse
+from node.gateway.exchange.vault import Scope, Vault
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.storage.group_commit import GroupCommitWriter
+from node.replication.storage.kv_store import KeyValueStore
+from node.system.active_alarms import Alarms
 from node.system.threads import in_thread
 
 log = structlog.get_logger("concordat.exchange")

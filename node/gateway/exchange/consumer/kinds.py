@@ -11,7 +11,7 @@ from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE, ExchangeReque
 from contracts.grants import Grant
 from contracts.services import CALL_MEDIA_TYPE, SAFE_METHODS, ResponseHead
 from ledger.codec import encode
-from node.exchange.consumer.receipt_verifier import (
+from node.gateway.exchange.consumer.receipt_verifier import (
     Expected,
     ReceiptVerifier,
     read_head,
@@ -20,15 +20,15 @@ from node.exchange.consumer.receipt_verifier import (
     verify_file,
     verify_rows,
 )
-from node.exchange.messages import (
+from node.gateway.exchange.messages import (
     CALL_METHOD,
     INLINE_BODY_BYTES_MAX,
     CallEnvelope,
     Chunk,
     ReleaseHeader,
 )
-from node.exchange.spool import SpooledResult
-from node.protocols.messages import ParsedRequest
+from node.gateway.exchange.spool import SpooledResult
+from node.gateway.protocols.messages import ParsedRequest
 from node.system import tracing
 from node.system.threads import in_thread
 

@@ -29,8 +29,8 @@ from ledger.records import parse_leaf
 from ledger.store_keys import read_leaf
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, TreeSize
-from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import (
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.messages import (
     CHUNK,
     FILE_CHUNK_BYTES,
     RESPONSE_HEAD,
@@ -38,12 +38,12 @@ from node.exchange.messages import (
     NamedLeaf,
     ReleaseHeader,
 )
-from node.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
-from node.exchange.spool import SpooledResult, find_chunk_error
-from node.exchange.subject_tags import TagVerifier
-from node.protocols.headers import build_response_head
-from node.protocols.messages import InvalidResponse
-from node.runtime.node import Node
+from node.gateway.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
+from node.gateway.exchange.spool import SpooledResult, find_chunk_error
+from node.gateway.exchange.subject_tags import TagVerifier
+from node.gateway.protocols.headers import build_response_head
+from node.gateway.protocols.messages import InvalidResponse
+from node.replication.runtime.node import Node
 from node.system import tracing
 
 

@@ -19,15 +19,21 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import exchange_request_statement
 from ledger.types import NodeId
-from node.credentials.record_signer import RecordSigner
-from node.exchange.consumer.balancer import Failover
-from node.exchange.consumer.kinds import ExchangeKind
-from node.exchange.errors import ExchangeRefused
-from node.exchange.messages import FILE_CHUNK_BYTES, RELEASE_HEADER, ReleaseHeader, Resume, is_large
-from node.exchange.spool import SpooledResult, is_long_transfer
-from node.peers.network import PeerNetwork
-from node.peers.rpc import PeerUnavailable, RpcError, first_chunk, method_name_at
-from node.runtime.node import Node
+from node.gateway.exchange.consumer.balancer import Failover
+from node.gateway.exchange.consumer.kinds import ExchangeKind
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.messages import (
+    FILE_CHUNK_BYTES,
+    RELEASE_HEADER,
+    ReleaseHeader,
+    Resume,
+    is_large,
+)
+from node.gateway.exchange.spool import SpooledResult, is_long_transfer
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.peers.network import PeerNetwork
+from node.replication.peers.rpc import PeerUnavailable, RpcError, first_chunk, method_name_at
+from node.replication.runtime.node import Node
 from node.system import tracing
 from node.system.threads import in_thread
 

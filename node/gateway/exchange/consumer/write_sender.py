@@ -22,14 +22,14 @@ from contracts.writes import (
     get_write,
 )
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.consumer.client import CallRequest, Consumer, DataResponse, derive_owner
-from node.exchange.consumer.idempotency_store import IdempotencyEntry, IdempotencyStore
-from node.exchange.errors import ExchangeRefused, WriteNotRepeated
-from node.exchange.messages import RESPONSE_HEAD
-from node.exchange.receipt_lookup import is_voided
-from node.exchange.vault import Scope, Vault
-from node.replica.errors import StoreCorrupt
-from node.runtime.node import Node
+from node.gateway.exchange.consumer.client import CallRequest, Consumer, DataResponse, derive_owner
+from node.gateway.exchange.consumer.idempotency_store import IdempotencyEntry, IdempotencyStore
+from node.gateway.exchange.errors import ExchangeRefused, WriteNotRepeated
+from node.gateway.exchange.messages import RESPONSE_HEAD
+from node.gateway.exchange.receipt_lookup import is_voided
+from node.gateway.exchange.vault import Scope, Vault
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 
 OVERDUE_MS = 600_000

@@ -41,9 +41,9 @@ from contracts.exchanges import (
     build_acknowledgement,
     parse_item,
 )
+from contracts.external_exchanges import REPORTED_ID_SUFFIX, Report, encode_report
 from contracts.grants import Grant, get_grant
 from contracts.refusals import Refusal
-from contracts.reports import REPORTED_ID_SUFFIX, Report, encode_report
 from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.attachments import attachment_error, parse_items
@@ -54,21 +54,21 @@ from ledger.records import Record, RecordLeaf, parse_record, record_of_leaf
 from ledger.store_keys import find_header, find_record, hash_key
 from ledger.tree import leaf_hashes, root_of
 from ledger.types import LeafIndex
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.exchange.batcher import (
+from node.gateway.exchange.batcher import (
     ACTOR,
     ATTEMPTS_MAX,
     ReceiptTerms,
     build_grant_line,
     predict_rejections,
 )
-from node.exchange.errors import ExchangeRefused
-from node.exchange.receipt_lookup import read_items
-from node.exchange.report_receipts import ReceiptPreparer, ReportedAccess, resolve_report
-from node.exchange.reported.bulk_journal import BulkJournal
-from node.exchange.vault import Vault
-from node.replica import ports
-from node.runtime.node import Node, OutcomeUnknown
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.external.bulk_journal import BulkJournal
+from node.gateway.exchange.external_receipts import ReceiptPreparer, ReportedAccess, resolve_report
+from node.gateway.exchange.receipt_lookup import read_items
+from node.gateway.exchange.vault import Vault
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.replica import ports
+from node.replication.runtime.node import Node, OutcomeUnknown
 from node.system.threads import in_thread
 
 BATCH_ITEMS_MAX = 2_000

@@ -28,8 +28,8 @@ from typing import Any
 from common.files import sync_directory
 from contracts.exchanges import Acknowledgement, parse_item
 from ledger.codec import encode
-from node.storage.kv_store import KeyValueStore
-from node.system.alarms import Alarms
+from node.replication.storage.kv_store import KeyValueStore
+from node.system.active_alarms import Alarms
 from node.system.files import make_private_directory, unavailable
 
 WRITE_BUFFER_BYTES = 8 * 1024 * 1024

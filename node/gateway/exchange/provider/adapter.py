@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from typing import ClassVar, Literal
 
 from contracts.catalogue import ReceiptMode
-from node.exchange.provider.bulkhead import Workload
-from node.exchange.spool import SpooledResult
-from node.peers.rpc import RpcError
-from node.sources.base import Source, SourceUnavailable
+from node.gateway.exchange.provider.bulkhead import Workload
+from node.gateway.exchange.spool import SpooledResult
+from node.gateway.sources.base import Source, SourceUnavailable
+from node.replication.peers.rpc import RpcError
 
 Interruption = Literal["disconnect", "close", "stop", "grant-change"]
 """The consumer disconnects or closes the exchange, the node stops, or the grant ends or changes."""

@@ -14,18 +14,18 @@ from contracts.exchanges import (
     parse_request,
     parse_signed_request,
 )
+from contracts.external_exchanges import REPORTED_ID_SUFFIX
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.refusals import Refusal
-from contracts.reports import REPORTED_ID_SUFFIX
 from ledger.errors import Malformed
 from ledger.signatures import verify
 from ledger.statements import exchange_request_statement
 from ledger.timestamps import format_time
 from ledger.types import NodeId
-from node.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
-from node.exchange.vault import Vault
-from node.peers.rpc import RpcError
-from node.runtime.node import Node
+from node.gateway.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
+from node.gateway.exchange.vault import Vault
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.node import Node
 from node.system import tracing
 
 REQUEST_AGE_MS_MAX = 300_000

@@ -28,8 +28,8 @@ from dataclasses import dataclass
 from statistics import median_low
 from typing import Literal, TypeVar
 
-from node.runtime.metrics import Metrics
-from node.sources.base import CONCURRENCY_MAX
+from node.gateway.sources.base import CONCURRENCY_MAX
+from node.replication.runtime.metrics import Metrics
 from node.system.threads import DaemonThreadPool
 
 NODE_SLOTS_MAX = 4 * CONCURRENCY_MAX

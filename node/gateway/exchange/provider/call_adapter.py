@@ -11,16 +11,16 @@ from contracts.exchanges import ExchangeRequest
 from contracts.services import CALL_MEDIA_TYPE
 from ledger.codec import encode
 from node.config import LimitsSection
-from node.exchange.messages import FILE_CHUNK_BYTES
-from node.exchange.provider.adapter import Adapter, describe_node_timeout
-from node.exchange.spool import FileWriter, SpooledResult
-from node.peers.rpc import RpcError
-from node.protocols.headers import build_response_head
-from node.protocols.messages import InvalidResponse, ParsedRequest, ReleasedResponse
-from node.protocols.responses import find_subjects
-from node.protocols.urls import UrlRewriter
-from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
-from node.sources.service import ServiceResponse, ServiceSource
+from node.gateway.exchange.messages import FILE_CHUNK_BYTES
+from node.gateway.exchange.provider.adapter import Adapter, describe_node_timeout
+from node.gateway.exchange.spool import FileWriter, SpooledResult
+from node.gateway.protocols.headers import build_response_head
+from node.gateway.protocols.messages import InvalidResponse, ParsedRequest, ReleasedResponse
+from node.gateway.protocols.responses import find_subjects
+from node.gateway.protocols.urls import UrlRewriter
+from node.gateway.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.gateway.sources.service import ServiceResponse, ServiceSource
+from node.replication.peers.rpc import RpcError
 from node.system import tracing
 
 

@@ -17,25 +17,30 @@ from contracts.services import Call, parse_call
 from contracts.state import consumer_grants_list
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
-from node.exchange.messages import BODY_METHOD, INLINE_BODY_BYTES_MAX, CallEnvelope, is_large
-from node.exchange.provider.authorizer import AuthorizedRequest
-from node.exchange.provider.call_adapter import CallAdapter
-from node.peers.rpc import (
+from node.gateway.exchange.messages import (
+    BODY_METHOD,
+    INLINE_BODY_BYTES_MAX,
+    CallEnvelope,
+    is_large,
+)
+from node.gateway.exchange.provider.authorizer import AuthorizedRequest
+from node.gateway.exchange.provider.call_adapter import CallAdapter
+from node.gateway.protocols.bodies import split_query
+from node.gateway.protocols.calls import parse_request
+from node.gateway.protocols.headers import is_precondition
+from node.gateway.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from node.gateway.protocols.rest import fold_parameter
+from node.gateway.protocols.urls import UrlRewriter, build_rewriter
+from node.gateway.sources.base import SourceRegistry
+from node.gateway.sources.service import ServiceSource
+from node.replication.peers.rpc import (
     TRANSFER_BYTES_PER_S_MIN,
     PeerUnavailable,
     RpcError,
     method_name_at,
     read_response,
 )
-from node.protocols.bodies import split_query
-from node.protocols.calls import parse_request
-from node.protocols.headers import is_precondition
-from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
-from node.protocols.rest import fold_parameter
-from node.protocols.urls import UrlRewriter, build_rewriter
-from node.runtime.node import Node
-from node.sources.base import SourceRegistry
-from node.sources.service import ServiceSource
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 
 BODIES_MAX = 16

@@ -11,12 +11,12 @@ from contracts.exchanges import (
 )
 from ledger.codec import encode
 from ledger.quotas import FairQuota
-from node.credentials.record_signer import RecordSigner
-from node.exchange.batcher import TRANSIENT_REJECTIONS, Batcher
-from node.exchange.provider.release_clock import ReleaseClock
-from node.exchange.task_set import TaskSet
-from node.replica.ports import Rejected
-from node.runtime.node import Node
+from node.gateway.exchange.batcher import TRANSIENT_REJECTIONS, Batcher
+from node.gateway.exchange.provider.release_clock import ReleaseClock
+from node.gateway.exchange.task_set import TaskSet
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.replica.ports import Rejected
+from node.replication.runtime.node import Node
 
 DENIAL_DELAY_S = 0.2
 """How long equal denials are aggregated before they are submitted."""

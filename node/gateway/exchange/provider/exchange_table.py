@@ -20,14 +20,14 @@ from contracts.exchanges import Void
 from contracts.limits import round_up_bytes
 from ledger.codec import encode
 from ledger.quotas import FairEvictionIndex, FairQuota
-from node.exchange.messages import ReleaseHeader
-from node.exchange.provider.release_clock import ReleaseClock
-from node.exchange.provider.release_gate import WINDOW_EXPIRED, ReleaseGate
-from node.exchange.provider.response_builder import PreparedResponse
-from node.exchange.provider.voids import VoidRecorder
-from node.exchange.spool import is_long_transfer
-from node.exchange.vault import Vault
-from node.peers.rpc import RpcError
+from node.gateway.exchange.messages import ReleaseHeader
+from node.gateway.exchange.provider.release_clock import ReleaseClock
+from node.gateway.exchange.provider.release_gate import WINDOW_EXPIRED, ReleaseGate
+from node.gateway.exchange.provider.response_builder import PreparedResponse
+from node.gateway.exchange.provider.voids import VoidRecorder
+from node.gateway.exchange.spool import is_long_transfer
+from node.gateway.exchange.vault import Vault
+from node.replication.peers.rpc import RpcError
 from node.system.rlimits import descriptors_max
 
 RESUMABLE_S = 60.0

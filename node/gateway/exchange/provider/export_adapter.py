@@ -7,10 +7,10 @@ from contextlib import closing
 
 from contracts.catalogue import Condition, FileFormat, Query, QueryRefused, SourceField
 from contracts.exchanges import FILE_MEDIA_TYPES
-from node.exchange.provider.adapter import Adapter, describe_node_timeout
-from node.exchange.spool import FileWriter, SpooledResult
-from node.sources.base import Source, SourceDataError, SourceUnavailable
-from node.sources.export import write_export
+from node.gateway.exchange.provider.adapter import Adapter, describe_node_timeout
+from node.gateway.exchange.spool import FileWriter, SpooledResult
+from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.export import write_export
 from node.system import tracing
 
 

@@ -4,21 +4,21 @@ import asyncio
 import secrets
 
 from common.error_codes import is_failure
+from contracts.external_exchanges import Report, reported_exchange_id
 from contracts.grants import Grant, find_grant_refusal
 from contracts.limits import Counts
-from contracts.reports import Report, reported_exchange_id
 from ledger.codec import encode
-from node.credentials.record_signer import RecordSigner
-from node.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
-from node.exchange.errors import ExchangeRefused, raise_if_refused
-from node.exchange.provider.denials import DenialRecorder
-from node.exchange.provider.receipt_certifier import TIMED_OUT
-from node.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
-from node.exchange.provider.reservations import Reservations
-from node.exchange.report_receipts import ReceiptPreparer, resolve_report
-from node.exchange.vault import Vault
-from node.replica import ports
-from node.runtime.node import Node
+from node.gateway.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
+from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
+from node.gateway.exchange.external_receipts import ReceiptPreparer, resolve_report
+from node.gateway.exchange.provider.denials import DenialRecorder
+from node.gateway.exchange.provider.receipt_certifier import TIMED_OUT
+from node.gateway.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
+from node.gateway.exchange.provider.reservations import Reservations
+from node.gateway.exchange.vault import Vault
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.replica import ports
+from node.replication.runtime.node import Node
 
 
 class ReportChecker:

@@ -4,10 +4,10 @@ import asyncio
 from typing import get_args
 
 from contracts.exchanges import ExchangeRequest
-from node.exchange.messages import CallEnvelope
-from node.exchange.provider.adapter import Interruption
-from node.exchange.provider.exchange_table import ProviderExchange
-from node.peers.rpc import RpcError
+from node.gateway.exchange.messages import CallEnvelope
+from node.gateway.exchange.provider.adapter import Interruption
+from node.gateway.exchange.provider.exchange_table import ProviderExchange
+from node.replication.peers.rpc import RpcError
 
 
 class Preparation:

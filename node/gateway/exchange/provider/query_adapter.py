@@ -9,12 +9,12 @@ from contracts.access_modes import classify_query
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from contracts.exchanges import ROWS_MEDIA_TYPE
 from node.config import LimitsSection
-from node.exchange.messages import CHUNK_BYTES_MAX, Row
-from node.exchange.provider.adapter import Adapter
-from node.exchange.provider.row_filter import stream_filtered
-from node.exchange.provider.subject_collector import SubjectCollector
-from node.exchange.spool import SpooledResult, encode_chunks
-from node.sources.base import RowLimiter, Source
+from node.gateway.exchange.messages import CHUNK_BYTES_MAX, Row
+from node.gateway.exchange.provider.adapter import Adapter
+from node.gateway.exchange.provider.row_filter import stream_filtered
+from node.gateway.exchange.provider.subject_collector import SubjectCollector
+from node.gateway.exchange.spool import SpooledResult, encode_chunks
+from node.gateway.sources.base import RowLimiter, Source
 from node.system import tracing
 
 SHORT_QUERY_SUBJECTS_MAX = 16

@@ -5,10 +5,10 @@ from typing import Any
 
 from ledger.types import NodeId
 from node.errors import LocalizedText
-from node.exchange.batcher import TIMEOUT_S
-from node.runtime.department_rpc import list_siblings
-from node.runtime.node import Node
-from node.runtime.peer_monitor import format_skew
+from node.gateway.exchange.batcher import TIMEOUT_S
+from node.replication.runtime.department_rpc import list_siblings
+from node.replication.runtime.node import Node
+from node.replication.runtime.peer_monitor import format_skew
 
 POLL_S = 0.1
 """Interval at which a waiting exchange checks whether it should give up."""

@@ -3,18 +3,18 @@
 from collections.abc import Awaitable, Callable, Sequence
 
 from ledger.codec import encode
-from node.credentials.record_signer import RecordSigner
-from node.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
-from node.exchange.provider.exchange_table import ProviderExchange
-from node.exchange.provider.readiness import Readiness
-from node.exchange.provider.release_clock import ReleaseClock
-from node.exchange.provider.release_gate import ReleaseGate
-from node.exchange.provider.reservations import Reservations
-from node.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
-from node.exchange.vault import PendingEntry, Vault
-from node.peers.rpc import RpcError
-from node.replica import ports
-from node.runtime.node import Node
+from node.gateway.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
+from node.gateway.exchange.provider.exchange_table import ProviderExchange
+from node.gateway.exchange.provider.readiness import Readiness
+from node.gateway.exchange.provider.release_clock import ReleaseClock
+from node.gateway.exchange.provider.release_gate import ReleaseGate
+from node.gateway.exchange.provider.reservations import Reservations
+from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
+from node.gateway.exchange.vault import PendingEntry, Vault
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.peers.rpc import RpcError
+from node.replication.replica import ports
+from node.replication.runtime.node import Node
 from node.system import tracing
 
 DELAY_PER_RECEIPT_S = 0.001

@@ -3,8 +3,8 @@
 import time
 
 from contracts.consortium import get_setting
-from node.exchange.provider.release_gate import GateContext, ReleaseGate
-from node.runtime.node import Node
+from node.gateway.exchange.provider.release_gate import GateContext, ReleaseGate
+from node.replication.runtime.node import Node
 
 _CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A monotonic clock that, where available, keeps running while the machine is suspended."""

@@ -33,7 +33,7 @@ from contracts.consortium import get_setting
 from contracts.grants import find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.state import View
-from node.peers.rpc import RpcError
+from node.replication.peers.rpc import RpcError
 
 REVOCATION_PENDING = Refusal("grant-revoked", "a revocation of the grant is being submitted")
 

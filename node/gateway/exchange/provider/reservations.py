@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from contracts.grants import Grant, find_limit_refusal
 from contracts.limits import Counts
 from contracts.refusals import Refusal
-from node.exchange.vault import Vault
+from node.gateway.exchange.vault import Vault
 
 
 @dataclass(slots=True)

@@ -48,17 +48,17 @@ from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_u
 from contracts.periods import period_of
 from contracts.row_filters import InvalidRowFilter, to_query_conditions
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.batcher import ReceiptTerms
-from node.exchange.errors import SignInRefused
-from node.exchange.messages import NAMED_SUBJECTS_MAX, NamedLeaf, SubjectProofs
-from node.exchange.provider.adapter import Adapter
-from node.exchange.provider.authorizer import AuthorizedRequest, check_refusal
-from node.exchange.provider.export_adapter import ExportAdapter
-from node.exchange.provider.query_adapter import AccessLogAdapter, QueryAdapter
-from node.exchange.request_query import parse_request_query
-from node.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
-from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
-from node.exchange.vault import (
+from node.gateway.exchange.batcher import ReceiptTerms
+from node.gateway.exchange.errors import SignInRefused
+from node.gateway.exchange.messages import NAMED_SUBJECTS_MAX, NamedLeaf, SubjectProofs
+from node.gateway.exchange.provider.adapter import Adapter
+from node.gateway.exchange.provider.authorizer import AuthorizedRequest, check_refusal
+from node.gateway.exchange.provider.export_adapter import ExportAdapter
+from node.gateway.exchange.provider.query_adapter import AccessLogAdapter, QueryAdapter
+from node.gateway.exchange.request_query import parse_request_query
+from node.gateway.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
+from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
+from node.gateway.exchange.vault import (
     PendingEntry,
     ProviderEntry,
     SubjectLimitExceeded,
@@ -67,9 +67,7 @@ from node.exchange.vault import (
     UnfinishedExchange,
     Vault,
 )
-from node.peers.rpc import RpcError
-from node.runtime.node import Node
-from node.sources.base import (
+from node.gateway.sources.base import (
     PROBE_TIMEOUT_S,
     Source,
     SourceDataError,
@@ -77,6 +75,8 @@ from node.sources.base import (
     SourceRegistry,
     SourceUnavailable,
 )
+from node.replication.peers.rpc import RpcError
+from node.replication.runtime.node import Node
 from node.system import tracing
 
 log = structlog.get_logger("concordat.exchange")

@@ -3,16 +3,16 @@
 import asyncio
 
 from ledger.records import Record
-from node.credentials.record_signer import RecordSigner
 from node.errors import SigningUnavailable
-from node.exchange.batcher import (
+from node.gateway.exchange.batcher import (
     TRANSIENT_REJECTIONS,
 )
-from node.exchange.provider.release_gate import PendingRevocations
-from node.exchange.task_set import TaskSet
-from node.exchange.vault import Vault
-from node.replica import ports
-from node.runtime.node import Node, OutcomeUnknown
+from node.gateway.exchange.provider.release_gate import PendingRevocations
+from node.gateway.exchange.task_set import TaskSet
+from node.gateway.exchange.vault import Vault
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.replica import ports
+from node.replication.runtime.node import Node, OutcomeUnknown
 
 RETRY_S = 1.0
 """Delay before a record is resubmitted after a transient rejection."""

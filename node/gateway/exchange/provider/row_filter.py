@@ -5,8 +5,8 @@ from contextlib import closing
 from dataclasses import replace
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.sources.base import Row, Source, required_fields
-from node.sources.coercion import build_matchers
+from node.gateway.sources.base import Row, Source, required_fields
+from node.gateway.sources.coercion import build_matchers
 
 
 def stream_filtered(

@@ -17,45 +17,49 @@ import structlog
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import get_grant
 from ledger.errors import Malformed
-from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.messages import CALL_ENVELOPE, RESUME, CallEnvelope, is_large
-from node.exchange.provider.adapter import Adapter
-from node.exchange.provider.authorizer import (
+from node.gateway.exchange.external_receipts import ReceiptPreparer
+from node.gateway.exchange.messages import CALL_ENVELOPE, RESUME, CallEnvelope, is_large
+from node.gateway.exchange.provider.adapter import Adapter
+from node.gateway.exchange.provider.authorizer import (
     CATCH_UP_S,
     AuthorizedRequest,
     RequestAuthorizer,
     check_refusal,
 )
-from node.exchange.provider.bulkhead import Bulkheads, Slot, SourceOverloaded
-from node.exchange.provider.call_receiver import CallReceiver
-from node.exchange.provider.denials import DenialRecorder
-from node.exchange.provider.exchange_table import ExchangeState, ExchangeTable, ProviderExchange
-from node.exchange.provider.preparation import Preparation
-from node.exchange.provider.readiness import POLL_S, Readiness
-from node.exchange.provider.receipt_certifier import TIMED_OUT, ReceiptCertifier
-from node.exchange.provider.release_clock import ReleaseClock
-from node.exchange.provider.release_gate import WINDOW_EXPIRED
-from node.exchange.provider.report_checker import ReportChecker
-from node.exchange.provider.reservations import Reservations
-from node.exchange.provider.response_builder import (
+from node.gateway.exchange.provider.bulkhead import Bulkheads, Slot, SourceOverloaded
+from node.gateway.exchange.provider.call_receiver import CallReceiver
+from node.gateway.exchange.provider.denials import DenialRecorder
+from node.gateway.exchange.provider.exchange_table import (
+    ExchangeState,
+    ExchangeTable,
+    ProviderExchange,
+)
+from node.gateway.exchange.provider.external_authorizer import ReportChecker
+from node.gateway.exchange.provider.preparation import Preparation
+from node.gateway.exchange.provider.readiness import POLL_S, Readiness
+from node.gateway.exchange.provider.receipt_certifier import TIMED_OUT, ReceiptCertifier
+from node.gateway.exchange.provider.release_clock import ReleaseClock
+from node.gateway.exchange.provider.release_gate import WINDOW_EXPIRED
+from node.gateway.exchange.provider.reservations import Reservations
+from node.gateway.exchange.provider.response_builder import (
     AccessLogSource,
     ConsentSource,
     ReadJob,
     ResponseBuilder,
 )
-from node.exchange.provider.revocations import RevocationSubmitter
-from node.exchange.provider.voids import VoidRecorder
-from node.exchange.provider.write_executor import WriteExecutor
-from node.exchange.report_receipts import ReceiptPreparer
-from node.exchange.span_attributes import describe_grant
-from node.exchange.spool import ResultDiscarded, Spool
-from node.exchange.subject_tags import TagKeys
-from node.exchange.task_set import TaskSet
-from node.exchange.vault import Vault
-from node.peers.rpc import ResponsePart, RpcError
-from node.runtime.node import Node
-from node.sources.base import SourceRegistry
+from node.gateway.exchange.provider.revocations import RevocationSubmitter
+from node.gateway.exchange.provider.voids import VoidRecorder
+from node.gateway.exchange.provider.write_executor import WriteExecutor
+from node.gateway.exchange.span_attributes import describe_grant
+from node.gateway.exchange.spool import ResultDiscarded, Spool
+from node.gateway.exchange.subject_tags import TagKeys
+from node.gateway.exchange.task_set import TaskSet
+from node.gateway.exchange.vault import Vault
+from node.gateway.sources.base import SourceRegistry
+from node.replication.credentials.record_signer import RecordSigner
+from node.replication.peers.rpc import ResponsePart, RpcError
+from node.replication.runtime.node import Node
 from node.system import tracing
 from node.system.threads import in_thread
 

@@ -16,8 +16,8 @@ from itertools import islice
 
 from contracts.access_modes import named_fields
 from contracts.catalogue import Query, ReceiptMode, SourceField
-from node.sources.base import Row, SourceDataError, required_fields
-from node.sources.coercion import build_matchers
+from node.gateway.sources.base import Row, SourceDataError, required_fields
+from node.gateway.sources.coercion import build_matchers
 
 
 class SubjectCollector:

@@ -2,19 +2,19 @@
 
 from contracts.exchanges import Void
 from ledger.codec import encode
-from node.credentials.record_signer import VALID_MS, RecordSigner
-from node.exchange.batcher import (
+from node.gateway.exchange.batcher import (
     ACKNOWLEDGEMENT_DELAY_S,
     TRANSIENT_REJECTIONS,
     Batcher,
     CertifiedItem,
 )
-from node.exchange.provider.authorizer import CATCH_UP_S
-from node.exchange.receipt_lookup import plan_recovery
-from node.exchange.task_set import TaskSet
-from node.exchange.vault import UnfinishedExchange, Vault
-from node.replica import ports
-from node.runtime.node import Node
+from node.gateway.exchange.provider.authorizer import CATCH_UP_S
+from node.gateway.exchange.receipt_lookup import plan_recovery
+from node.gateway.exchange.task_set import TaskSet
+from node.gateway.exchange.vault import UnfinishedExchange, Vault
+from node.replication.credentials.record_signer import VALID_MS, RecordSigner
+from node.replication.replica import ports
+from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 
 RETRY_S = 1.0

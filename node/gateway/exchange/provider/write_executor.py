@@ -34,26 +34,30 @@ from contracts.writes import (
     get_write,
 )
 from ledger.codec import Format
-from node.credentials.record_signer import VALID_MS, RecordSigner, UnsignedRecord
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
-from node.exchange.batcher import ACTOR, TIMEOUT_S
-from node.exchange.provider.adapter import Adapter
-from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer, check_refusal
-from node.exchange.provider.bulkhead import Slot
-from node.exchange.provider.call_adapter import CallAdapter
-from node.exchange.provider.exchange_table import ProviderExchange
-from node.exchange.provider.preparation import Preparation
-from node.exchange.provider.readiness import Readiness
-from node.exchange.provider.receipt_certifier import ReceiptCertifier
-from node.exchange.provider.release_clock import ReleaseClock
-from node.exchange.provider.reservations import Reservations
-from node.exchange.provider.response_builder import PreparedResponse, ReadJob, ResponseBuilder
-from node.exchange.spool import SpooledResult
-from node.exchange.task_set import TaskSet
-from node.exchange.vault import Vault
-from node.peers.rpc import RpcError
-from node.replica import ports
-from node.runtime.node import Node
+from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
+from node.gateway.exchange.provider.adapter import Adapter
+from node.gateway.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer, check_refusal
+from node.gateway.exchange.provider.bulkhead import Slot
+from node.gateway.exchange.provider.call_adapter import CallAdapter
+from node.gateway.exchange.provider.exchange_table import ProviderExchange
+from node.gateway.exchange.provider.preparation import Preparation
+from node.gateway.exchange.provider.readiness import Readiness
+from node.gateway.exchange.provider.receipt_certifier import ReceiptCertifier
+from node.gateway.exchange.provider.release_clock import ReleaseClock
+from node.gateway.exchange.provider.reservations import Reservations
+from node.gateway.exchange.provider.response_builder import (
+    PreparedResponse,
+    ReadJob,
+    ResponseBuilder,
+)
+from node.gateway.exchange.spool import SpooledResult
+from node.gateway.exchange.task_set import TaskSet
+from node.gateway.exchange.vault import Vault
+from node.replication.credentials.record_signer import VALID_MS, RecordSigner, UnsignedRecord
+from node.replication.peers.rpc import RpcError
+from node.replication.replica import ports
+from node.replication.runtime.node import Node
 from node.system import tracing
 from node.system.threads import in_thread
 

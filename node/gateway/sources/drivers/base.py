@@ -8,7 +8,7 @@ from typing import Any
 
 import sqlalchemy
 
-from node.sources.drivers.pool import ConnectionFailed, ConnectionPool
+from node.gateway.sources.drivers.pool import ConnectionFailed, ConnectionPool
 
 CONNECT_TIMEOUT_S = 2
 """Timeout for connecting and logging in, in seconds, unless the URL has a `connect_timeout`."""

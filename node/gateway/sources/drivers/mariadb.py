@@ -15,8 +15,8 @@ from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
 from pymysql.err import MySQLError, OperationalError
 
-from node.sources.base import SourceDataError
-from node.sources.drivers.base import (
+from node.gateway.sources.base import SourceDataError
+from node.gateway.sources.drivers.base import (
     CANCEL_POLL_S,
     LOCK_TIMEOUT_RATIO,
     RESPONSE_TIMEOUT_S,

@@ -27,8 +27,8 @@ from psycopg import pq
 from psycopg.conninfo import conninfo_attempts, conninfo_to_dict
 from psycopg.types.string import TextLoader
 
-from node.sources.base import SourceDataError, fetch_pages
-from node.sources.drivers.base import (
+from node.gateway.sources.base import SourceDataError, fetch_pages
+from node.gateway.sources.drivers.base import (
     CANCEL_POLL_S,
     LOCK_TIMEOUT_RATIO,
     PING_TIMEOUT_S,
@@ -40,7 +40,7 @@ from node.sources.drivers.base import (
     get_connect_timeout_s,
     get_native,
 )
-from node.sources.drivers.pool import SLOW_FAILURE_S
+from node.gateway.sources.drivers.pool import SLOW_FAILURE_S
 
 COPY_CHUNK_BYTES = 256 * 1024
 """Size at which the buffered output of COPY is yielded."""

@@ -11,8 +11,14 @@ from urllib.parse import quote
 import sqlalchemy
 from sqlalchemy import exc
 
-from node.sources.drivers.base import RESPONSE_TIMEOUT_S, Driver, RawRows, Select, get_native
-from node.sources.drivers.pool import IDLE_S_MAX, ConnectionFailed
+from node.gateway.sources.drivers.base import (
+    RESPONSE_TIMEOUT_S,
+    Driver,
+    RawRows,
+    Select,
+    get_native,
+)
+from node.gateway.sources.drivers.pool import IDLE_S_MAX, ConnectionFailed
 from node.system.files import get_file_version
 from node.system.threads import DelayedCall
 

@@ -9,8 +9,8 @@ from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile
 
-from node.sources.file_tables import InvalidFile
-from node.sources.workbooks.sheet import ITEM_BYTES, TOO_LARGE, MemoryBudget
+from node.gateway.sources.file_tables import InvalidFile
+from node.gateway.sources.workbooks.sheet import ITEM_BYTES, TOO_LARGE, MemoryBudget
 
 UNPACKED_BASE_BYTES, UNPACKED_PER_FILE_BYTE = 16 * 1024 * 1024, 200
 """The XML that any workbook may have, and what each byte of its file adds to that."""

@@ -2,7 +2,7 @@
 
 import re
 
-from node.sources.workbooks.sheet import parse_column
+from node.gateway.sources.workbooks.sheet import parse_column
 
 _REFERENCE = re.compile(r"\b([A-Z]{1,3})([0-9]+)(?::([A-Z]{1,3})([0-9]+))?\b(?!\()")
 _AGGREGATE = re.compile(r"(?<![-\w])(SUM|SUBTOTAL|AGGREGATE|AVERAGE)\(")

@@ -14,8 +14,8 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise, product
 
-from node.sources.file_tables import ColumnFault, InvalidFile
-from node.sources.workbooks.sheet import Sheet, Unreadable, name_cell
+from node.gateway.sources.file_tables import ColumnFault, InvalidFile
+from node.gateway.sources.workbooks.sheet import Sheet, Unreadable, name_cell
 
 _WORD = re.compile(r"[^\W\d_]{3}|[^\W\0-\u2e7f]{2}")
 """Three letters or two ideographs, which placeholders such as `x` and `n/a` do not have."""

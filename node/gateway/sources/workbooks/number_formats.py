@@ -9,8 +9,8 @@ from datetime import datetime, time, timedelta
 from functools import lru_cache
 from typing import Literal
 
-from node.sources.file_tables import InvalidFile
-from node.sources.workbooks.sheet import INVALID_DATE, ROUNDED, Cell, Unreadable
+from node.gateway.sources.file_tables import InvalidFile
+from node.gateway.sources.workbooks.sheet import INVALID_DATE, ROUNDED, Cell, Unreadable
 
 EXACT_MAX = 10**15 - 1
 """The largest number whose whole digits a spreadsheet keeps."""

@@ -6,11 +6,11 @@ from datetime import datetime, time, timedelta
 from itertools import product
 from xml.etree.ElementTree import Element
 
-from node.sources.file_tables import InvalidFile
-from node.sources.workbooks.archives import Archive
-from node.sources.workbooks.formulas import is_total
-from node.sources.workbooks.number_formats import EXACT_MAX
-from node.sources.workbooks.sheet import (
+from node.gateway.sources.file_tables import InvalidFile
+from node.gateway.sources.workbooks.archives import Archive
+from node.gateway.sources.workbooks.formulas import is_total
+from node.gateway.sources.workbooks.number_formats import EXACT_MAX
+from node.gateway.sources.workbooks.sheet import (
     INVALID_DATE,
     ROUNDED,
     UNSAVED,

@@ -7,7 +7,7 @@ from datetime import date, timedelta
 from functools import lru_cache
 from typing import NamedTuple
 
-from node.sources.file_tables import InvalidFile
+from node.gateway.sources.file_tables import InvalidFile
 
 MEMORY_BASE_BYTES, MEMORY_PER_FILE_BYTE = 64 * 1024 * 1024, 100
 """The memory that any workbook may take, and what each byte of its file adds to that."""

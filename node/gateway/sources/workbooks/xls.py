@@ -5,8 +5,15 @@ import io
 import xlrd
 from xlrd import compdoc
 
-from node.sources.workbooks import number_formats
-from node.sources.workbooks.sheet import ITEM_BYTES, Area, Cell, MemoryBudget, Sheet, to_error
+from node.gateway.sources.workbooks import number_formats
+from node.gateway.sources.workbooks.sheet import (
+    ITEM_BYTES,
+    Area,
+    Cell,
+    MemoryBudget,
+    Sheet,
+    to_error,
+)
 
 
 class XlsWorkbook:

@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 from xml.etree.ElementTree import Element
 
-from node.sources.workbooks import number_formats
-from node.sources.workbooks.archives import Archive
-from node.sources.workbooks.formulas import is_total
-from node.sources.workbooks.sheet import (
+from node.gateway.sources.workbooks import number_formats
+from node.gateway.sources.workbooks.archives import Archive
+from node.gateway.sources.workbooks.formulas import is_total
+from node.gateway.sources.workbooks.sheet import (
     UNSAVED,
     Area,
     Cell,

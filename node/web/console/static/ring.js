@@ -1,4 +1,4 @@
-// Draws the seal like `node/console/quorum_svg.py`, for proofs that the browser has verified.
+// Draws the seal like `node/web/console/quorum_svg.py`, for proofs that the browser has verified.
 
 const NAMESPACE = "http://www.w3.org/2000/svg";
 

@@ -1,8 +1,8 @@
 """The console's views. `PAGES` lists all routes."""
 
-from node.console import login
-from node.console.page_context import WebPage
-from node.console.views import (
+from node.web.console import login
+from node.web.console.page_context import WebPage
+from node.web.console.views import (
     access_log,
     access_report,
     alerts,

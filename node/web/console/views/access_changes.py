@@ -13,9 +13,9 @@ from contracts.catalogue import DatasetWithdraw, get_dataset
 from contracts.consortium import get_member
 from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
-from node.console.grant_cache import RECENT_MS, GrantCache
-from node.console.views.grant_history import get_action, get_comment, recent_history
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.grant_cache import RECENT_MS, GrantCache
+from node.web.console.views.grant_history import get_action, get_comment, recent_history
 
 HISTORY_MAX = 10
 """Number of a grant's latest records that are searched for decisions."""

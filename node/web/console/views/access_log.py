@@ -1,10 +1,10 @@
 """The access log page: who read this department's data in a period, how often and why."""
 
-from node.console.dashboard import get_breakdown, get_usage_stats
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.periods import get_period_choice
-from node.console.usage_tables import build_usage_table
-from node.statistics.reader import Selection
+from node.web.console.dashboard import get_breakdown, get_usage_stats
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.periods import get_period_choice
+from node.web.console.usage_tables import build_usage_table
+from node.web.statistics.reader import Selection
 
 FAILING_MAX = 100
 """Maximum number of failing grants on the page."""

@@ -12,17 +12,17 @@ from anyio.to_thread import run_sync
 from common.i18n import N_
 from common.workbook import XLSX, render_workbook
 from ledger.timestamps import to_datetime
-from node.access_logs.access_history import FoundAccesses
-from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
-from node.handlers.access_logging import contains_identifier
-from node.handlers.access_report import build_access_report
-from node.handlers.disconnects import cancel_on_disconnect
-from node.handlers.downloads import Download, render_sheet
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.recipient_list import build_recipient_list
-from node.handlers.subject_accesses import find_subject_accesses
-from node.oidc.id_token import IDENTIFIER_LENGTH_MAX, IDENTIFIERS_MAX
+from node.privacy.access_logs.access_history import FoundAccesses
+from node.privacy.oidc.id_token import IDENTIFIER_LENGTH_MAX, IDENTIFIERS_MAX
+from node.web.console.page_context import PageContext, PageResponse, WebPage, invalid_form
+from node.web.handlers.access_logging import contains_identifier
+from node.web.handlers.access_report import build_access_report
+from node.web.handlers.disconnects import cancel_on_disconnect
+from node.web.handlers.downloads import Download, render_sheet
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.recipient_list import build_recipient_list
+from node.web.handlers.subject_accesses import find_subject_accesses
 
 REASON_LENGTH_MAX = 500
 

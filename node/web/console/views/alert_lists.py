@@ -8,14 +8,14 @@ from contracts.consortium import get_active_departments
 from contracts.emergencies import get_unreviewed
 from contracts.grants import Grant, get_grant
 from contracts.state import emergencies_list
-from node.console.cells import CellBuilder, grant_url, total_cell
-from node.console.dashboard import get_usage_stats
-from node.console.page_context import PageContext
-from node.console.periods import PeriodChoice
-from node.console.tables import Cell, Table, Value, time_cell
-from node.console.views.grants import STATUSES, VERDICTS, get_grant_status, purpose_cell
 from node.errors import StatsNotReady
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.cells import CellBuilder, grant_url, total_cell
+from node.web.console.dashboard import get_usage_stats
+from node.web.console.page_context import PageContext
+from node.web.console.periods import PeriodChoice
+from node.web.console.tables import Cell, Table, Value, time_cell
+from node.web.console.views.grants import STATUSES, VERDICTS, get_grant_status, purpose_cell
 
 READ_MAX = 1_000
 """Maximum number of emergencies, and of grants with exports, that are loaded for one page."""

@@ -16,23 +16,23 @@ from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS, WorkingDays, get_working_days
 from contracts.consortium import get_active_departments, get_member
 from ledger.quotas import select_fairly
-from node.console.cells import exchanges_url
-from node.console.page_context import (
+from node.errors import LocalizedText, StatsNotReady
+from node.replication.storage.ledger_view import LedgerView
+from node.roles import READER_ROLES
+from node.web.console.cells import exchanges_url
+from node.web.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
 )
-from node.console.periods import get_period_choice
-from node.console.views.alert_lists import AlertFilter, list_emergencies, list_exports
-from node.console.views.exchange_list import NO_GRANT
-from node.console.views.grant_history import dataset_title
-from node.console.views.grants import STATUSES, VERDICTS, is_lagging
-from node.errors import LocalizedText, StatsNotReady
-from node.handlers.alerts import find_alerts
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.roles import READER_ROLES
-from node.storage.ledger_view import LedgerView
+from node.web.console.periods import get_period_choice
+from node.web.console.views.alert_lists import AlertFilter, list_emergencies, list_exports
+from node.web.console.views.exchange_list import NO_GRANT
+from node.web.console.views.grant_history import dataset_title
+from node.web.console.views.grants import STATUSES, VERDICTS, is_lagging
+from node.web.handlers.alerts import find_alerts
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
 
 GROUPS_MAX, OTHERS_MAX = 20, 10
 """Maximum number of departments with alerts on the page, and of secondary alerts for each."""

@@ -13,26 +13,26 @@ from contracts.grants import Grant, GrantRequest, find_grant_usability_refusal
 from contracts.limits import Limits
 from contracts.state import View
 from contracts.vocabularies import get_current_terms
-from node.console.cells import CellBuilder
-from node.console.field_labels import load_description
-from node.console.grant_cache import READ_MAX
-from node.console.next_step import list_unpublished_datasets
-from node.console.page_context import (
+from node.errors import LocalizedText
+from node.roles import READER_ROLES
+from node.web.console.cells import CellBuilder
+from node.web.console.field_labels import load_description
+from node.web.console.grant_cache import READ_MAX
+from node.web.console.next_step import list_unpublished_datasets
+from node.web.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
 )
-from node.console.tables import Table, is_download, last_day_cell
-from node.console.views.grant_actions import get_write_options
-from node.console.views.terms_form import TermsForm
-from node.errors import LocalizedText
-from node.handlers.catalogue_search import QUERY_LENGTH_MAX, Match, is_internal, match_dataset
-from node.handlers.grants import YEAR_MS
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import WriteResult
-from node.handlers.submit import write
-from node.roles import READER_ROLES
+from node.web.console.tables import Table, is_download, last_day_cell
+from node.web.console.views.grant_actions import get_write_options
+from node.web.console.views.terms_form import TermsForm
+from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, Match, is_internal, match_dataset
+from node.web.handlers.grants import YEAR_MS
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import WriteResult
+from node.web.handlers.submit import write
 
 PAGE_SIZE = 50
 """Datasets per page."""

@@ -13,19 +13,19 @@ from contracts.consortium import SETTINGS
 from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
 from contracts.state import PROPOSALS_LIST
 from ledger.translations import to_translations
-from node.console.cells import CellBuilder
-from node.console.confirmation import require_confirmation
-from node.console.i18n import Translator
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.tables import Cell, Table
 from node.errors import LocalizedText
-from node.handlers.consortium import cast_ballot, get_consortium, proposal_view
-from node.handlers.id_resolution import resolve_id
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.schemas.consortium import MemberView, ProposalView, VoteBody
-from node.handlers.submit import WriteOptions
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.cells import CellBuilder
+from node.web.console.confirmation import require_confirmation
+from node.web.console.i18n import Translator
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.tables import Cell, Table
+from node.web.handlers.consortium import cast_ballot, get_consortium, proposal_view
+from node.web.handlers.id_resolution import resolve_id
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.consortium import MemberView, ProposalView, VoteBody
+from node.web.handlers.submit import WriteOptions
 
 CLOSED_MAX = 10
 """Maximum number of closed proposals shown, newest first."""

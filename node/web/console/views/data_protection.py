@@ -3,16 +3,16 @@
 from contracts.calendars import DAY_MS
 from contracts.grants import Grant
 from contracts.retention import get_holds
-from node.console.cells import CellBuilder
-from node.console.grant_cache import READ_MAX
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.tables import Cell, Table, last_day_cell
-from node.console.views.grants import purpose_cell
-from node.handlers.grant_descriptions import get_grant_dataset
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.processing_activities import get_processing_record
-from node.handlers.processing_record import build_processing_record
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.cells import CellBuilder
+from node.web.console.grant_cache import READ_MAX
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.tables import Cell, Table, last_day_cell
+from node.web.console.views.grants import purpose_cell
+from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.processing_activities import get_processing_record
+from node.web.handlers.processing_record import build_processing_record
 
 ROLES = ("steward", "dpo")
 

@@ -8,21 +8,25 @@ from contracts.catalogue import get_dataset
 from contracts.consortium import get_member
 from contracts.grants import Grant, find_grant_usability_refusal, serves_my_data
 from contracts.state import View
-from node.console.cells import CellBuilder
-from node.console.dashboard import Period, get_breakdown, get_figures, get_series, get_status
-from node.console.grant_cache import READ_MAX
-from node.console.outages import assess_node_outage
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.periods import PeriodChoice, choose_default_period, get_period_choice
-from node.console.tables import Table, select_table
-from node.console.usage_tables import build_dependents_table, build_usage_table, get_used_versions
-from node.console.widgets import Widgets
 from node.errors import LocalizedText
-from node.handlers.grant_descriptions import get_grant_dataset
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
 from node.roles import READER_ROLES
-from node.statistics.reader import Selection
+from node.web.console.cells import CellBuilder
+from node.web.console.dashboard import Period, get_breakdown, get_figures, get_series, get_status
+from node.web.console.grant_cache import READ_MAX
+from node.web.console.outages import assess_node_outage
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.periods import PeriodChoice, choose_default_period, get_period_choice
+from node.web.console.tables import Table, select_table
+from node.web.console.usage_tables import (
+    build_dependents_table,
+    build_usage_table,
+    get_used_versions,
+)
+from node.web.console.widgets import Widgets
+from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.statistics.reader import Selection
 
 
 def _show_department(ctx: PageContext) -> PageResponse:

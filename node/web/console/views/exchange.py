@@ -6,13 +6,13 @@ from dataclasses import dataclass
 
 from anyio.to_thread import run_sync
 
-from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
-from node.handlers.context import DepartmentContext
-from node.handlers.exchange_history import get_exchange, list_exchanges
-from node.handlers.exchange_replies import COST_MAX, ReplyFinder, ScanBudget
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import ExchangeSummary
+from node.web.console.page_context import PageContext, PageResponse, WebPage, invalid_form
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.exchange_history import get_exchange, list_exchanges
+from node.web.handlers.exchange_replies import COST_MAX, ReplyFinder, ScanBudget
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import ExchangeSummary
 
 SHOWN_MAX = 20
 """Maximum number of exchanges of a case on one page."""

@@ -1,7 +1,7 @@
 """The exchanges behind a total: those under one grant, or else the total of each grant.
 
 The page shows only what is on the ledger, which the API gives to the same roles. Its query has a
-period (`node.console.periods`) and the parameters in `PARAMETERS`.
+period (`node.web.console.periods`) and the parameters in `PARAMETERS`.
 """
 
 import re
@@ -11,26 +11,26 @@ from typing import Any
 
 from common.i18n import N_
 from contracts.grants import Grant, get_grant
-from node.console.cells import CellBuilder, grant_url, total_cell
-from node.console.dashboard import Period, get_usage_stats
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.periods import get_period_choice
-from node.console.tables import Table
 from node.errors import LocalizedText
-from node.handlers.exchange_list import (
+from node.replication.storage.ledger_view import LedgerView
+from node.roles import READER_ROLES
+from node.web.console.cells import CellBuilder, grant_url, total_cell
+from node.web.console.dashboard import Period, get_usage_stats
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.periods import get_period_choice
+from node.web.console.tables import Table
+from node.web.handlers.exchange_list import (
     ALL_TIME,
     OUTCOMES,
     ExchangeFilter,
     ExchangeList,
     ExchangeSearch,
 )
-from node.handlers.id_resolution import check_departments, resolve_id
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.scope import check_unscoped, get_visible_grant
-from node.roles import READER_ROLES
-from node.statistics.reader import ROWS_MAX, Selection
-from node.storage.ledger_view import LedgerView
+from node.web.handlers.id_resolution import check_departments, resolve_id
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.scope import check_unscoped, get_visible_grant
+from node.web.statistics.reader import ROWS_MAX, Selection
 
 PAGE_SIZE, LATEST_MAX = 25, 10
 """Maximum number of exchanges on this page, and on a grant's page."""

@@ -1,9 +1,9 @@
 """The forms on a grant's page: which actions they offer, and their submission.
 
-The contracts decide what is offered (`node.handlers.grant_actions`). A form stays valid whatever
-else happens to the grant, so that no party can block another's action by editing it repeatedly.
-Only the action's own target must be unchanged: the pending version, which the record names, or
-the suspension, hold or question.
+The contracts decide what is offered (`node.web.handlers.grant_actions`). A form stays valid
+whatever else happens to the grant, so that no party can block another's action by editing it
+repeatedly. Only the action's own target must be unchanged: the pending version, which the record
+names, or the suspension, hold or question.
 """
 
 import re
@@ -16,22 +16,22 @@ from common.i18n import N_
 from contracts.grants import Grant, GrantRequest, get_next_action, intersect_approval
 from contracts.state import View
 from ledger.codec import Format
-from node.console.confirmation import require_confirmation
-from node.console.field_labels import load_description
-from node.console.page_context import PageContext, invalid_form
-from node.console.views.grant_history import grant_title
-from node.console.views.partial_approval import parse_partial_approval
-from node.handlers.grant_actions import (
+from node.web.console.confirmation import require_confirmation
+from node.web.console.field_labels import load_description
+from node.web.console.page_context import PageContext, invalid_form
+from node.web.console.views.grant_history import grant_title
+from node.web.console.views.partial_approval import parse_partial_approval
+from node.web.handlers.grant_actions import (
     build_action_records,
     find_action_refusals,
     find_dry_run_refusal,
 )
-from node.handlers.grant_descriptions import get_grant_dataset
-from node.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.scope import get_visible_grant
-from node.handlers.submit import WriteOptions, write
+from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.scope import get_visible_grant
+from node.web.handlers.submit import WriteOptions, write
 
 COMMENT_MAX = 500
 """Maximum length of a reason, question or answer, in characters."""

@@ -6,24 +6,24 @@ from msgspec.structs import replace
 from contracts.catalogue import Dataset
 from contracts.grants import Grant, GrantAmend
 from contracts.limits import Limits
-from node.console.field_labels import load_description
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.views.grant_actions import (
+from node.errors import LocalizedText
+from node.web.console.field_labels import load_description
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.views.grant_actions import (
     check_record,
     confirm_action,
     get_write_options,
     is_retry,
 )
-from node.console.views.terms_form import TermsForm
-from node.errors import LocalizedText
-from node.handlers.catch_up import resolve_grant_id
-from node.handlers.grant_actions import find_action_refusals
-from node.handlers.grant_descriptions import get_grant_dataset
-from node.handlers.grants import get_amendment_start_ms
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.scope import get_visible_grant
-from node.handlers.submit import write
+from node.web.console.views.terms_form import TermsForm
+from node.web.handlers.catch_up import resolve_grant_id
+from node.web.handlers.grant_actions import find_action_refusals
+from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.grants import get_amendment_start_ms
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.scope import get_visible_grant
+from node.web.handlers.submit import write
 
 
 async def _handle_amendment(ctx: PageContext) -> PageResponse:

@@ -16,13 +16,13 @@ from contracts.grants import (
 )
 from contracts.state import grant_events_list
 from contracts.vocabularies import get_current_terms
-from node.console.cells import CellBuilder
-from node.console.i18n import Translator
-from node.console.page_context import PageContext
-from node.console.tables import Table, is_download, time_cell
-from node.handlers.record_descriptions import RecordDescriber
-from node.handlers.schemas.sharing import RecordView
-from node.storage.ledger_view import LedgerView, StoredRecord
+from node.replication.storage.ledger_view import LedgerView, StoredRecord
+from node.web.console.cells import CellBuilder
+from node.web.console.i18n import Translator
+from node.web.console.page_context import PageContext
+from node.web.console.tables import Table, is_download, time_cell
+from node.web.handlers.record_descriptions import RecordDescriber
+from node.web.handlers.schemas.sharing import RecordView
 
 DOWNLOADED_MAX = 1_000
 """Maximum number of history entries in a download."""

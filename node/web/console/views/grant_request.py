@@ -20,34 +20,34 @@ from contracts.policies import get_policy
 from contracts.policy_pauses import needs_steward
 from contracts.services import Operation
 from contracts.state import consumer_grants_list, receipts_list
-from node.console.example_requests import build_example_requests
-from node.console.field_labels import load_description
-from node.console.page_context import (
+from node.gateway.exchange.batcher import ACTOR as GATEWAY
+from node.gateway.policies.auto_approval import ACTOR as POLICY_ENGINE
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.example_requests import build_example_requests
+from node.web.console.field_labels import load_description
+from node.web.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
 )
-from node.console.views.exchange_list import list_latest_exchanges
-from node.console.views.grant_actions import list_actions, submit_action
-from node.console.views.grant_history import (
+from node.web.console.views.exchange_list import list_latest_exchanges
+from node.web.console.views.grant_actions import list_actions, submit_action
+from node.web.console.views.grant_history import (
     build_history_table,
     describe_history,
     find_last_message,
 )
-from node.console.views.grants import STATUSES, VERDICTS, get_grant_status
-from node.console.views.partial_approval import (
+from node.web.console.views.grants import STATUSES, VERDICTS, get_grant_status
+from node.web.console.views.partial_approval import (
     NARROWING_FIELDS,
     limit_fields,
 )
-from node.exchange.batcher import ACTOR as GATEWAY
-from node.handlers.catch_up import resolve_grant_id
-from node.handlers.context import DepartmentContext
-from node.handlers.grant_descriptions import get_grant_dataset
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.serializers import retention_view
-from node.policies.auto_approval import ACTOR as POLICY_ENGINE
-from node.storage.ledger_view import LedgerView
+from node.web.handlers.catch_up import resolve_grant_id
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.serializers import retention_view
 
 SYSTEM_ACTORS = (POLICY_ENGINE, GATEWAY)
 """Actor names that denote a node's automated components instead of users."""

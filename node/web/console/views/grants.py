@@ -15,18 +15,18 @@ from contracts.grants import (
 )
 from contracts.issuers import get_portal
 from contracts.vocabularies import get_current_terms
-from node.console import dashboard
-from node.console.cells import CellBuilder, grant_url, total_cell
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.tables import Cell, Table, is_download, time_cell
 from node.errors import LocalizedText
-from node.handlers.grant_descriptions import get_grant_dataset
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.pagination import PAGE_ROWS_MAX
-from node.handlers.problems import Problem
+from node.replication.storage.ledger_view import LedgerView
 from node.roles import READER_ROLES
-from node.statistics.reader import Selection
-from node.storage.ledger_view import LedgerView
+from node.web.console import dashboard
+from node.web.console.cells import CellBuilder, grant_url, total_cell
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.tables import Cell, Table, is_download, time_cell
+from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.pagination import PAGE_ROWS_MAX
+from node.web.handlers.problems import Problem
+from node.web.statistics.reader import Selection
 
 PAGE_SIZE = 50
 

@@ -5,12 +5,12 @@ from typing import NamedTuple
 from contracts.calendars import DAY_MS
 from contracts.grants import Grant, NextAction, find_grant_usability_refusal, get_next_action
 from ledger.quotas import select_fairly
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.views.access_changes import list_access_changes
-from node.console.views.grant_history import find_last_message
-from node.console.views.grants import STATUSES, get_grant_status
-from node.handlers.ledger_reads import open_snapshot
-from node.storage.ledger_view import LedgerView, StoredRecord
+from node.replication.storage.ledger_view import LedgerView, StoredRecord
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.views.access_changes import list_access_changes
+from node.web.console.views.grant_history import find_last_message
+from node.web.console.views.grants import STATUSES, get_grant_status
+from node.web.handlers.ledger_reads import open_snapshot
 
 SHOWN_MAX = 50
 """Maximum number of rows in each list."""

@@ -14,19 +14,19 @@ from contracts.exchanges import Item
 from contracts.governance import Propose
 from contracts.grants import Grant, GrantRequest, intersect_approval
 from contracts.state import grant_events_list
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.views.consortium import DepartmentTitles
-from node.console.views.grant_history import find_requested_terms, get_comment
-from node.handlers.consortium import action_to_json, get_consortium
-from node.handlers.grant_descriptions import list_grant_terms
-from node.handlers.id_resolution import resolve_id
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.ledger_search import RecordQuery, describe_block, list_records, search_ledger
-from node.handlers.problems import Problem
-from node.handlers.record_descriptions import RecordDescriber
-from node.handlers.scope import get_visible_grant, get_visible_record
+from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.roles import READER_ROLES
-from node.storage.ledger_view import LedgerView, StoredRecord
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.views.consortium import DepartmentTitles
+from node.web.console.views.grant_history import find_requested_terms, get_comment
+from node.web.handlers.consortium import action_to_json, get_consortium
+from node.web.handlers.grant_descriptions import list_grant_terms
+from node.web.handlers.id_resolution import resolve_id
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.ledger_search import RecordQuery, describe_block, list_records, search_ledger
+from node.web.handlers.problems import Problem
+from node.web.handlers.record_descriptions import RecordDescriber
+from node.web.handlers.scope import get_visible_grant, get_visible_record
 
 PATH = "/console/ledger"
 

@@ -9,9 +9,10 @@ from typing import NamedTuple
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.catalogue import Description
 from contracts.grants import Emergency, get_grant
-from node.console.field_labels import get_short_label, list_meanings, load_description
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
-from node.console.subject_sessions import (
+from node.errors import LocalizedText
+from node.web.console.field_labels import get_short_label, list_meanings, load_description
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
+from node.web.console.subject_sessions import (
     HOME,
     StoredPeriod,
     SubjectSession,
@@ -21,11 +22,10 @@ from node.console.subject_sessions import (
     render_sign_in,
     run_in_thread,
 )
-from node.console.views.my_data_consents import ConsentsSection, build_consents_section
-from node.errors import LocalizedText
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogEntry, AccessLogView, GrantNotice
+from node.web.console.views.my_data_consents import ConsentsSection, build_consents_section
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.my_data import AccessLogEntry, AccessLogView, GrantNotice
 
 # The access log
 

@@ -2,10 +2,10 @@
 
     application ──> /my-data/consents/new ──> issuer ──> sign-in callback ──> application
 
-Agreeing is a sign-in whose nonce commits to the terms (`node.consent.messages`). Declining is a
-sign-in too, because it withdraws the person's earlier consents, and a session in this browser may
-be somebody else's. Both start only from a same-origin form, and `state` and PKCE tie the callback
-to this browser as for any sign-in.
+Agreeing is a sign-in whose nonce commits to the terms (`node.privacy.consent.messages`). Declining
+is a sign-in too, because it withdraws the person's earlier consents, and a session in this browser
+may be somebody else's. Both start only from a same-origin form, and `state` and PKCE tie the
+callback to this browser as for any sign-in.
 
 The application is told `consent=given` or `consent=declined` only once that is in force, and
 `consent=unknown` otherwise.
@@ -22,12 +22,17 @@ from starlette.datastructures import URL
 from audit.proofs.build import Unprovable
 from contracts.consents import ConsentTerms
 from contracts.grants import Grant, get_grant
-from node.consent.messages import ConsentEntry
-from node.consent.sync import ConsentGaps
-from node.console.confirmation import require_confirmation
-from node.console.field_labels import list_meanings, load_description
-from node.console.oidc import TokenResponse
-from node.console.page_context import (
+from node.errors import LocalizedText
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.consent.fetcher import ConsentGaps
+from node.privacy.consent.messages import ConsentEntry
+from node.privacy.oidc.id_token import VerifiedSubject
+from node.replication.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
+from node.system.threads import in_thread
+from node.web.console.confirmation import require_confirmation
+from node.web.console.field_labels import list_meanings, load_description
+from node.web.console.oidc import TokenResponse
+from node.web.console.page_context import (
     PUBLIC,
     PageContext,
     PageResponse,
@@ -35,7 +40,7 @@ from node.console.page_context import (
     file_response,
     redirect_page,
 )
-from node.console.subject_sessions import (
+from node.web.console.subject_sessions import (
     HOME,
     SubjectSession,
     citizen_errors,
@@ -47,17 +52,12 @@ from node.console.subject_sessions import (
     render_sign_in,
     run_in_thread,
 )
-from node.errors import LocalizedText
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.my_data import authenticate_person
-from node.handlers.problems import Problem
-from node.handlers.proofs import wait_until_certified
-from node.handlers.schemas.my_data import AccessLogEntry
-from node.oidc.id_token import VerifiedSubject
-from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
-from node.system.threads import in_thread
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.my_data import authenticate_person
+from node.web.handlers.problems import Problem
+from node.web.handlers.proofs import wait_until_certified
+from node.web.handlers.schemas.my_data import AccessLogEntry
 
 NEW = f"{HOME}/consents/new"
 

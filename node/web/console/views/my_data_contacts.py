@@ -8,18 +8,18 @@ import re
 from itertools import islice
 
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Description, get_dataset
-from node.console.field_labels import load_description
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
-from node.console.subject_sessions import (
+from node.errors import LocalizedText
+from node.web.console.field_labels import load_description
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
+from node.web.console.subject_sessions import (
     HOME,
     await_session,
     parse_return_url,
     render_sign_in,
     run_in_thread,
 )
-from node.errors import LocalizedText
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
 
 DATASETS_MAX = 200
 """Datasets on one page of the list from which a person chooses."""

@@ -6,8 +6,9 @@ The file stays in the session's memory. The work stops when the session ends.
 import asyncio
 from dataclasses import replace
 
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
-from node.console.subject_sessions import (
+from node.errors import LocalizedText
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
+from node.web.console.subject_sessions import (
     HOME,
     SubjectSession,
     SubjectSessions,
@@ -18,10 +19,9 @@ from node.console.subject_sessions import (
     portal_token,
     render_sign_in,
 )
-from node.errors import LocalizedText
-from node.handlers.context import DepartmentContext
-from node.handlers.my_data import prove_history
-from node.handlers.problems import Problem
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.my_data import prove_history
+from node.web.handlers.problems import Problem
 
 HISTORY = f"{HOME}/history"
 

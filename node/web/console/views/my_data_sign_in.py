@@ -1,17 +1,19 @@
 """Sign-in to "My data" with OpenID Connect, and sign-out.
 
 The data subject signs in at an issuer that the ledger lists for this department's portal. The ID
-token is forwarded to the departments, which validate it themselves (`node.http.routes.my_data`).
+token is forwarded to the departments, which validate it themselves
+(`node.web.http.routes.my_data`).
 """
 
 import asyncio
 import contextlib
 from dataclasses import replace
 
-from node.console.login import is_secure, render_signed_out
-from node.console.oidc import pending_issuer
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
-from node.console.subject_sessions import (
+from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX
+from node.web.console.login import is_secure, render_signed_out
+from node.web.console.oidc import pending_issuer
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
+from node.web.console.subject_sessions import (
     HOME,
     SESSION_COOKIE,
     SubjectSession,
@@ -23,11 +25,10 @@ from node.console.subject_sessions import (
     has_valid_csrf_token,
     list_registrations,
 )
-from node.console.views.my_data_consents import record_decision
-from node.handlers import my_data
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.oidc.id_token import SIGN_IN_AGE_MS_MAX
+from node.web.console.views.my_data_consents import record_decision
+from node.web.handlers import my_data
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
 
 
 def _cookie_header(ctx: PageContext, value: str, max_age_s: int) -> tuple[str, str]:

@@ -4,14 +4,14 @@ from collections.abc import Iterable
 
 from anyio.to_thread import run_sync
 
-from node.console.cells import CellBuilder
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.tables import Table
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.node_status import get_status
-from node.health.checks import PeerState
-from node.replica.alarms import ALARMS
+from node.alarms import ALARMS
 from node.roles import READER_ROLES
+from node.web.console.cells import CellBuilder
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.tables import Table
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.node_status import get_status
+from node.web.health.checks import PeerState
 
 
 async def _show_node_health(ctx: PageContext) -> PageResponse:

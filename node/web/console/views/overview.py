@@ -4,17 +4,17 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from node.console import dashboard
-from node.console.cells import CellBuilder, total_cell
-from node.console.dashboard import BreakdownRow, Period, Status
-from node.console.flow_diagram import Flow, lay_out
-from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.periods import choose_default_period, get_period_choice
-from node.console.tables import Cell, Table, select_table
-from node.console.widgets import Widgets
-from node.handlers.ledger_reads import open_snapshot
 from node.roles import READER_ROLES
-from node.statistics.reader import ROWS_MAX, Selection
+from node.web.console import dashboard
+from node.web.console.cells import CellBuilder, total_cell
+from node.web.console.dashboard import BreakdownRow, Period, Status
+from node.web.console.flow_diagram import Flow, lay_out
+from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.periods import choose_default_period, get_period_choice
+from node.web.console.tables import Cell, Table, select_table
+from node.web.console.widgets import Widgets
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.statistics.reader import ROWS_MAX, Selection
 
 RELOAD_S = 15
 """How often the page reloads if a user without JavaScript asks for that."""

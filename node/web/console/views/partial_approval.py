@@ -16,10 +16,10 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset
 from contracts.grants import GrantRequest
 from contracts.limits import MINUTES_PER_DAY, Hours
-from node.console.i18n import Translator
-from node.console.page_context import invalid_form, validation_problem
-from node.console.views.row_filter_field import parse_row_filter_field
-from node.handlers.schemas.sharing import PartialApprovalBody
+from node.web.console.i18n import Translator
+from node.web.console.page_context import invalid_form, validation_problem
+from node.web.console.views.row_filter_field import parse_row_filter_field
+from node.web.handlers.schemas.sharing import PartialApprovalBody
 
 MB = 1_000_000
 

@@ -25,8 +25,9 @@ from contracts.catalogue import (
 )
 from contracts.consortium import get_active_departments, get_member, get_setting
 from contracts.retention import retention_min_ms
-from node.console.confirmation import require_confirmation
-from node.console.page_context import (
+from node.gateway.sources.service import ServiceSource
+from node.web.console.confirmation import require_confirmation
+from node.web.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
@@ -34,14 +35,18 @@ from node.console.page_context import (
     validate_characters,
     validation_problem,
 )
-from node.console.views.translation_inputs import TranslationInputs
-from node.handlers.datasets import change_dataset, draft_dataset, keep_unpadding, publish_dataset
-from node.handlers.grant_descriptions import get_department_title
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import DatasetBody, DatasetDraft
-from node.handlers.serializers import to_jsonable
-from node.handlers.submit import WriteOptions
-from node.sources.service import ServiceSource
+from node.web.console.views.translation_inputs import TranslationInputs
+from node.web.handlers.datasets import (
+    change_dataset,
+    draft_dataset,
+    keep_unpadding,
+    publish_dataset,
+)
+from node.web.handlers.grant_descriptions import get_department_title
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import DatasetBody, DatasetDraft
+from node.web.handlers.serializers import to_jsonable
+from node.web.handlers.submit import WriteOptions
 
 CLASSIFICATIONS = ("public", "internal", "personal", "sensitive")
 SHARING_CLASSES = ("open", "conditional", "closed")

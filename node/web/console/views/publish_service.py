@@ -14,26 +14,30 @@ from starlette.datastructures import FormData
 
 from common.i18n import N_
 from contracts.catalogue import Dataset, get_dataset
-from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
-from node.console.views.publish_dataset import build_terms_context, parse_offer, submit_dataset
-from node.drafting.config_editor import format_source
-from node.drafting.interfaces import InvalidDescription
-from node.drafting.reachability import is_batch_operation
-from node.drafting.review import (
+from node.gateway.drafting.config_editor import format_source
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.reachability import is_batch_operation
+from node.gateway.drafting.review import (
     OperationReview,
     add_subject_field,
     apply_review,
     correct_operation,
     start_review,
 )
-from node.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, propose_service
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import DatasetBody
-from node.handlers.scope import check_scope
-from node.handlers.serializers import to_jsonable
-from node.handlers.service_files import get_description_file, get_file_name, read_configured_file
+from node.gateway.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, propose_service
+from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
 from node.roles import READER_ROLES
-from node.sources.service import DESCRIPTION_BYTES_MAX
+from node.web.console.page_context import PageContext, PageResponse, WebPage, invalid_form
+from node.web.console.views.publish_dataset import build_terms_context, parse_offer, submit_dataset
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import DatasetBody
+from node.web.handlers.scope import check_scope
+from node.web.handlers.serializers import to_jsonable
+from node.web.handlers.service_files import (
+    get_description_file,
+    get_file_name,
+    read_configured_file,
+)
 
 
 async def _handle_publish(ctx: PageContext) -> PageResponse:

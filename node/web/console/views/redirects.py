@@ -1,6 +1,6 @@
 """Entry points: `/`, `/console`, and URLs that users know from other products."""
 
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 
 LANDING_PAGES = {
     "steward": "/console/inbox",

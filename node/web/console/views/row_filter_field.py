@@ -10,8 +10,8 @@ from contracts.row_filters import (
     normalize_row_filter,
     parse_row_condition,
 )
-from node.console.i18n import Translator
-from node.console.page_context import validate_characters
+from node.web.console.i18n import Translator
+from node.web.console.page_context import validate_characters
 
 
 def parse_row_filter_field(

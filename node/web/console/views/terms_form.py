@@ -17,10 +17,10 @@ from contracts.catalogue import FIELDS_MAX, Dataset
 from contracts.grants import APPLICATIONS_MAX, GrantRequest
 from contracts.limits import Limits, Rate
 from contracts.row_filters import format_row_filter
-from node.console.i18n import strip_bidi_controls
-from node.console.page_context import PageContext, invalid_form, parse_end_date
-from node.console.views.partial_approval import limit_fields, parse_hours, rate_window_ms
-from node.console.views.row_filter_field import parse_row_filter_field
+from node.web.console.i18n import strip_bidi_controls
+from node.web.console.page_context import PageContext, invalid_form, parse_end_date
+from node.web.console.views.partial_approval import limit_fields, parse_hours, rate_window_ms
+from node.web.console.views.row_filter_field import parse_row_filter_field
 
 TEXT_MAX = 300
 """Maximum length of the purpose description and the legal reference, in characters."""

@@ -8,7 +8,7 @@ from starlette.datastructures import FormData
 
 from contracts.catalogue import Description
 from ledger.translations import Translations
-from node.console.i18n import LANGUAGES
+from node.web.console.i18n import LANGUAGES
 
 
 class TranslationInputs:

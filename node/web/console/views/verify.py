@@ -16,13 +16,13 @@ from audit.proofs.build import Unprovable
 from common.i18n import N_
 from contracts.consortium import get_active_departments, get_active_nodes, get_member, get_node
 from contracts.vocabularies import get_current_terms
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
-from node.console.static_files import STATIC_FILES
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.proofs import require_certificate
-from node.runtime.prover import create_prover
+from node.replication.runtime.prover import create_prover
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
+from node.web.console.static_files import STATIC_FILES
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.proofs import require_certificate
 
 MODULES = (
     "verify.js",

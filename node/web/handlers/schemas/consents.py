@@ -6,8 +6,8 @@ from pydantic import BaseModel, Field
 
 from contracts.catalogue import FIELDS_MAX
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
-from node.consent.messages import Status
-from node.handlers.schemas.sharing import Hex32, RequestModel
+from node.privacy.consent.messages import Status
+from node.web.handlers.schemas.sharing import Hex32, RequestModel
 
 Timestamp = Annotated[int, Field(ge=0, lt=2**53)]
 

@@ -5,7 +5,7 @@ from typing import Annotated, Any, Literal
 from pydantic import BaseModel, Field
 
 from ledger.genesis import GENESIS_FILE_BYTES_MAX
-from node.handlers.schemas.sharing import Hex32, Hex64, Name, Reason, RequestModel
+from node.web.handlers.schemas.sharing import Hex32, Hex64, Name, Reason, RequestModel
 
 FileText = Annotated[str, Field(max_length=GENESIS_FILE_BYTES_MAX)]
 

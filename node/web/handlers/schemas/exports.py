@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, Field
 
-from node.handlers.schemas.sharing import (
+from node.web.handlers.schemas.sharing import (
     ExchangeFailure,
     FieldName,
     Hex32,

@@ -7,7 +7,7 @@ from pydantic import BaseModel, Field
 from contracts.catalogue import ReceiptMode
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import RowCondition, RowFilter
-from node.handlers.schemas.sharing import RequestModel, RowFilterCondition
+from node.web.handlers.schemas.sharing import RequestModel, RowFilterCondition
 
 ENTRIES_MAX = 1_000
 """Maximum entries in one response."""

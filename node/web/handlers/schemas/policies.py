@@ -3,7 +3,7 @@
 from pydantic import BaseModel, Field
 
 from contracts.policies import POLICY_BYTES_MAX
-from node.handlers.schemas.sharing import Hex32, RequestModel
+from node.web.handlers.schemas.sharing import Hex32, RequestModel
 
 
 class PolicyBody(RequestModel):

@@ -5,7 +5,7 @@ from typing import Literal
 from pydantic import BaseModel, Field
 
 from contracts.writes import Outcome
-from node.handlers.schemas.sharing import Hex32
+from node.web.handlers.schemas.sharing import Hex32
 
 
 class WriteStatus(BaseModel):

@@ -20,7 +20,7 @@ from contracts.grants import APPLICATIONS_MAX, Disclosure
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
 from contracts.services import BASE_PATH_PATTERN, OPERATIONS_MAX, Method
 from ledger.translations import LANGUAGE_TAG_PATTERN, TRANSLATIONS_MAX
-from node.exchange.vault import VaultGap
+from node.gateway.exchange.vault import VaultGap
 
 PATTERN_DESCRIPTIONS = {
     r"^[0-9a-f]{64}$": "64 lower-case hexadecimal digits",
@@ -52,7 +52,7 @@ _HEX32, _HEX64, _SHORT, _NAME, _TERM, _FIELD, _DAY, _OFFSET, _TAG, *_ = PATTERN_
 Hex32 = Annotated[str, Field(pattern=_HEX32)]
 Hex64 = Annotated[str, Field(pattern=_HEX64)]
 ShortId = Annotated[str, Field(pattern=_SHORT)]
-"""An ID or a prefix of one (`node.handlers.id_resolution`)."""
+"""An ID or a prefix of one (`node.web.handlers.id_resolution`)."""
 
 Name = Annotated[str, Field(pattern=_NAME)]
 TermName = Annotated[str, Field(pattern=_TERM)]

@@ -3,11 +3,11 @@
 from fastapi import APIRouter
 
 from audit.reports.anomalies import Alert
-from node.handlers.alerts import find_alerts
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.schemas.alerts import AlertView
-from node.http.authorization import DepartmentDep, Reader
-from node.http.routing import StrictRoute
+from node.web.handlers.alerts import find_alerts
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.schemas.alerts import AlertView
+from node.web.http.authorization import DepartmentDep, Reader
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

@@ -12,9 +12,9 @@ import anyio
 from fastapi import APIRouter, Request
 from starlette.responses import Response, StreamingResponse
 
-from node.handlers.problems import Problem
-from node.http.openapi import build_openapi
-from node.http.routing import StrictRoute
+from node.web.handlers.problems import Problem
+from node.web.http.openapi import build_openapi
+from node.web.http.routing import StrictRoute
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
@@ -23,7 +23,7 @@ CONTENT_SECURITY_POLICY = (
 """No inline code and no other origin, so a token entered on the page goes only to the node."""
 
 ASSETS = {
-    "docs.js": ("node.http", "static", "text/javascript"),
+    "docs.js": ("node.web.http", "static", "text/javascript"),
     "favicon-32x32.png": ("fastapi_swagger", "resources", "image/png"),
     "swagger-ui-bundle.js": ("fastapi_swagger", "resources", "text/javascript"),
     "swagger-ui.css": ("fastapi_swagger", "resources", "text/css"),
@@ -62,7 +62,7 @@ async def get_openapi(request: Request) -> Response:
 @router.get("/docs")
 async def get_docs_page() -> Response:
     """Return the interactive documentation."""
-    response = _stream(_read("node.http", "static", "docs.html"), "text/html")
+    response = _stream(_read("node.web.http", "static", "docs.html"), "text/html")
     response.headers["Content-Security-Policy"] = CONTENT_SECURITY_POLICY
     return response
 

@@ -11,15 +11,16 @@ from contracts.shared_documents import DocumentKind, DocumentPublish
 from contracts.vocabularies import ApplicationTitle, Term, Vocabulary, get_current_terms
 from ledger.codec import Format, encode
 from ledger.translations import to_translations
-from node.credentials.tokens import Token
-from node.handlers import datasets, service_files
-from node.handlers.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
-from node.handlers.context import DepartmentContext
-from node.handlers.id_resolution import check_departments
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.pagination import paginate
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import (
+from node.replication.credentials.tokens import Token
+from node.replication.replica.errors import NodeError
+from node.web.handlers import datasets, service_files
+from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.id_resolution import check_departments
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.pagination import paginate
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import (
     CalendarBody,
     ConfiguredSources,
     DatasetBody,
@@ -34,15 +35,14 @@ from node.handlers.schemas.sharing import (
     VocabularyBody,
     WriteResult,
 )
-from node.handlers.scope import check_scope
-from node.handlers.serializers import dataset_view, to_jsonable
-from node.handlers.submit import WriteOptions, write
-from node.http.authorization import DepartmentDep, Reader, ReaderOrApp, Steward
-from node.http.downloads import attachment_response
-from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
-from node.http.routing import StrictRoute
-from node.replica.errors import NodeError
+from node.web.handlers.scope import check_scope
+from node.web.handlers.serializers import dataset_view, to_jsonable
+from node.web.handlers.submit import WriteOptions, write
+from node.web.http.authorization import DepartmentDep, Reader, ReaderOrApp, Steward
+from node.web.http.downloads import attachment_response
+from node.web.http.openapi_bodies import BYTES_TYPE, produces
+from node.web.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
 

@@ -1,4 +1,4 @@
-"""The routes through which the portal collects and withdraws consents (`node.consent.messages`)."""
+"""The routes through which the portal collects and withdraws consents (`consent.messages`)."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,13 +12,13 @@ from contracts.consents import ConsentTerms
 from contracts.grants import Grant, get_grant
 from ledger.codec import encode
 from ledger.errors import Malformed
-from node.consent.messages import TERMS, ConsentEntry
-from node.exchange.errors import ExchangeRefused
-from node.handlers.catch_up import catch_up_with_grant
-from node.handlers.context import DepartmentContext
-from node.handlers.my_data import authenticate_person
-from node.handlers.problems import PROBLEMS, Problem
-from node.handlers.schemas.consents import (
+from node.gateway.exchange.errors import ExchangeRefused
+from node.privacy.consent.messages import TERMS, ConsentEntry
+from node.web.handlers.catch_up import catch_up_with_grant
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.my_data import authenticate_person
+from node.web.handlers.problems import PROBLEMS, Problem
+from node.web.handlers.schemas.consents import (
     ConsentBody,
     ConsentList,
     ConsentOffer,
@@ -28,9 +28,9 @@ from node.handlers.schemas.consents import (
     IdTokenBody,
     LossPeriod,
 )
-from node.handlers.schemas.sharing import Hex32
-from node.http.authorization import DepartmentDep, Portal
-from node.http.routing import StrictRoute
+from node.web.handlers.schemas.sharing import Hex32
+from node.web.http.authorization import DepartmentDep, Portal
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/my-data/consents", tags=["people"], route_class=StrictRoute)
 

@@ -7,15 +7,15 @@ from fastapi import APIRouter, Query
 from contracts import governance, keys
 from contracts.governance import Proposal
 from ledger.genesis import RecordKey
-from node.handlers import consortium
-from node.handlers.consortium import parse_action, proposal_view
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.pagination import paginate
-from node.handlers.problems import Problem
-from node.handlers.schemas import consortium as models
-from node.handlers.schemas.sharing import Decision, DryRunResult, WriteResult
-from node.handlers.submit import write
-from node.http.authorization import (
+from node.web.handlers import consortium
+from node.web.handlers.consortium import parse_action, proposal_view
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.pagination import paginate
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas import consortium as models
+from node.web.handlers.schemas.sharing import Decision, DryRunResult, WriteResult
+from node.web.handlers.submit import write
+from node.web.http.authorization import (
     Delegate,
     DepartmentDep,
     KeyPath,
@@ -23,8 +23,8 @@ from node.http.authorization import (
     Reader,
     ReaderOrReporter,
 )
-from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
-from node.http.routing import StrictRoute
+from node.web.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["consortium"], route_class=StrictRoute)
 

@@ -14,12 +14,12 @@ from audit.proofs.certified_view import format_term
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import format_row_filter
 from ledger.timestamps import to_datetime
-from node.handlers import my_data
-from node.handlers.disconnects import cancel_on_disconnect
-from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import ENTRIES_MAX, AccessLogEntry, GrantNotice
-from node.http.authorization import DepartmentDep, Portal
-from node.http.routing import StrictRoute
+from node.web.handlers import my_data
+from node.web.handlers.disconnects import cancel_on_disconnect
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.my_data import ENTRIES_MAX, AccessLogEntry, GrantNotice
+from node.web.http.authorization import DepartmentDep, Portal
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/v2", tags=["people"], route_class=StrictRoute)
 

@@ -14,12 +14,12 @@ from fastapi import APIRouter, Query, Request, Response
 from fastapi.responses import StreamingResponse
 
 from contracts.consortium import get_member
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.http.authorization import DepartmentDep
-from node.http.openapi_bodies import produces
 from node.roles import READER_ROLES
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.http.authorization import DepartmentDep
+from node.web.http.openapi_bodies import produces
 
 router = APIRouter(tags=["catalogue"])
 
@@ -114,7 +114,7 @@ async def get_dcat_catalogue(
 
 def _serialize(department: DepartmentContext, rdf_format: str, include_private: bool) -> bytes:
     """Build and serialize the catalogue. Blocks."""
-    from node.http.dcat import CatalogueEntry, build_graph
+    from node.web.http.dcat import CatalogueEntry, build_graph
 
     datasets = []
     with open_snapshot(department) as view:

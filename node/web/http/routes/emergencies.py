@@ -5,10 +5,10 @@ from fastapi import APIRouter
 from contracts import emergencies as contract
 from contracts.grants import get_grant
 from contracts.state import emergencies_list
-from node.handlers import emergencies
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.pagination import paginate
-from node.handlers.schemas.sharing import (
+from node.web.handlers import emergencies
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.pagination import paginate
+from node.web.handlers.schemas.sharing import (
     DryRunResult,
     EmergencyBody,
     EmergencyVerdict,
@@ -16,11 +16,11 @@ from node.handlers.schemas.sharing import (
     GrantView,
     WriteResult,
 )
-from node.handlers.serializers import grant_view
-from node.handlers.submit import write
-from node.http.authorization import DepartmentDep, GrantPath, Reader, Steward
-from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
-from node.http.routing import StrictRoute
+from node.web.handlers.serializers import grant_view
+from node.web.handlers.submit import write
+from node.web.http.authorization import DepartmentDep, GrantPath, Reader, Steward
+from node.web.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/emergencies", tags=["emergencies"], route_class=StrictRoute)
 

@@ -18,19 +18,19 @@ from cachetools import LRUCache
 from fastapi import APIRouter, Header, Query, Request
 from starlette.responses import StreamingResponse
 
-from node.credentials.tokens import Token
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem, blocks_missing
-from node.handlers.record_descriptions import RecordDescriber
-from node.handlers.schemas.sharing import RecordView
-from node.handlers.scope import may_see_record
-from node.handlers.serializers import to_jsonable
-from node.http.authorization import DepartmentDep, ReaderOrApp
-from node.http.openapi_bodies import UNBUFFERED, produces
-from node.http.parameters import KindQuery
-from node.http.routing import StrictRoute
-from node.runtime.node import Node
-from node.storage.ledger_view import LedgerView, StoredRecord
+from node.replication.credentials.tokens import Token
+from node.replication.runtime.node import Node
+from node.replication.storage.ledger_view import LedgerView, StoredRecord
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem, blocks_missing
+from node.web.handlers.record_descriptions import RecordDescriber
+from node.web.handlers.schemas.sharing import RecordView
+from node.web.handlers.scope import may_see_record
+from node.web.handlers.serializers import to_jsonable
+from node.web.http.authorization import DepartmentDep, ReaderOrApp
+from node.web.http.openapi_bodies import UNBUFFERED, produces
+from node.web.http.parameters import KindQuery
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["events"], route_class=StrictRoute)
 

@@ -5,11 +5,11 @@ from typing import Annotated
 from anyio.to_thread import run_sync
 from fastapi import APIRouter, Path, Query, Request, Response
 
-from node.exchange.openings import build_bundle_openings
-from node.exchange.vault import ConsumerEntry
-from node.handlers import exchange_history, exchanges
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import (
+from node.gateway.exchange.openings import build_bundle_openings
+from node.gateway.exchange.vault import ConsumerEntry
+from node.web.handlers import exchange_history, exchanges
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import (
     DryRunResult,
     ExchangePage,
     ExchangeRequestBody,
@@ -17,11 +17,11 @@ from node.handlers.schemas.sharing import (
     ExchangeSummary,
     Hex32,
 )
-from node.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep
-from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.parameters import DryRunQuery, LimitQuery, ReasonQuery
-from node.http.routes.proofs import build_bundle_response
-from node.http.routing import StrictRoute
+from node.web.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep
+from node.web.http.openapi_bodies import BYTES_TYPE, produces
+from node.web.http.parameters import DryRunQuery, LimitQuery, ReasonQuery
+from node.web.http.routes.proofs import build_bundle_response
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRoute)
 

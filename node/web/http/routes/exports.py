@@ -5,17 +5,17 @@ from typing import Annotated, Any
 from fastapi import APIRouter, Header, Path, Request, Response
 from starlette.responses import StreamingResponse
 
-from node.exchange.errors import ExchangeRefused
-from node.exchange.spool import ResultDiscarded
-from node.handlers.exports import export_view, get_job, start_export
-from node.handlers.problems import Problem, refusal_problem
-from node.handlers.schemas.exports import ExportRequestBody, ExportView
-from node.handlers.schemas.sharing import Hex32
-from node.http.authorization import App, DepartmentDep
-from node.http.downloads import stream_download
-from node.http.openapi_bodies import BYTES, BYTES_TYPE, UNBUFFERED
-from node.http.ranges import parse_range
-from node.http.routing import StrictRoute
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.spool import ResultDiscarded
+from node.web.handlers.exports import export_view, get_job, start_export
+from node.web.handlers.problems import Problem, refusal_problem
+from node.web.handlers.schemas.exports import ExportRequestBody, ExportView
+from node.web.handlers.schemas.sharing import Hex32
+from node.web.http.authorization import App, DepartmentDep
+from node.web.http.downloads import stream_download
+from node.web.http.openapi_bodies import BYTES, BYTES_TYPE, UNBUFFERED
+from node.web.http.ranges import parse_range
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/exports", tags=["exports"], route_class=StrictRoute)
 

@@ -17,26 +17,26 @@ from pydantic import BaseModel
 
 from common.error_codes import is_failure
 from contracts.catalogue import Dataset
+from contracts.external_exchanges import HexDigest, MessageId, Report, reported_exchange_id
 from contracts.grants import get_grant
-from contracts.reports import HexDigest, MessageId, Report, reported_exchange_id
-from node.credentials.tokens import Token
-from node.exchange.errors import ExchangeRefused
-from node.exchange.reported.bulk import (
+from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.external.bulk import (
     BulkImporter,
     ImportInterrupted,
     RefusedStreamEntry,
     StreamEntry,
 )
-from node.handlers.catch_up import catch_up, catch_up_with_grant
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem, refusal_problem
-from node.handlers.scope import get_reportable_grant
-from node.http.authorization import DepartmentDep, Reporter
-from node.http.openapi_bodies import BYTES_TYPE, consumes
-from node.http.routing import StrictRoute
-from node.protocols.bodies import get_media_type
-from node.protocols.messages import CallRefused, HttpRequest
-from node.protocols.subrequests import parse_subrequest
+from node.gateway.protocols.bodies import get_media_type
+from node.gateway.protocols.messages import CallRefused, HttpRequest
+from node.gateway.protocols.subrequests import parse_subrequest
+from node.replication.credentials.tokens import Token
+from node.web.handlers.catch_up import catch_up, catch_up_with_grant
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem, refusal_problem
+from node.web.handlers.scope import get_reportable_grant
+from node.web.http.authorization import DepartmentDep, Reporter
+from node.web.http.openapi_bodies import BYTES_TYPE, consumes
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/reports", tags=["exchanges"], route_class=StrictRoute)
 

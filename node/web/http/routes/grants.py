@@ -7,14 +7,14 @@ from fastapi import APIRouter, Query
 from contracts import grants as contract
 from contracts.grants import has_ended
 from contracts.state import grant_events_list, receipts_list
-from node.credentials.tokens import Token
-from node.handlers import grants
-from node.handlers.context import DepartmentContext
-from node.handlers.id_resolution import check_departments
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.pagination import paginate
-from node.handlers.record_descriptions import RecordDescriber
-from node.handlers.schemas.sharing import (
+from node.replication.credentials.tokens import Token
+from node.web.handlers import grants
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.id_resolution import check_departments
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.pagination import paginate
+from node.web.handlers.record_descriptions import RecordDescriber
+from node.web.handlers.schemas.sharing import (
     Decision,
     DeferralBody,
     DryRunResult,
@@ -26,12 +26,12 @@ from node.handlers.schemas.sharing import (
     RecordPage,
     WriteResult,
 )
-from node.handlers.scope import get_visible_grant, may_see_grant
-from node.handlers.serializers import grant_view
-from node.handlers.submit import write
-from node.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
-from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
-from node.http.routing import StrictRoute
+from node.web.handlers.scope import get_visible_grant, may_see_grant
+from node.web.handlers.serializers import grant_view
+from node.web.handlers.submit import write
+from node.web.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
+from node.web.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/grants", tags=["grants"], route_class=StrictRoute)
 

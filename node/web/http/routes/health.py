@@ -7,15 +7,15 @@ from fastapi import APIRouter, Response
 from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.responses import JSONResponse
 
-from node.handlers import node_status
-from node.handlers.node_status import get_not_ready_reason
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import NodeStatus, Readiness
-from node.health.runtime_checks import NODE_HEADER
-from node.http.authorization import DepartmentDep, Operator, ReaderOrApp
-from node.http.metrics import render_metrics
-from node.http.openapi_bodies import produces
-from node.http.routing import StrictRoute
+from node.web.handlers import node_status
+from node.web.handlers.node_status import get_not_ready_reason
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import NodeStatus, Readiness
+from node.web.health.runtime_checks import NODE_HEADER
+from node.web.http.authorization import DepartmentDep, Operator, ReaderOrApp
+from node.web.http.metrics import render_metrics
+from node.web.http.openapi_bodies import produces
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["operations"], route_class=StrictRoute)
 public_router = APIRouter(tags=["operations"])

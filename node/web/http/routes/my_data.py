@@ -1,12 +1,12 @@
-"""The route through which the portal shows people their access log (`node.access_logs`)."""
+"""The route through which the portal shows people their access log (`node.privacy.access_logs`)."""
 
 from fastapi import APIRouter, Request
 
-from node.handlers import my_data
-from node.handlers.disconnects import cancel_on_disconnect
-from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView
-from node.http.authorization import DepartmentDep, Portal
-from node.http.routing import StrictRoute
+from node.web.handlers import my_data
+from node.web.handlers.disconnects import cancel_on_disconnect
+from node.web.handlers.schemas.my_data import AccessLogRequest, AccessLogView
+from node.web.http.authorization import DepartmentDep, Portal
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/my-data", tags=["people"], route_class=StrictRoute)
 

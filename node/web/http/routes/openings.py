@@ -9,20 +9,20 @@ from starlette.concurrency import iterate_in_threadpool
 from starlette.responses import StreamingResponse
 
 from ledger.timestamps import LATEST_MS
-from node.credentials.tokens import Token
-from node.exchange.openings import export_openings
-from node.handlers.access_logging import log_data_access
-from node.handlers.catch_up import resolve_grant_id
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import ShortId
-from node.handlers.scope import get_visible_grant
-from node.http.authorization import Auditor, DepartmentDep
-from node.http.openapi_bodies import UNBUFFERED, produces
-from node.http.parameters import ReasonQuery
-from node.http.routing import StrictRoute
-from node.runtime.department_rpc import list_siblings
+from node.gateway.exchange.openings import export_openings
+from node.replication.credentials.tokens import Token
+from node.replication.runtime.department_rpc import list_siblings
+from node.web.handlers.access_logging import log_data_access
+from node.web.handlers.catch_up import resolve_grant_id
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import ShortId
+from node.web.handlers.scope import get_visible_grant
+from node.web.http.authorization import Auditor, DepartmentDep
+from node.web.http.openapi_bodies import UNBUFFERED, produces
+from node.web.http.parameters import ReasonQuery
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

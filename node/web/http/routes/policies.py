@@ -7,15 +7,15 @@ from starlette.responses import PlainTextResponse
 
 from audit.cedar import SCHEMA
 from contracts import policies as contract
-from node.handlers import policies
-from node.handlers.problems import Problem
-from node.handlers.schemas.policies import PolicyBody, PolicySimulationResult
-from node.handlers.schemas.sharing import Decision, DryRunResult, Name, WriteResult
-from node.handlers.scope import check_scope
-from node.handlers.submit import write
-from node.http.authorization import DepartmentDep, Reader, Steward
-from node.http.parameters import Consistent, Options
-from node.http.routing import StrictRoute
+from node.web.handlers import policies
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.policies import PolicyBody, PolicySimulationResult
+from node.web.handlers.schemas.sharing import Decision, DryRunResult, Name, WriteResult
+from node.web.handlers.scope import check_scope
+from node.web.handlers.submit import write
+from node.web.http.authorization import DepartmentDep, Reader, Steward
+from node.web.http.parameters import Consistent, Options
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(prefix="/policies", tags=["policies"], route_class=StrictRoute)
 

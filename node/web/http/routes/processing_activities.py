@@ -6,11 +6,11 @@ from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from common.workbook import XLSX
-from node.handlers import processing_activities
-from node.http.authorization import AuditorOrDpo, DepartmentDep
-from node.http.downloads import attachment_response
-from node.http.openapi_bodies import produces
-from node.http.routing import StrictRoute
+from node.web.handlers import processing_activities
+from node.web.http.authorization import AuditorOrDpo, DepartmentDep
+from node.web.http.downloads import attachment_response
+from node.web.http.openapi_bodies import produces
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

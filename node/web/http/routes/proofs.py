@@ -12,26 +12,26 @@ from fastapi import APIRouter, Query, Request, Response
 
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.format import BundleOpenings
-from node.handlers.context import DepartmentContext
-from node.handlers.problems import Problem
-from node.handlers.proofs import (
+from node.replication.runtime.prover import NotCertified
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.problems import Problem
+from node.web.handlers.proofs import (
     BUNDLE_LEAVES_MAX,
     prove_from_state,
     prove_from_tree,
     wait_until_certified,
 )
-from node.handlers.schemas.sharing import Hex32
-from node.handlers.scope import check_record_visible, get_visible_grant
-from node.http.authorization import (
+from node.web.handlers.schemas.sharing import Hex32
+from node.web.handlers.scope import check_record_visible, get_visible_grant
+from node.web.http.authorization import (
     DepartmentDep,
     GrantPath,
     ReaderOrApp,
     RecordPath,
     Verifier,
 )
-from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.routing import StrictRoute
-from node.runtime.prover import NotCertified
+from node.web.http.openapi_bodies import BYTES_TYPE, produces
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
 

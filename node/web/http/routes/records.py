@@ -7,12 +7,13 @@ from fastapi import APIRouter, Path, Query, Request, Response
 
 from ledger.codec import encode
 from ledger.records import record_bytes
-from node.handlers import ledger_search
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.ledger_search import RecordQuery
-from node.handlers.proofs import require_certificate
-from node.handlers.record_descriptions import RecordDescriber
-from node.handlers.schemas.sharing import (
+from node.replication.storage.raw_pages import read_certificates, read_leaves
+from node.web.handlers import ledger_search
+from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.ledger_search import RecordQuery
+from node.web.handlers.proofs import require_certificate
+from node.web.handlers.record_descriptions import RecordDescriber
+from node.web.handlers.schemas.sharing import (
     BlockView,
     DryRunResult,
     Name,
@@ -21,12 +22,12 @@ from node.handlers.schemas.sharing import (
     SearchResult,
     WriteResult,
 )
-from node.handlers.scope import (
+from node.web.handlers.scope import (
     check_unscoped,
     get_visible_record,
 )
-from node.handlers.submit import submit_signed
-from node.http.authorization import (
+from node.web.handlers.submit import submit_signed
+from node.web.http.authorization import (
     Auditor,
     DepartmentDep,
     Reader,
@@ -34,8 +35,8 @@ from node.http.authorization import (
     RecordPath,
     Submitter,
 )
-from node.http.openapi_bodies import BYTES_TYPE, consumes, produces
-from node.http.parameters import (
+from node.web.http.openapi_bodies import BYTES_TYPE, consumes, produces
+from node.web.http.parameters import (
     Consistent,
     CursorQuery,
     DryRunQuery,
@@ -43,8 +44,7 @@ from node.http.parameters import (
     LimitQuery,
     WaitQuery,
 )
-from node.http.routing import StrictRoute
-from node.storage.raw_pages import read_certificates, read_leaves
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 

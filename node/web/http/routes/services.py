@@ -11,12 +11,12 @@ from urllib.parse import unquote
 from fastapi import APIRouter, Request, Response
 
 from contracts.services import Method
-from node.handlers.catch_up import read_caught_up
-from node.handlers.problems import Problem
-from node.handlers.service_grants import XRoadIndex, ambiguous_xroad_id, get_service
-from node.http.authorization import App, DepartmentDep
-from node.http.routes.soap import get_wsdl
-from node.http.service_calls import call_service, get_header, parse_call, read_request
+from node.web.handlers.catch_up import read_caught_up
+from node.web.handlers.problems import Problem
+from node.web.handlers.service_grants import XRoadIndex, ambiguous_xroad_id, get_service
+from node.web.http.authorization import App, DepartmentDep
+from node.web.http.routes.soap import get_wsdl
+from node.web.http.service_calls import call_service, get_header, parse_call, read_request
 
 router = APIRouter(include_in_schema=False)
 

@@ -5,15 +5,15 @@ import asyncio
 from fastapi import APIRouter, Request, Response
 
 from contracts.catalogue import Dataset
-from node.handlers.problems import Problem
-from node.handlers.service_files import get_description_file
-from node.handlers.service_grants import XRoadIndex, ambiguous_xroad_id
-from node.http.admission import XROAD_SOAP_PATH
-from node.http.authorization import App, DepartmentDep
-from node.http.service_calls import call_service, get_header, parse_call, read_request
-from node.protocols import soap
-from node.protocols.messages import CallRefused
-from node.protocols.xml import InvalidXml
+from node.gateway.protocols import soap
+from node.gateway.protocols.messages import CallRefused
+from node.gateway.protocols.xml import InvalidXml
+from node.web.handlers.problems import Problem
+from node.web.handlers.service_files import get_description_file
+from node.web.handlers.service_grants import XRoadIndex, ambiguous_xroad_id
+from node.web.http.admission import XROAD_SOAP_PATH
+from node.web.http.authorization import App, DepartmentDep
+from node.web.http.service_calls import call_service, get_header, parse_call, read_request
 
 router = APIRouter(include_in_schema=False)
 

@@ -6,15 +6,15 @@ from fastapi import APIRouter, Request
 from pydantic import BaseModel, Field
 
 from audit.usage_index import UnindexedAccess
-from node.handlers.access_logging import contains_identifier
-from node.handlers.disconnects import cancel_on_disconnect
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import RequestModel
-from node.handlers.scope import check_unscoped
-from node.handlers.subject_accesses import audit_subject_accesses
-from node.http.authorization import AuditorOrDpo, DepartmentDep
-from node.http.routing import StrictRoute
-from node.oidc.id_token import IDENTIFIER_LENGTH_MAX
+from node.privacy.oidc.id_token import IDENTIFIER_LENGTH_MAX
+from node.web.handlers.access_logging import contains_identifier
+from node.web.handlers.disconnects import cancel_on_disconnect
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import RequestModel
+from node.web.handlers.scope import check_unscoped
+from node.web.handlers.subject_accesses import audit_subject_accesses
+from node.web.http.authorization import AuditorOrDpo, DepartmentDep
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

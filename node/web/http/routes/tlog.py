@@ -22,17 +22,17 @@ from ledger.tree import (
     parse_index_path,
 )
 from ledger.types import LeafIndex, TreeSize
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
-from node.handlers.problems import Problem
-from node.handlers.proofs import require_certificate
-from node.handlers.schemas.sharing import ConsistencyView, InclusionView
-from node.handlers.scope import check_record_visible, check_unscoped
-from node.http.authorization import Auditor, DepartmentDep, Reader, ReaderOrApp, RecordPath
-from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.routing import StrictRoute
-from node.storage.leveldb import tree_node_reader
-from node.storage.raw_pages import read_statements
+from node.replication.storage.leveldb import tree_node_reader
+from node.replication.storage.raw_pages import read_statements
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
+from node.web.handlers.problems import Problem
+from node.web.handlers.proofs import require_certificate
+from node.web.handlers.schemas.sharing import ConsistencyView, InclusionView
+from node.web.handlers.scope import check_record_visible, check_unscoped
+from node.web.http.authorization import Auditor, DepartmentDep, Reader, ReaderOrApp, RecordPath
+from node.web.http.openapi_bodies import BYTES_TYPE, produces
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["transparency"], route_class=StrictRoute)
 tlog_router = APIRouter(tags=["transparency"])

@@ -1,4 +1,4 @@
-"""Routes for the node's usage statistics (`node.statistics.updater`)."""
+"""Routes for the node's usage statistics (`node.web.statistics.updater`)."""
 
 from typing import Annotated
 
@@ -8,14 +8,14 @@ from pydantic import BaseModel
 from audit.reports.queries import ALL_TIME
 from audit.reports.usage_stats import GrantUsage, Usage, UsageBucket
 from node.errors import StatsNotReady
-from node.handlers.context import DepartmentContext
-from node.handlers.id_resolution import check_departments
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import Name
-from node.handlers.scope import check_unscoped
-from node.http.authorization import DepartmentDep, Reader
-from node.http.routing import StrictRoute
-from node.statistics.updater import UsageStats
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.id_resolution import check_departments
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import Name
+from node.web.handlers.scope import check_unscoped
+from node.web.http.authorization import DepartmentDep, Reader
+from node.web.http.routing import StrictRoute
+from node.web.statistics.updater import UsageStats
 
 router = APIRouter(prefix="/usage", tags=["audit"], route_class=StrictRoute)
 

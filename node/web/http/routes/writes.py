@@ -4,13 +4,13 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Request, Response
 
-from node.handlers import service_writes
-from node.handlers.schemas.service_writes import WriteStatus
-from node.handlers.service_writes import find_filing
-from node.http.authorization import App, DepartmentDep
-from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.routes.proofs import build_bundle_response
-from node.http.routing import StrictRoute
+from node.web.handlers import service_writes
+from node.web.handlers.schemas.service_writes import WriteStatus
+from node.web.handlers.service_writes import find_filing
+from node.web.http.authorization import App, DepartmentDep
+from node.web.http.openapi_bodies import BYTES_TYPE, produces
+from node.web.http.routes.proofs import build_bundle_response
+from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["exchanges"], route_class=StrictRoute)
 

@@ -26,11 +26,11 @@ from ledger import store_keys
 from ledger.codec import encode
 from ledger.evidence import ProposedTwice
 from ledger.evidence import SignedProposal as KeptProposal
+from node.admin.server.app import make_app
 from node.config import HttpSection
-from node.credentials.tokens import TokenStore
-from node.handlers.context import DepartmentContext
-from node.runtime.metrics import Metrics
-from node.server.app import make_app
+from node.replication.credentials.tokens import TokenStore
+from node.replication.runtime.metrics import Metrics
+from node.web.handlers.context import DepartmentContext
 
 
 class Snapshot(Branch):

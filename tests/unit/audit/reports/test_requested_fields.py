@@ -14,8 +14,8 @@ from audit.openings import OpenedGroup, Opening
 from audit.reports.requested_fields import REQUESTED_FIELDS_FILE
 from cli.main import main
 from cli.output import CommandError
-from contracts.reports import Report, encode_report
-from node.exchange.openings import requested_fields
+from contracts.external_exchanges import Report, encode_report
+from node.gateway.exchange.openings import requested_fields
 from unit.audit.reports.fake_provider import Provider, people
 
 

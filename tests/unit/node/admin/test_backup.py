@@ -30,11 +30,11 @@ from node.admin.backup_key import MAC_BYTES, AuthenticatedFile, BackupKey, seal_
 from node.admin.commands import main
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
-from node.credentials.identity import Identity, identity_for_vault, load_identity
-from node.credentials.tokens import TokenStore
 from node.errors import BackupDamaged, BackupTruncated
-from node.exchange.vault import ProviderEntry, Vault
-from node.storage.leveldb import LedgerStore
+from node.gateway.exchange.vault import ProviderEntry, Vault
+from node.replication.credentials.identity import Identity, identity_for_vault, load_identity
+from node.replication.credentials.tokens import TokenStore
+from node.replication.storage.leveldb import LedgerStore
 
 RECOVERY_KEY_TEXT = get_recovery_key("housing").format_for_paper()
 HOUR_MS = 3_600_000

@@ -7,9 +7,9 @@ from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 
 from node.admin.commands import main
-from node.console.pseudonyms import Pseudonyms
-from node.credentials.identity import load_identity
-from node.exchange.vault import Vault
+from node.gateway.exchange.vault import Vault
+from node.replication.credentials.identity import load_identity
+from node.web.console.pseudonyms import Pseudonyms
 
 
 def test_pseudonym_resolves_before_and_after_restore(tmp_path: Path) -> None:

@@ -17,10 +17,10 @@ from node.admin.commands import main
 from node.admin.commands.options import handle_errors
 from node.admin.init import enrol_without_node, init_hosted_department
 from node.config import load_config
-from node.credentials.identity import load_genesis, load_identity
-from node.handlers.schemas.consortium import KeyRecoveryBody
-from node.replica.ports import Batch, Watermark
-from node.storage.leveldb import LedgerStore
+from node.replication.credentials.identity import load_genesis, load_identity
+from node.replication.replica.ports import Batch, Watermark
+from node.replication.storage.leveldb import LedgerStore
+from node.web.handlers.schemas.consortium import KeyRecoveryBody
 
 
 @pytest.fixture

@@ -26,14 +26,14 @@ from node.admin import disaster_recovery
 from node.admin.commands import main
 from node.admin.init import enrol_without_node, init_hosted_department
 from node.admin.replace_identity import admission_proposal, replace_identity
+from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.errors import ConfigInvalid
-from node.replica.errors import StoreCorrupt
-from node.replica.rollback_guard import ReplicaStatus
-from node.runtime.node import Node
-from node.server.wiring import run_node
-from node.storage.leveldb import LedgerStore
-from node.sync import successor_ledger
+from node.replication import successor_ledger
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.runtime.node import Node
+from node.replication.storage.leveldb import LedgerStore
 
 
 def certify_next_block(folder: Path) -> int:

@@ -18,12 +18,11 @@ from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 from consensus.messages import PROTOCOL_VERSION
 from node.admin.commands import main
 from node.admin.doctor import run_checks
-from node.admin.doctor.report import format_report
+from node.admin.doctor.output import format_report
 from node.admin.doctor.running_node import _check_http
 from node.config import load_config
-from node.credentials.identity import load_genesis, load_identity
-from node.health.checks import HealthCheck, run_local_checks
-from node.peers.frames import (
+from node.replication.credentials.identity import load_genesis, load_identity
+from node.replication.peers.frames import (
     REQUEST,
     Chunk,
     FrameType,
@@ -32,10 +31,11 @@ from node.peers.frames import (
     encode_format_frame,
     read_frame,
 )
-from node.peers.tls import create_tls_context
-from node.replica.ports import Watermark
-from node.storage.leveldb import LedgerStore
-from node.storage.watermark import WatermarkFile
+from node.replication.peers.tls import create_tls_context
+from node.replication.replica.ports import Watermark
+from node.replication.storage.leveldb import LedgerStore
+from node.replication.storage.watermark import WatermarkFile
+from node.web.health.checks import HealthCheck, run_local_checks
 
 SOURCE = '\n[sources.x]\ndataset = "x"\n'
 

@@ -21,8 +21,8 @@ from ledger.notes import COSIGNATURE_TYPE, verifier_key
 from node.admin.doctor import identity_providers, run_checks
 from node.admin.doctor.external_systems import ExternalCheck
 from node.config import load_config
-from node.credentials.identity import load_genesis
-from node.health.checks import HealthCheck
+from node.replication.credentials.identity import load_genesis
+from node.web.health.checks import HealthCheck
 
 SECRET = "a-secret-of-the-node"
 WITNESS_KEY = verifier_key("witness.example", COSIGNATURE_TYPE, bytes(32))

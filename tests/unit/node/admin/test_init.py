@@ -1,4 +1,4 @@
-"""`node.admin.init`: invalid input is rejected before anything is created."""
+"""`init`: invalid input is rejected before anything is created."""
 
 import errno
 import os

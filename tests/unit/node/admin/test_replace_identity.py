@@ -1,4 +1,4 @@
-"""`node.admin.replace_identity` and the marker that disables a node's keys."""
+"""`replace_identity` and the marker that disables a node's keys."""
 
 import asyncio
 import errno
@@ -23,12 +23,6 @@ from node.admin.init import init_node
 from node.admin.recovery_key import RecoveryKey
 from node.admin.replace_identity import admission_proposal, replace_identity
 from node.config import load_config
-from node.credentials.identity import (
-    load_genesis,
-    load_identity,
-    mark_keys_disabled,
-    read_disabled_marker,
-)
 from node.errors import (
     ConfigInvalid,
     IdentityInvalid,
@@ -38,13 +32,19 @@ from node.errors import (
     StoreMissing,
     Unavailable,
 )
-from node.exchange.vault import Scope, Vault, open_vault
-from node.replica.errors import StoreCorrupt
-from node.replica.ports import Batch, Watermark
-from node.runtime.node import Node
-from node.storage.leveldb import LedgerStore
-from node.storage.watermark import WatermarkFile
-from node.system.alarms import Alarms
+from node.gateway.exchange.vault import Scope, Vault, open_vault
+from node.replication.credentials.identity import (
+    load_genesis,
+    load_identity,
+    mark_keys_disabled,
+    read_disabled_marker,
+)
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.ports import Batch, Watermark
+from node.replication.runtime.node import Node
+from node.replication.storage.leveldb import LedgerStore
+from node.replication.storage.watermark import WatermarkFile
+from node.system.active_alarms import Alarms
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from joserfc.jwk import ECKey, RSAKey
 from support.json_api import JsonApi, Reply, json_api, read
 
 from node.errors import ConfigInvalid
-from node.sources.base import Source, SourceUnavailable
+from node.gateway.sources.base import Source, SourceUnavailable
 
 RSA, EC_256, EC_384 = (
     RSAKey.generate_key(2048),

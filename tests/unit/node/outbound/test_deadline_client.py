@@ -1,4 +1,4 @@
-"""`node.outbound.deadline_client`: pooled connections that the server has given up."""
+"""`deadline_client`: pooled connections that the server has given up."""
 
 import socket
 import time

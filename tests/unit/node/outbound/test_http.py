@@ -1,4 +1,4 @@
-"""`node.outbound.http`: proxy selection, proxy authentication and private CAs."""
+"""`http`: proxy selection, proxy authentication and private CAs."""
 
 import asyncio
 import base64

@@ -1,4 +1,4 @@
-"""`node.outbound.upstream`: credentials, TLS, the proxy and `Retry-After`."""
+"""`upstream`: credentials, TLS, the proxy and `Retry-After`."""
 
 import socket
 import ssl
@@ -18,10 +18,10 @@ from support.private_ca import issue_certificates
 
 from node.config import OutgoingSection
 from node.errors import ConfigInvalid
+from node.gateway.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.gateway.sources.http import HttpDeclaration, HttpSource
 from node.outbound import deadline_client
 from node.outbound.http import Outgoing
-from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
-from node.sources.http import HttpDeclaration, HttpSource
 
 
 @pytest.fixture
@@ -238,7 +238,7 @@ def test_a_source_that_sends_a_little_now_and_then_is_unavailable_in_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each byte would else extend the time, and keep the thread that reads."""
-    monkeypatch.setattr("node.sources.http.PROBE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("node.gateway.sources.http.PROBE_TIMEOUT_S", 0.2)
 
     def answer(listener: socket.socket) -> None:
         connection, _ = listener.accept()

@@ -1,4 +1,4 @@
-"""`node.sync.successor_ledger`: fetching a successor ledger's genesis from peers."""
+"""`successor_ledger`: fetching a successor ledger's genesis from peers."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -15,9 +15,9 @@ from contracts.successor_ledger import build_successor_genesis
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
-from node.peers.rpc import PeerUnavailable
-from node.runtime.transport import ReplicaTransport
-from node.sync import successor_ledger
+from node.replication import successor_ledger
+from node.replication.peers.rpc import PeerUnavailable
+from node.replication.runtime.transport import ReplicaTransport
 
 
 def test_stalled_genesis_download_times_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""`node.sync.witness_client`: a slow witness does not delay the others."""
+"""`witness_client`: a slow witness does not delay the others."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -8,7 +8,7 @@ from typing import Any
 import httpx2
 
 from ledger.notes import Note
-from node.sync.witness_client import WitnessClient
+from node.replication.witness_client import WitnessClient
 
 
 class StalledStream(httpx2.AsyncByteStream):

@@ -1,4 +1,4 @@
-"""`node.system.listener`: connection slots and eviction."""
+"""`listener`: connection slots and eviction."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""`node.system.logs`: logging is rate limited and never blocks the node."""
+"""`logs`: logging is rate limited and never blocks the node."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""`node.system.lookup_rate_limiter`: the limit on data subjects' lookups."""
+"""`lookup_rate_limiter`: the limit on data subjects' lookups."""
 
 from node.system.lookup_rate_limiter import LOOKUPS_MAX, RATE_WINDOW_MS, LookupRateLimiter
 

@@ -1,4 +1,4 @@
-"""`node.system.periodic`: intervals, retries and shutdown of background tasks."""
+"""`periodic`: intervals, retries and shutdown of background tasks."""
 
 import asyncio
 

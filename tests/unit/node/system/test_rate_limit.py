@@ -1,4 +1,4 @@
-"""`node.system.rate_limit`: limiting the rate of a sender's work."""
+"""`rate_limit`: limiting the rate of a sender's work."""
 
 from node.system.rate_limit import RateLimiter
 

@@ -1,4 +1,4 @@
-"""`node.system.threads`: a cancelled caller still waits for its thread to finish."""
+"""`threads`: a cancelled caller still waits for its thread to finish."""
 
 import asyncio
 import threading

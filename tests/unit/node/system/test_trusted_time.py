@@ -1,4 +1,4 @@
-"""`node.system.trusted_time`: which clock changes cause a hold, and what ends it."""
+"""`trusted_time`: which clock changes cause a hold, and what ends it."""
 
 from pathlib import Path
 

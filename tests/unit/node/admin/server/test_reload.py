@@ -1,4 +1,4 @@
-"""`node.server.reload`: hot reload of the configuration, certificate and tokens."""
+"""`reload`: hot reload of the configuration, certificate and tokens."""
 
 import asyncio
 import errno
@@ -10,13 +10,13 @@ from structlog.testing import capture_logs
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node, write_tls_config
 
-import node.server.reload
+import node.admin.server.reload
+from node.admin.server.reload import hot_reload
+from node.admin.server.wiring import run_node
 from node.config import Config, load_config
-from node.credentials.tls_certificate import HttpCertificate
-from node.credentials.tokens import TokenStore
-from node.peers.tls import create_certificate
-from node.server.reload import hot_reload
-from node.server.wiring import run_node
+from node.replication.credentials.tls_certificate import HttpCertificate
+from node.replication.credentials.tokens import TokenStore
+from node.replication.peers.tls import create_certificate
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -28,7 +28,7 @@ async def until(condition: Callable[[], bool]) -> None:
 def test_certificate_renewal_does_not_clear_config_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(node.admin.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
     folder = bootstrap_single_node(tmp_path)
     config = write_tls_config(folder, *create_certificate(bytes([1]) * 32))
     good = config.file.read_text()
@@ -65,7 +65,7 @@ def test_certificate_renewal_does_not_clear_config_alarm(
 
 def test_changed_symlink_is_resolved_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Certificate renewal tools write new files and then swap a symlink."""
-    monkeypatch.setattr(node.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(node.admin.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
     folder = bootstrap_single_node(tmp_path)
     write_tls_config(folder, *create_certificate(bytes([1]) * 32))
 
@@ -122,7 +122,7 @@ def test_failed_reload_does_not_prevent_later_reloads(
             raise failures.pop(0)
         return load_config(path)
 
-    monkeypatch.setattr(node.server.reload, "load_config", failing)
+    monkeypatch.setattr(node.admin.server.reload, "load_config", failing)
 
     async def scenario() -> None:
         sighup = asyncio.Event()

@@ -1,4 +1,4 @@
-"""`node.server.source_monitor`: periodic checks of a running node's sources."""
+"""`source_monitor`: periodic checks of a running node's sources."""
 
 import asyncio
 import threading
@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from contracts.catalogue import SourceField
-from node.server import source_monitor
-from node.sources.base import SourceRegistry, SourceUnavailable
-from node.sources.files import FileSource
+from node.admin.server import source_monitor
+from node.gateway.sources.base import SourceRegistry, SourceUnavailable
+from node.gateway.sources.files import FileSource
 
 
 class FailingSource:

@@ -16,10 +16,10 @@ from support.otlp import Span, parse_spans, render_tree
 
 from ledger.codec import encode
 from ledger.errors import Malformed
-from node.peers.frames import REQUEST, Request
-from node.peers.rpc import RpcError
-from node.server import tracing as setup
-from node.server.tracing import check_collector, export_traces
+from node.admin.server import tracing as setup
+from node.admin.server.tracing import check_collector, export_traces
+from node.replication.peers.frames import REQUEST, Request
+from node.replication.peers.rpc import RpcError
 from node.system import tracing
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
@@ -141,7 +141,7 @@ def test_unusable_variable_is_a_warning(
 
 @pytest.mark.usefixtures("collector")
 def test_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(sys.modules, "node.server.span_export", raising=False)
+    monkeypatch.delitem(sys.modules, "node.admin.server.span_export", raising=False)
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.resources", None)
     with capture_logs() as logged, export_traces("node"):
         assert tracing.get_provider() is None

@@ -1,4 +1,4 @@
-"""`node.server`: startup errors and readiness problems are reported with a remedy."""
+"""`server`: startup errors and readiness problems are reported with a remedy."""
 
 import asyncio
 import os
@@ -14,17 +14,17 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node, write_tls_config
 
-import node.server.main
+import node.admin.server.main
+from node.admin.server.app import make_app
+from node.admin.server.main import serve
+from node.admin.server.wiring import run_node
 from node.config import Config, load_config
-from node.credentials.identity import mark_keys_disabled
 from node.errors import ConfigInvalid
-from node.health import runtime_checks
-from node.peers.tls import create_certificate
-from node.runtime.node import Node
-from node.server.app import make_app
-from node.server.main import serve
-from node.server.wiring import run_node
-from node.sync.state_sync import NO_SOURCE
+from node.replication.credentials.identity import mark_keys_disabled
+from node.replication.peers.tls import create_certificate
+from node.replication.runtime.node import Node
+from node.replication.sync.snapshot_transfer import NO_SOURCE
+from node.web.health import runtime_checks
 
 
 async def get_responses(config: Config, *paths: str) -> list[Any]:
@@ -78,7 +78,7 @@ def test_sigterm_is_handled_during_restart_for_state_sync(
         os.kill(os.getpid(), signal.SIGTERM)
         return NO_SOURCE
 
-    monkeypatch.setattr(node.server.main, "wait_for_snapshot_source", restart_once)
+    monkeypatch.setattr(node.admin.server.main, "wait_for_snapshot_source", restart_once)
 
     async def scenario() -> None:
         async with asyncio.timeout(60):

@@ -1,4 +1,4 @@
-"""`node.drafting.bundles`, with the readers and bundlers behind it."""
+"""`bundles`, with the readers and bundlers behind it."""
 
 import json
 import os
@@ -11,11 +11,11 @@ from lxml import etree
 from support.descriptions import content, obj, openapi, ref
 from support.services import Reply, registry_service
 
-from node.drafting.bundles import Bundle, load_bundle
-from node.drafting.interfaces import InvalidDescription
-from node.drafting.services import propose_service
-from node.protocols.xml import XmlDocument
-from node.sources.service import DESCRIPTION_BYTES_MAX
+from node.gateway.drafting.bundles import Bundle, load_bundle
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.services import propose_service
+from node.gateway.protocols.xml import XmlDocument
+from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
 
 XSD = 'xmlns:x="http://www.w3.org/2001/XMLSchema"'
 WSDL = 'xmlns="http://schemas.xmlsoap.org/wsdl/" xmlns:s="http://schemas.xmlsoap.org/wsdl/soap/"'
@@ -205,7 +205,7 @@ def test_entities_of_an_imported_schema_are_not_loaded(tmp_path: Path) -> None:
 def test_files_are_limited_in_number_size_and_depth(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.drafting.references.FILES_MAX", 5)
+    monkeypatch.setattr("node.gateway.drafting.references.FILES_MAX", 5)
     many = dict.fromkeys("abcde", "")
     large = dict.fromkeys("ab", " " * (DESCRIPTION_BYTES_MAX // 2))
     for files in many, large:

@@ -1,12 +1,12 @@
-"""`node.drafting.config_editor`: adding a source to node.toml, and undoing it."""
+"""`config_editor`: adding a source to node.toml, and undoing it."""
 
 import tomllib
 from pathlib import Path
 
 import pytest
 
-from node.drafting.config_editor import add_source, remove_source
 from node.errors import ConfigInvalid
+from node.gateway.drafting.config_editor import add_source, remove_source
 
 ORIGINAL = '# ours\n[sources.old]\ndataset = "older"  # keep\n\n[node]\ndepartment = "a"'
 SETTINGS = {"kind": "csv", "dataset": "new", "path": 'a"\\.csv', "columns": {"column_1": "地区"}}

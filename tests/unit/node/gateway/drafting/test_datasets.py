@@ -1,4 +1,4 @@
-"""`node.drafting.datasets`: drafting a dataset from a source's columns."""
+"""`datasets`: drafting a dataset from a source's columns."""
 
 import sqlite3
 from contextlib import closing
@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from contracts.catalogue import Query, SourceField
-from node.drafting.datasets import DatasetDraft, infer_draft
-from node.server.source_monitor import find_source_errors
-from node.sources.config import load_sources
-from node.sources.files import FileSource
+from node.admin.server.source_monitor import find_source_errors
+from node.gateway.drafting.datasets import DatasetDraft, infer_draft
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.files import FileSource
 
 TABLE = """
 CREATE TABLE people (

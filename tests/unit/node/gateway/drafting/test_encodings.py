@@ -1,10 +1,10 @@
-"""`node.drafting.encodings`: an encoding is suggested only if it does not garble the file."""
+"""`encodings`: an encoding is suggested only if it does not garble the file."""
 
 from pathlib import Path
 
 import pytest
 
-from node.drafting.encodings import find_encodings
+from node.gateway.drafting.encodings import find_encodings
 
 
 def decode_all(folder: Path, text: str, encoding: str) -> list[str]:

@@ -1,8 +1,8 @@
-"""`node.drafting.field_types`: the types of columns."""
+"""`field_types`: the types of columns."""
 
 import pytest
 
-from node.drafting.field_types import infer_type
+from node.gateway.drafting.field_types import infer_type
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`node.drafting.file_settings`: with the suggested settings, a file yields the right rows."""
+"""`file_settings`: with the suggested settings, a file yields the right rows."""
 
 from pathlib import Path
 from typing import Any
@@ -7,9 +7,9 @@ import pytest
 import xlsxwriter
 
 from contracts.catalogue import Query, SourceField
-from node.drafting.datasets import infer_draft
-from node.drafting.file_settings import suggest_settings
-from node.drafting.questions import AmbiguousSetting, DeclarationRequired
+from node.gateway.drafting.datasets import infer_draft
+from node.gateway.drafting.file_settings import suggest_settings
+from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
 
 STATISTICS = (
     "数据库：示例\n指标：示例\n时间：2024\n"

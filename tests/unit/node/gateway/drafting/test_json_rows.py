@@ -1,4 +1,4 @@
-"""`node.drafting.json_rows`: the proposed settings and fields of JSON files."""
+"""`json_rows`: the proposed settings and fields of JSON files."""
 
 import json
 from pathlib import Path
@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from node.drafting.datasets import infer_draft
-from node.drafting.file_settings import create_source, suggest_settings
-from node.drafting.questions import AmbiguousSetting
-from node.sources.base import SourceDataError
+from node.gateway.drafting.datasets import infer_draft
+from node.gateway.drafting.file_settings import create_source, suggest_settings
+from node.gateway.drafting.questions import AmbiguousSetting
+from node.gateway.sources.base import SourceDataError
 
 
 def suggest(path: Path, content: str, **given: Any) -> dict[str, Any]:

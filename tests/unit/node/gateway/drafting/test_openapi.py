@@ -7,11 +7,11 @@ import pytest
 from support.descriptions import PERSON, content, obj, openapi, ref
 
 from contracts.services import Operation, Parameter, SubjectLocator
-from node.drafting.interfaces import InvalidDescription
-from node.drafting.path_search import PATHS_MAX
-from node.drafting.services import propose_service
-from node.protocols.json import find_values
-from node.protocols.xml import XmlDocument
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.path_search import PATHS_MAX
+from node.gateway.drafting.services import propose_service
+from node.gateway.protocols.json import find_values
+from node.gateway.protocols.xml import XmlDocument
 
 FORM = "application/x-www-form-urlencoded"
 

@@ -1,4 +1,4 @@
-"""`node.drafting.reachability`."""
+"""`reachability`."""
 
 import json
 from typing import Any
@@ -6,9 +6,14 @@ from typing import Any
 import pytest
 from support.descriptions import openapi
 
-from node.drafting.reachability import is_batch_operation
-from node.drafting.review import BulkCorrections, apply_review, correct_in_bulk, start_review
-from node.drafting.services import ServiceProposal, propose_service
+from node.gateway.drafting.reachability import is_batch_operation
+from node.gateway.drafting.review import (
+    BulkCorrections,
+    apply_review,
+    correct_in_bulk,
+    start_review,
+)
+from node.gateway.drafting.services import ServiceProposal, propose_service
 
 PATHS: dict[str, Any] = {
     "/persons/{ssn}": {"get": {}},

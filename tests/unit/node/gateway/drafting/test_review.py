@@ -1,12 +1,12 @@
-"""`node.drafting.review`."""
+"""`review`."""
 
 import pytest
 from msgspec.structs import replace
 from support.descriptions import PERSONS
 
 from contracts.catalogue import normalize_identifier
-from node.drafting.interfaces import InvalidDescription
-from node.drafting.review import (
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.review import (
     BulkCorrections,
     apply_review,
     correct_in_bulk,
@@ -14,7 +14,7 @@ from node.drafting.review import (
     parse_review,
     start_review,
 )
-from node.drafting.services import propose_service
+from node.gateway.drafting.services import propose_service
 
 PROPOSAL = propose_service(PERSONS, identifiers=["ssn"])
 IMPERSONAL = propose_service(PERSONS, operations=["check"]).description

@@ -1,4 +1,4 @@
-"""`node.drafting.revisions`."""
+"""`revisions`."""
 
 from typing import Any
 
@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from support.descriptions import PERSONS, content, obj, openapi, ref
 
 from contracts.services import Operation, SubjectLocator
-from node.drafting.revisions import Declaration, declare
-from node.drafting.services import propose_service
+from node.gateway.drafting.revisions import Declaration, declare
+from node.gateway.drafting.services import propose_service
 
 
 def describe_stays(variable: str = "guest", **node: Any) -> bytes:

@@ -1,4 +1,4 @@
-"""`node.drafting.services`, with the readers of OpenAPI and WSDL behind it."""
+"""`services`, with the readers of OpenAPI and WSDL behind it."""
 
 from pathlib import Path
 from typing import Any
@@ -10,9 +10,9 @@ from contracts.catalogue import parse_description
 from contracts.service_rules import find_invalid_service
 from contracts.services import Operation, Parameter, SubjectLocator
 from ledger.codec import encode
-from node.drafting.interfaces import InvalidDescription
-from node.drafting.review import apply_review, start_review
-from node.drafting.services import ServiceProposal, propose_service
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.review import apply_review, start_review
+from node.gateway.drafting.services import ServiceProposal, propose_service
 
 WSDL = """<definitions xmlns="http://schemas.xmlsoap.org/wsdl/" xmlns:t="urn:t"
   xmlns:s="http://schemas.xmlsoap.org/wsdl/soap12/" xmlns:x="http://www.w3.org/2001/XMLSchema">

@@ -4,9 +4,14 @@ import pytest
 from support.descriptions import openapi
 
 from contracts.services import OPERATIONS_MAX
-from node.drafting.interfaces import InvalidDescription
-from node.drafting.review import BulkCorrections, apply_review, correct_in_bulk, start_review
-from node.drafting.services import propose_service
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.review import (
+    BulkCorrections,
+    apply_review,
+    correct_in_bulk,
+    start_review,
+)
+from node.gateway.drafting.services import propose_service
 
 
 @pytest.mark.parametrize(("count", "padding"), [(OPERATIONS_MAX + 1, 0), (600, 400)])

@@ -1,12 +1,12 @@
-"""`node.drafting.wsdl` and the XPaths that it proposes, checked against envelopes."""
+"""`wsdl` and the XPaths that it proposes, checked against envelopes."""
 
 import pytest
 from support.soap import build_envelope
 
 from contracts.services import Operation
-from node.drafting.interfaces import InvalidDescription
-from node.drafting.services import propose_service
-from node.protocols.xml import XmlDocument
+from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.services import propose_service
+from node.gateway.protocols.xml import XmlDocument
 
 
 def describe(types: list[str], definitions: str = "") -> bytes:

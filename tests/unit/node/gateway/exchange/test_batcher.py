@@ -1,4 +1,4 @@
-"""`node.exchange.batcher`: batching delays and resubmission."""
+"""`batcher`: batching delays and resubmission."""
 
 import asyncio
 from types import SimpleNamespace
@@ -10,8 +10,8 @@ from support import event_loop
 
 from contracts.exchanges import LINES_MAX, Void
 from ledger.codec import encode
-from node.exchange.batcher import Batcher, CertifiedItem
-from node.replica.ports import Accepted, Rejected
+from node.gateway.exchange.batcher import Batcher, CertifiedItem
+from node.replication.replica.ports import Accepted, Rejected
 
 LEFT_OUT = Rejected("left-out", "this test has no ledger")
 

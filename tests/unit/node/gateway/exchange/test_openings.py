@@ -7,9 +7,9 @@ import pytest
 from support.exchange_ledger import HOUR_MS, ExchangeLedger, number
 from support.factories import START_MS
 
-from node.exchange.openings import export_openings
-from node.exchange.vault import ProviderEntry
-from node.storage.ledger_view import LedgerView
+from node.gateway.exchange.openings import export_openings
+from node.gateway.exchange.vault import ProviderEntry
+from node.replication.storage.ledger_view import LedgerView
 
 FIRST_MS = START_MS + HOUR_MS
 

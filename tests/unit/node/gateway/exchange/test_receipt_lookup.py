@@ -1,4 +1,4 @@
-"""`node.exchange.receipt_lookup`: determining from the ledger what to void after a restart."""
+"""`receipt_lookup`: determining from the ledger what to void after a restart."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,9 +12,9 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.records import Record
 from ledger.store_keys import ATTACHED
-from node.exchange.receipt_lookup import is_voided, plan_recovery
-from node.exchange.vault import UnfinishedExchange
-from node.replica import ports
+from node.gateway.exchange.receipt_lookup import is_voided, plan_recovery
+from node.gateway.exchange.vault import UnfinishedExchange
+from node.replication.replica import ports
 
 
 def exchange_id(number: int) -> bytes:

@@ -1,4 +1,4 @@
-"""`node.exchange.spool`: byte quotas, eviction and chunk validation."""
+"""`spool`: byte quotas, eviction and chunk validation."""
 
 from pathlib import Path
 
@@ -6,8 +6,8 @@ import pytest
 
 from ledger.codec import encode
 from ledger.errors import Malformed
-from node.exchange.messages import CHUNK, CHUNK_ROWS_MAX, Chunk, Row
-from node.exchange.spool import (
+from node.gateway.exchange.messages import CHUNK, CHUNK_ROWS_MAX, Chunk, Row
+from node.gateway.exchange.spool import (
     Owner,
     ResultDiscarded,
     Spool,

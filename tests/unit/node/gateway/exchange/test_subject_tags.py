@@ -1,4 +1,4 @@
-"""`node.exchange.subject_tags`: verification of tag proofs on the consumer's node."""
+"""`subject_tags`: verification of tag proofs on the consumer's node."""
 
 import asyncio
 import threading
@@ -8,8 +8,8 @@ import pytest
 
 from contracts.subjects import subject_tag, tag_proof, verify_tag_proof
 from ledger.vrf import VrfKey
-from node.exchange import subject_tags
-from node.exchange.subject_tags import TagVerifier
+from node.gateway.exchange import subject_tags
+from node.gateway.exchange.subject_tags import TagVerifier
 
 KEY, GRANT = VrfKey(bytes(32)), bytes(32)
 

@@ -1,4 +1,4 @@
-"""`node.exchange.vault`: encryption at rest, subject tags and field usage."""
+"""`vault`: encryption at rest, subject tags and field usage."""
 
 import asyncio
 import shutil
@@ -11,9 +11,8 @@ from support.forensics import list_exchanges
 
 from contracts.subjects import subject_tag, tag_proof
 from ledger.vrf import VrfKey
-from node.credentials.identity import create_identity, identity_for_vault
 from node.errors import StoreInUse, StoreMissing, Unavailable, VaultTooOld
-from node.exchange.vault import (
+from node.gateway.exchange.vault import (
     ConsumerEntry,
     Entry,
     FieldUsage,
@@ -27,10 +26,11 @@ from node.exchange.vault import (
     Vault,
     open_vault,
 )
-from node.replica.errors import StoreCorrupt
-from node.storage import group_commit
-from node.storage.scoped_store import ScopedStore
-from node.system.alarms import Alarms
+from node.replication.credentials.identity import create_identity, identity_for_vault
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.storage import group_commit
+from node.replication.storage.scoped_store import ScopedStore
+from node.system.active_alarms import Alarms
 
 SEED = bytes(range(32))
 KEY = TagKey(b"g" * 32, 1, VrfKey(SEED), 7)

@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from contracts.catalogue import Dataset
 from contracts.services import Call, Operation, Parameter, SubjectLocator
-from node.protocols.calls import parse_request
-from node.protocols.messages import CallRefused, HttpRequest
-from unit.node.protocols.datasets import JSON, build_dataset
+from node.gateway.protocols.calls import parse_request
+from node.gateway.protocols.messages import CallRefused, HttpRequest
+from unit.node.gateway.protocols.datasets import JSON, build_dataset
 
 FIND = Operation(
     "find",

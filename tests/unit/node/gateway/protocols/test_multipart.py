@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.protocols.multipart import InvalidMultipart, parse_first_part, parse_root
+from node.gateway.protocols.multipart import InvalidMultipart, parse_first_part, parse_root
 
 TYPE = 'multipart/related; start-info="a; action=\\"b\\""; boundary="edge"; start="<root>"'
 START = (

@@ -6,10 +6,10 @@ from itertools import chain, repeat
 import pytest
 
 from contracts.services import Operation, SubjectLocator
-from node.protocols.headers import build_response_head
-from node.protocols.messages import InvalidResponse
-from node.protocols.responses import find_subjects
-from unit.node.protocols.datasets import JSON, build_dataset
+from node.gateway.protocols.headers import build_response_head
+from node.gateway.protocols.messages import InvalidResponse
+from node.gateway.protocols.responses import find_subjects
+from unit.node.gateway.protocols.datasets import JSON, build_dataset
 
 GET = Operation(
     "get",

@@ -5,9 +5,9 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.services import Discriminator, Operation, Parameter, SubjectLocator
-from node.protocols.calls import parse_request
-from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
-from unit.node.protocols.datasets import FORM, JSON, build_dataset
+from node.gateway.protocols.calls import parse_request
+from node.gateway.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from unit.node.gateway.protocols.datasets import FORM, JSON, build_dataset
 
 MULTIPART = "multipart/form-data; boundary=b"
 IN_PATH = (SubjectLocator("path", "id"),)

@@ -3,9 +3,9 @@
 import pytest
 
 from contracts.services import Operation, Service, SubjectLocator
-from node.protocols.messages import CallRefused, HttpRequest
-from node.protocols.rest import match_request, remove_base_path
-from node.protocols.xml import InvalidXml
+from node.gateway.protocols.messages import CallRefused, HttpRequest
+from node.gateway.protocols.rest import match_request, remove_base_path
+from node.gateway.protocols.xml import InvalidXml
 
 PERSON = (SubjectLocator("path", "id"),)
 SERVICE = Service(

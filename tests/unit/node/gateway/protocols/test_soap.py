@@ -18,11 +18,11 @@ from support.soap import (
 
 from contracts.catalogue import Dataset, DatasetOffer
 from contracts.services import Service, SubjectLocator
-from node.protocols import calls
-from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
-from node.protocols.responses import find_subjects
-from node.protocols.soap import NAMESPACES, Version, encode_fault
-from node.protocols.xroad import XRoadHeader
+from node.gateway.protocols import calls
+from node.gateway.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from node.gateway.protocols.responses import find_subjects
+from node.gateway.protocols.soap import NAMESPACES, Version, encode_fault
+from node.gateway.protocols.xroad import XRoadHeader
 
 SOAP_12 = "application/soap+xml"
 XROAD = build_xroad_header()

@@ -3,10 +3,10 @@
 import pytest
 
 from contracts.services import Discriminator, Operation, Parameter, SubjectLocator
-from node.protocols.calls import parse_request
-from node.protocols.messages import CallRefused, HttpRequest
-from node.protocols.subrequests import parse_subrequest
-from unit.node.protocols.datasets import JSON, build_dataset
+from node.gateway.protocols.calls import parse_request
+from node.gateway.protocols.messages import CallRefused, HttpRequest
+from node.gateway.protocols.subrequests import parse_subrequest
+from unit.node.gateway.protocols.datasets import JSON, build_dataset
 
 HEADERS = (("content-type", JSON),)
 PURGE = Discriminator("type", ("Purge",))

@@ -6,8 +6,8 @@ from urllib.parse import parse_qs, urlencode
 import pytest
 
 from contracts.services import Call, ResponseHead
-from node.protocols.messages import CallRefused, ReleasedResponse
-from node.protocols.urls import BaseUrls, UrlRewriter, check_base_url
+from node.gateway.protocols.messages import CallRefused, ReleasedResponse
+from node.gateway.protocols.urls import BaseUrls, UrlRewriter, check_base_url
 
 SERVICE, PATH = "http://service:81/api", "/v1/services/registry/persons"
 CALLER = f"https://node{PATH}"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.protocols.xml import InvalidXml, XmlDocument, read_text
+from node.gateway.protocols.xml import InvalidXml, XmlDocument, read_text
 
 XSI = 'xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"'
 

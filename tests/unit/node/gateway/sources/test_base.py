@@ -1,4 +1,4 @@
-"""`node.sources.base`: filtering the rows that a source returns beyond those that match."""
+"""`base`: filtering the rows that a source returns beyond those that match."""
 
 import json
 import math
@@ -6,7 +6,7 @@ import math
 import pytest
 
 from contracts.catalogue import QueryRefused, SourceField, parse_query
-from node.sources.base import Row, SourceDataError, convert_and_filter
+from node.gateway.sources.base import Row, SourceDataError, convert_and_filter
 
 FIELDS = (SourceField("person", "text", is_subject=True), SourceField("seen", "timestamp"))
 

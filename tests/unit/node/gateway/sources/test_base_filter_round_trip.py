@@ -39,13 +39,13 @@ from contracts.catalogue import (
     SourceField,
     normalize_text,
 )
-from node.drafting.column_scans import find_examples
-from node.drafting.field_types import infer_value_type
-from node.sources.base import NO_NOTATIONS, Notations, Source, SourceDataError
-from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
-from node.sources.files import FileSource
-from node.sources.http import HttpDeclaration, HttpSource
-from node.sources.sql import SqlSource
+from node.gateway.drafting.column_scans import find_examples
+from node.gateway.drafting.field_types import infer_value_type
+from node.gateway.sources.base import NO_NOTATIONS, Notations, Source, SourceDataError
+from node.gateway.sources.coercion import build_matchers as checks_of  # else pytest runs it
+from node.gateway.sources.files import FileSource
+from node.gateway.sources.http import HttpDeclaration, HttpSource
+from node.gateway.sources.sql import SqlSource
 
 TYPES = ("text", "integer", "decimal", "boolean", "date", "timestamp")
 OPERATORS: tuple[Operator, ...] = ("=", "in", "<=", ">=", "<", ">")

@@ -14,10 +14,10 @@ import duckdb
 import pytest
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
-from node.sources.base import Notations
-from node.sources.casts import build_cast, build_match
-from node.sources.coercion import CoercionError, build_matchers
-from node.sources.snapshots import SnapshotColumn
+from node.gateway.sources.base import Notations
+from node.gateway.sources.casts import build_cast, build_match
+from node.gateway.sources.coercion import CoercionError, build_matchers
+from node.gateway.sources.snapshots import SnapshotColumn
 
 INVALID = "invalid"
 

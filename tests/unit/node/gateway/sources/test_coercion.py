@@ -1,10 +1,10 @@
-"""`node.sources.coercion`: Unicode variants that normalize to a queried string."""
+"""`coercion`: Unicode variants that normalize to a queried string."""
 
 import unicodedata
 
 import pytest
 
-from node.sources.coercion import VARIANT_CHARACTERS_MAX, VARIANTS_MAX, unicode_variants
+from node.gateway.sources.coercion import VARIANT_CHARACTERS_MAX, VARIANTS_MAX, unicode_variants
 
 
 def test_all_variants_of_short_string_are_generated() -> None:

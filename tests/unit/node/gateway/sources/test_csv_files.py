@@ -1,4 +1,4 @@
-"""`node.sources.csv_files`: files that Estonian public bodies have published."""
+"""`csv_files`: files that Estonian public bodies have published."""
 
 import csv
 from typing import Any
@@ -7,7 +7,7 @@ import pytest
 from support.paths import PROJECT
 
 from contracts.catalogue import Query, SourceField
-from node.sources.config import load_sources
+from node.gateway.sources.config import load_sources
 
 DOWNLOADS = PROJECT.parent / "shared/data/estonia-opendata/downloads"
 

@@ -1,4 +1,4 @@
-"""`node.sources.digests`: equal content has equal digests, and is read only once."""
+"""`digests`: equal content has equal digests, and is read only once."""
 
 import sqlite3
 from contextlib import closing
@@ -8,10 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from node.sources import digests
-from node.sources.config import load_sources
-from node.sources.digests import UNREADABLE, FileDigest, LocalFile
-from node.sources.file_tables import FileKind
+from node.gateway.sources import digests
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.digests import UNREADABLE, FileDigest, LocalFile
+from node.gateway.sources.file_tables import FileKind
 
 
 @pytest.fixture(autouse=True)

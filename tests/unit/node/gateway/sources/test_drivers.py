@@ -1,4 +1,4 @@
-"""`node.sources.drivers`: results are complete or refused, and an export is one snapshot."""
+"""`drivers`: results are complete or refused, and an export is one snapshot."""
 
 import csv
 import io
@@ -20,18 +20,18 @@ from support import databases
 from support.incremental_exports import export_warning
 
 from contracts.catalogue import Condition, Query, SourceField
+from node.admin.server.source_monitor import find_source_errors
 from node.errors import ConfigInvalid
-from node.server.source_monitor import find_source_errors
-from node.sources.base import (
+from node.gateway.sources.base import (
     Source,
     SourceDataError,
     SourceUnavailable,
     convert_and_filter,
 )
-from node.sources.config import load_sources
-from node.sources.drivers.base import Select
-from node.sources.drivers.postgresql import PostgresqlDriver
-from node.sources.export import ExportCancelled, FileFormat, write_export
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.drivers.base import Select
+from node.gateway.sources.drivers.postgresql import PostgresqlDriver
+from node.gateway.sources.export import ExportCancelled, FileFormat, write_export
 
 pytestmark = pytest.mark.slow
 
@@ -444,7 +444,7 @@ def test_incremental_export_finds_nulls_without_reading_other_rows(
         transferred.extend(rows)
         return convert_and_filter(fields, rows, **options)
 
-    monkeypatch.setattr("node.sources.sql.convert_and_filter", record)
+    monkeypatch.setattr("node.gateway.sources.sql.convert_and_filter", record)
     null_values = [null, "unknown", "-9"] if null and null.strip() else []
     with database.source("changes", null_values=null_values) as source:
         assert export_warning(source, field_type) == ""

@@ -1,4 +1,4 @@
-"""`node.sources.drivers`: connections to a database that is unreachable or admits no more."""
+"""`drivers`: connections to a database that is unreachable or admits no more."""
 
 import selectors
 import socket
@@ -14,9 +14,9 @@ import sqlalchemy
 from support import databases
 
 from contracts.catalogue import Query, QueryRefused, SourceField
-from node.server.source_monitor import find_source_errors
-from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
-from node.sources.sql import SqlSource
+from node.admin.server.source_monitor import find_source_errors
+from node.gateway.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.gateway.sources.sql import SqlSource
 
 pytestmark = pytest.mark.slow
 
@@ -97,8 +97,8 @@ def connect(url: sqlalchemy.URL, firewall: Firewall) -> closing[SqlSource]:
 def test_connections_open_on_demand_and_are_reused(
     url: sqlalchemy.URL, firewall: Firewall, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.sources.drivers.pool.IDLE_S_MAX", 600)
-    monkeypatch.setattr("node.sources.sql.SCHEMA_TTL_S", 600)
+    monkeypatch.setattr("node.gateway.sources.drivers.pool.IDLE_S_MAX", 600)
+    monkeypatch.setattr("node.gateway.sources.sql.SCHEMA_TTL_S", 600)
     with connect(url, firewall) as source:
         accepted, streams = [], []
         for _ in range(2):
@@ -115,7 +115,7 @@ def test_connections_open_on_demand_and_are_reused(
 def test_idle_connections_are_closed_except_one_that_is_kept_alive(
     url: sqlalchemy.URL, firewall: Firewall, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.sources.drivers.pool.IDLE_S_MAX", 0.1)
+    monkeypatch.setattr("node.gateway.sources.drivers.pool.IDLE_S_MAX", 0.1)
     with connect(url, firewall) as source:
         with closing(source.stream(**ONE_ROW)) as rows:
             assert source.read(**ONE_ROW).rows == (next(rows),)
@@ -229,7 +229,7 @@ def test_open_connection_serves_while_logins_are_refused(
     assert login.source.is_refusing_connections()
     with pytest.raises(QueryRefused):  # must not cost the connection
         login.source.read(**{**ONE_ROW, "rows_max": 0})
-    monkeypatch.setattr("node.sources.sql.SCHEMA_TTL_S", 0)
+    monkeypatch.setattr("node.gateway.sources.sql.SCHEMA_TTL_S", 0)
     assert login.source.read(**ONE_ROW).rows == ((1,),)
 
 

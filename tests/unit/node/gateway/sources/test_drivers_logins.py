@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from node.sources.drivers import pool
-from node.sources.drivers.postgresql import parse_url
+from node.gateway.sources.drivers import pool
+from node.gateway.sources.drivers.postgresql import parse_url
 
 
 def test_slowly_rejected_password_is_not_retried_in_the_background(

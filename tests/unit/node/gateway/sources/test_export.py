@@ -22,11 +22,18 @@ from hypothesis import strategies as st
 from support.requirements import needs_file
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
-from node.sources.base import Column, Notations, Row, Source, SourceDataError, SourceUnavailable
-from node.sources.casts import TIMESTAMPTZ
-from node.sources.export import ExportCancelled, FileFormat, write_export
-from node.sources.files import FileSource
-from node.sources.snapshots import CsvSnapshot, Snapshot, SnapshotColumn
+from node.gateway.sources.base import (
+    Column,
+    Notations,
+    Row,
+    Source,
+    SourceDataError,
+    SourceUnavailable,
+)
+from node.gateway.sources.casts import TIMESTAMPTZ
+from node.gateway.sources.export import ExportCancelled, FileFormat, write_export
+from node.gateway.sources.files import FileSource
+from node.gateway.sources.snapshots import CsvSnapshot, Snapshot, SnapshotColumn
 
 FIELDS = ID, NAME, ROOMS, INCOME, ACTIVE, BORN, SEEN = (
     SourceField("id", "text", True, ("trim", "uppercase")),

@@ -1,4 +1,4 @@
-"""`node.sources.files`: CSV and Parquet sources, and query parsing."""
+"""`files`: CSV and Parquet sources, and query parsing."""
 
 import json
 import sys
@@ -14,10 +14,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
-from node.sources.base import Notations, Source, SourceDataError, SourceUnavailable
-from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
-from node.sources.config import load_sources
-from node.sources.files import FileSource
+from node.gateway.sources.base import Notations, Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.coercion import build_matchers as checks_of  # else pytest runs it
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.files import FileSource
 
 TEXT, NUMBER = SourceField("name", "text"), SourceField("age", "integer")
 AMOUNT, DAY = SourceField("amount", "decimal"), SourceField("day", "date")

@@ -1,4 +1,4 @@
-"""`node.sources.http` against a real HTTP server, and source configuration."""
+"""`http` against a real HTTP server, and source configuration."""
 
 import gzip
 import threading
@@ -21,15 +21,15 @@ from support.json_api import (
 )
 
 from contracts.catalogue import FieldType, QueryRefused, SourceField
+from node.admin.server.source_monitor import find_source_errors
 from node.errors import ConfigInvalid
-from node.server.source_monitor import find_source_errors
-from node.sources.base import (
+from node.gateway.sources.base import (
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
 )
-from node.sources.config import load_sources
-from node.sources.export import write_export
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.export import write_export
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""`node.sources.http_probe`: an API is served only while it finds its test records."""
+"""`http_probe`: an API is served only while it finds its test records."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -10,8 +10,8 @@ import pytest
 from support.json_api import CODE, ID, Call, JsonApi, Reply, json_api, make_people, serve
 
 from contracts.catalogue import Query, SourceField
-from node.sources import http_probe
-from node.sources.base import SourceDataError, SourceUnavailable
+from node.gateway.sources import http_probe
+from node.gateway.sources.base import SourceDataError, SourceUnavailable
 
 FIELDS = [ID, CODE]
 SETTINGS: dict[str, Any] = {"filters": {"code": ["="]}, "sample": {"code": "SYN-1"}}
@@ -222,5 +222,5 @@ def test_no_probe_is_sent_while_the_api_has_asked_to_wait(
         with pytest.raises(SourceUnavailable, check=lambda error: error.retry_after_s == 30):
             source.sample([ID])
     assert len(api.calls) == 1
-    monkeypatch.setattr("node.sources.http_probe.RATE_LIMIT_PAUSE_S_MAX", 0)
+    monkeypatch.setattr("node.gateway.sources.http_probe.RATE_LIMIT_PAUSE_S_MAX", 0)
     assert source.sample([ID]) == {}

@@ -29,9 +29,9 @@ from support.requirements import needs_file
 from support.runbook_commands import code_blocks
 
 from contracts.catalogue import SourceField
-from node.server.source_monitor import find_source_errors
-from node.sources.base import Source
-from node.sources.config import load_sources
+from node.admin.server.source_monitor import find_source_errors
+from node.gateway.sources.base import Source
+from node.gateway.sources.config import load_sources
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""`node.sources.http_requests`: which requests a query becomes, and how values are escaped."""
+"""`http_requests`: which requests a query becomes, and how values are escaped."""
 
 import json
 from typing import Any
@@ -7,7 +7,7 @@ import httpx2
 import pytest
 
 from contracts.catalogue import Condition, QueryRefused, SourceField
-from node.sources.http_requests import RequestSettings, RequestTemplate
+from node.gateway.sources.http_requests import RequestSettings, RequestTemplate
 
 CODE_FIELD, BORN = SourceField("code", "text", is_subject=True), SourceField("born", "date")
 

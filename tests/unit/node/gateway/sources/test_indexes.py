@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from support import databases
 
 from contracts.catalogue import Condition, Query, SourceField, normalize_identifier
-from node.sources.sql import SqlSource
+from node.gateway.sources.sql import SqlSource
 
 ROWS = 1_000
 PLAIN = SourceField("person", "text", is_subject=True)
@@ -170,7 +170,7 @@ def register(
     request: pytest.FixtureRequest,
     monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[Register]:
-    monkeypatch.setattr("node.sources.indexes.INDEXED_ROWS_MIN", ROWS)
+    monkeypatch.setattr("node.gateway.sources.indexes.INDEXED_ROWS_MIN", ROWS)
     register = connect(request.param)
     with register.cleanup:
         yield register

@@ -1,4 +1,4 @@
-"""`node.sources.json_files`: JSON and JSON Lines files."""
+"""`json_files`: JSON and JSON Lines files."""
 
 import json
 import threading
@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from contracts.catalogue import Query, SourceField
-from node.sources.base import Row, SourceDataError
-from node.sources.config import load_sources
-from node.sources.export import write_export
-from node.sources.files import FileSource
+from node.gateway.sources.base import Row, SourceDataError
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.export import write_export
+from node.gateway.sources.files import FileSource
 
 
 def read(folder: Path, content: str, types: dict[str, Any], **settings: Any) -> tuple[Row, ...]:

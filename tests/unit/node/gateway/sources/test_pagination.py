@@ -1,4 +1,4 @@
-"""`node.sources.pagination`: all rows come once, or the result is refused."""
+"""`pagination`: all rows come once, or the result is refused."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from support.json_api import Call, JsonApi, Reply, as_rows, json_api, make_people, read
 
-from node.sources.base import Source, SourceDataError
+from node.gateway.sources.base import Source, SourceDataError
 
 
 @pytest.fixture

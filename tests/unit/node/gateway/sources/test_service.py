@@ -1,4 +1,4 @@
-"""`node.sources.service`: what is sent to a service and how often, and how its body is read."""
+"""`service`: what is sent to a service and how often, and how its body is read."""
 
 import gzip
 import socket
@@ -17,11 +17,11 @@ from support.services import DESCRIPTION, RegistryService, Reply, registry_servi
 
 from contracts.catalogue import SourceField, source_fields
 from contracts.services import Call, Method
+from node.admin.server.source_monitor import find_source_errors
 from node.errors import ConfigInvalid
-from node.server.source_monitor import find_source_errors
-from node.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
-from node.sources.config import load_sources
-from node.sources.service import PROGRESS_BYTES, ServiceSource
+from node.gateway.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.service import PROGRESS_BYTES, ServiceSource
 
 
 def may_have_arrived(error: SourceUnavailable) -> bool:

@@ -1,4 +1,4 @@
-"""`node.sources.spreadsheets`: XLSX, XLS and ODS files."""
+"""`spreadsheets`: XLSX, XLS and ODS files."""
 
 from datetime import date, datetime
 from pathlib import Path
@@ -9,7 +9,7 @@ import xlsxwriter
 from support.workbooks import KINDS, SheetContent, open_workbook, write_xlsx
 
 from contracts.catalogue import Query, SourceField
-from node.sources.base import Row, Source, SourceDataError
+from node.gateway.sources.base import Row, Source, SourceDataError
 
 
 def read(source: Source, **types: Any) -> tuple[Row, ...]:

@@ -1,4 +1,4 @@
-"""`node.sources.sql`, tested against real SQLite, PostgreSQL and MariaDB databases."""
+"""`sql`, tested against real SQLite, PostgreSQL and MariaDB databases."""
 
 import json
 import re
@@ -25,13 +25,18 @@ from support import databases
 from support.requirements import needs_package
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
-from node.sources import sql_columns, sql_errors, sql_statements
-from node.sources.base import Notations, SourceDataError, SourceNotReached, SourceUnavailable
-from node.sources.charsets import UNICODE
-from node.sources.config import load_sources
-from node.sources.drivers import postgresql, sqlite
-from node.sources.drivers.pool import ConnectionFailed
-from node.sources.sql import SqlSource, _create_driver
+from node.gateway.sources import sql_columns, sql_errors, sql_statements
+from node.gateway.sources.base import (
+    Notations,
+    SourceDataError,
+    SourceNotReached,
+    SourceUnavailable,
+)
+from node.gateway.sources.charsets import UNICODE
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.drivers import postgresql, sqlite
+from node.gateway.sources.drivers.pool import ConnectionFailed
+from node.gateway.sources.sql import SqlSource, _create_driver
 
 NAME, AGE = SourceField("name", "text"), SourceField("age", "integer")
 AMOUNT, DAY = SourceField("amount", "decimal"), SourceField("day", "date")

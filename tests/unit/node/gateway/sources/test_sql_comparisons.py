@@ -14,11 +14,11 @@ from sqlalchemy import create_engine
 from support.databases import mariadb, mysql, postgres
 
 from contracts.catalogue import Query, SourceField, parse_query
-from node.drafting.datasets import find_spelling_problems
-from node.sources.base import Notations, Source, SourceDataError
-from node.sources.export import write_export
-from node.sources.files import FileSource
-from node.sources.sql import SqlSource
+from node.gateway.drafting.datasets import find_spelling_problems
+from node.gateway.sources.base import Notations, Source, SourceDataError
+from node.gateway.sources.export import write_export
+from node.gateway.sources.files import FileSource
+from node.gateway.sources.sql import SqlSource
 
 ID = SourceField("id", "integer")
 CODE = SourceField("v", "text", is_subject=True)

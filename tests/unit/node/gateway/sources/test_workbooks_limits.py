@@ -1,4 +1,4 @@
-"""`node.sources.workbooks`: a small file cannot exhaust the node, and each file is parsed once."""
+"""`workbooks`: a small file cannot exhaust the node, and each file is parsed once."""
 
 import struct
 import tracemalloc
@@ -13,12 +13,12 @@ import xlsxwriter
 from support.workbooks import open_workbook
 from xlrd.compdoc import SIGNATURE
 
-from node.drafting.file_settings import suggest_settings
-from node.sources.base import SourceDataError
-from node.sources.files import FileSource
-from node.sources.workbooks import archives
-from node.sources.workbooks.sheet import MemoryBudget
-from node.sources.workbooks.xls import XlsWorkbook
+from node.gateway.drafting.file_settings import suggest_settings
+from node.gateway.sources.base import SourceDataError
+from node.gateway.sources.files import FileSource
+from node.gateway.sources.workbooks import archives
+from node.gateway.sources.workbooks.sheet import MemoryBudget
+from node.gateway.sources.workbooks.xls import XlsWorkbook
 
 PEAK_BYTES_MAX = 150 * 2**20
 

@@ -1,15 +1,15 @@
-"""`node.access_logs.access_log`: deferred entries are disclosed by the node's own clock."""
+"""`access_log`: deferred entries are disclosed by the node's own clock."""
 
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from node.access_logs import access_log
-from node.access_logs.access_log import AccessDetails, AccessLogService
-from node.exchange.vault import ConsumerEntry
-from node.usage_index import indexer
-from node.usage_index.indexer import UsageIndexer
+from node.gateway.exchange.vault import ConsumerEntry
+from node.privacy.access_logs import access_log
+from node.privacy.access_logs.access_log import AccessDetails, AccessLogService
+from node.privacy.usage_index import indexer
+from node.privacy.usage_index.indexer import UsageIndexer
 
 DAY_MS = 24 * 3_600_000
 SECRET = ConsumerEntry(bytes(32), b"", "A-17", b"", "app", "app", b"", b"", ())

@@ -1,4 +1,4 @@
-"""`node.oidc.id_token`: verification of data subjects' ID tokens."""
+"""`id_token`: verification of data subjects' ID tokens."""
 
 import asyncio
 import base64
@@ -21,11 +21,11 @@ from contracts.grants import GrantEvent
 from contracts.issuers import Issuer, Portal, RegisteredIssuer
 from contracts.state import PORTAL
 from ledger.codec import encode
-from node.exchange.errors import SignInRefused
-from node.oidc import id_token
-from node.oidc.id_token import VerifiedSubject, verify_id_token, verify_recorded_id_token
-from node.oidc.issuer_keys import IssuerKeys
-from node.runtime import ledger_time
+from node.gateway.exchange.errors import SignInRefused
+from node.privacy.oidc import id_token
+from node.privacy.oidc.id_token import VerifiedSubject, verify_id_token, verify_recorded_id_token
+from node.privacy.oidc.issuer_keys import IssuerKeys
+from node.replication.runtime import ledger_time
 
 ADA = "SYN-0001"
 OTHER_KEY = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})

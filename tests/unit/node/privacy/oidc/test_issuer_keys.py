@@ -1,4 +1,4 @@
-"""`node.oidc.issuer_keys`: key rotation, outages, rate limiting and mirrors."""
+"""`issuer_keys`: key rotation, outages, rate limiting and mirrors."""
 
 import asyncio
 import time
@@ -9,18 +9,18 @@ import pytest
 from joserfc.jwk import ECKey
 from support import id_tokens
 
-from node.exchange.errors import SignInRefused
-from node.health.checks import check_issuers
-from node.oidc import issuer_client, issuer_keys
-from node.oidc.id_token import validate_id_token
-from node.oidc.issuer_client import IssuerUnavailable
-from node.oidc.issuer_keys import (
+from node.gateway.exchange.errors import SignInRefused
+from node.outbound.http import Outgoing
+from node.privacy.oidc import issuer_client, issuer_keys
+from node.privacy.oidc.id_token import validate_id_token
+from node.privacy.oidc.issuer_client import IssuerUnavailable
+from node.privacy.oidc.issuer_keys import (
     FETCH_INTERVAL_S_MIN,
     KEYS_AGE_S_MAX,
     REFRESH_INTERVAL_S,
     IssuerKeys,
 )
-from node.outbound.http import Outgoing
+from node.web.health.checks import check_issuers
 
 URL = id_tokens.URL
 DISCOVERY, JWKS = f"{URL}/.well-known/openid-configuration", f"{URL}/keys"

@@ -1,4 +1,4 @@
-"""`node.retention.enforcer` on real contracts and a real vault: never late, and never a scan."""
+"""`enforcer` on real contracts and a real vault: never late, and never a scan."""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -20,13 +20,13 @@ from contracts.state import WITHDRAWALS_LIST
 from ledger.codec import encode
 from ledger.records import Record
 from ledger.store_keys import hash_key, list_item_key
-from node.consent.messages import SignedConsent, StoredConsent
-from node.consent.store import index_by_grant
-from node.credentials.identity import identity_for_vault
 from node.errors import Unavailable
-from node.exchange.vault import Scope, Vault
-from node.retention.enforcer import RetentionEnforcer
-from node.retention.vault_sweeper import UNRECORDED_MS
+from node.gateway.exchange.vault import Scope, Vault
+from node.privacy.consent.messages import SignedConsent, StoredConsent
+from node.privacy.consent.store import index_by_grant
+from node.privacy.retention.enforcer import RetentionEnforcer
+from node.privacy.retention.vault_sweeper import UNRECORDED_MS
+from node.replication.credentials.identity import identity_for_vault
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, PURPOSE, fake_id
 from unit.contracts.refused_by_consents import CONSENT, PORTAL, add_consent_grant

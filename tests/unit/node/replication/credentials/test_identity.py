@@ -1,4 +1,4 @@
-"""`node.credentials.identity`: key generation, storage and rotation."""
+"""`identity`: key generation, storage and rotation."""
 
 import errno
 import os
@@ -9,14 +9,14 @@ import pytest
 from ledger.signatures import Signer, verify
 from ledger.statements import key_recovery_statement, record_key_statement
 from node.admin.init import init_node
-from node.credentials import identity
-from node.credentials.identity import (
+from node.errors import IdentityInvalid, Unavailable
+from node.replication.credentials import identity
+from node.replication.credentials.identity import (
     activate_record_key,
     create_identity,
     generate_record_key,
     load_identity,
 )
-from node.errors import IdentityInvalid, Unavailable
 
 
 def test_keys_are_private_and_survive_reload(tmp_path: Path) -> None:

@@ -1,12 +1,12 @@
-"""`node.credentials.pkcs11`: URIs, and key files that refer to a token."""
+"""`pkcs11`: URIs, and key files that refer to a token."""
 
 from pathlib import Path
 
 import pytest
 
-from node.credentials.identity import create_identity, load_identity
-from node.credentials.pkcs11 import Pkcs11Uri
 from node.errors import ConfigInvalid, IdentityInvalid, SigningUnavailable
+from node.replication.credentials.identity import create_identity, load_identity
+from node.replication.credentials.pkcs11 import Pkcs11Uri
 
 QUERY = "module-path=/no/such/module.so&pin-source=/pin"
 

@@ -1,4 +1,4 @@
-"""`node.credentials.record_signer`: idempotent record creation, including across restarts."""
+"""`record_signer`: idempotent record creation, including across restarts."""
 
 from pathlib import Path
 
@@ -10,8 +10,8 @@ from contracts.state import setting_key
 from ledger import store_keys
 from ledger.records import DOCUMENT_BYTES_MAX
 from ledger.signatures import verify
-from node.credentials.identity import Identity, create_identity
-from node.credentials.record_signer import (
+from node.replication.credentials.identity import Identity, create_identity
+from node.replication.credentials.record_signer import (
     CACHE_BYTES_MAX,
     VALID_MS,
     WINDOW_CACHE_TTL_MS,

@@ -1,4 +1,4 @@
-"""`node.credentials.tokens`: hashed storage, file permissions and immediate revocation."""
+"""`tokens`: hashed storage, file permissions and immediate revocation."""
 
 import asyncio
 import json
@@ -17,11 +17,11 @@ from support.requirements import needs_root
 
 from common.files import copy_owner
 from node.admin.commands import main
-from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid
-from node.handlers.problems import Problem
-from node.http.routes import openings
+from node.replication.credentials.tokens import TokenStore
 from node.roles import Role
+from node.web.handlers.problems import Problem
+from node.web.http.routes import openings
 
 
 def test_token_is_found_by_secret_and_stored_as_hash(tmp_path: Path) -> None:

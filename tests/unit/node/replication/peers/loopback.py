@@ -1,4 +1,4 @@
-"""Harness for `node.peers` tests: loopback networks and raw TLS clients and servers."""
+"""Harness for `node.replication.peers` tests: loopback networks and raw TLS clients and servers."""
 
 import asyncio
 import functools
@@ -22,10 +22,10 @@ from support.ports import free_ports
 from support.stream_server import stream_server
 
 from consensus.messages import PROTOCOL_VERSION
-from node.peers import Peer, PeerLimits, PeerNetwork
-from node.peers.frames import FrameType, Hello, encode_format_frame, read_frame
-from node.peers.rpc import RpcHandler
-from node.peers.tls import create_certificate, create_tls_context
+from node.replication.peers import Peer, PeerLimits, PeerNetwork
+from node.replication.peers.frames import FrameType, Hello, encode_format_frame, read_frame
+from node.replication.peers.rpc import RpcHandler
+from node.replication.peers.tls import create_certificate, create_tls_context
 
 LEDGER_ID = sha256(b"ledger").digest()
 

@@ -1,8 +1,8 @@
-"""`node.peers.coalescing_writer`: small writes are merged in order."""
+"""`coalescing_writer`: small writes are merged in order."""
 
 import asyncio
 
-from node.peers.coalescing_writer import COALESCED_BYTES_MAX, CoalescingWriter
+from node.replication.peers.coalescing_writer import COALESCED_BYTES_MAX, CoalescingWriter
 
 
 class RecordingTransport:

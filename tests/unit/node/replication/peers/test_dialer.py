@@ -1,4 +1,4 @@
-"""`node.peers.dialer`: every resolved address is tried, and DNS lookups are isolated."""
+"""`dialer`: every resolved address is tried, and DNS lookups are isolated."""
 
 import asyncio
 import socket
@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from support import event_loop
 
-from node.peers import dialer
-from node.peers.dialer import LOOKUPS_MAX, Dialer, Resolver, explain_dial_error
+from node.replication.peers import dialer
+from node.replication.peers.dialer import LOOKUPS_MAX, Dialer, Resolver, explain_dial_error
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""`node.peers.frames`: frame encoding, size limits and malformed input."""
+"""`frames`: frame encoding, size limits and malformed input."""
 
 import asyncio
 import tracemalloc
@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
-from node.peers import frames
-from node.peers.frames import (
+from node.replication.peers import frames
+from node.replication.peers.frames import (
     FRAME_BATCH_MAX,
     FRAME_BYTES_MAX,
     HELLO_BYTES_MAX,

@@ -1,4 +1,4 @@
-"""`node.peers.network`: message delivery, reconnection and membership changes."""
+"""`network`: message delivery, reconnection and membership changes."""
 
 import asyncio
 
@@ -6,9 +6,9 @@ import pytest
 
 from consensus.messages import PROTOCOL_VERSION
 from node.errors import Unavailable
-from node.peers import Peer
-from node.peers.frames import FRAME_BYTES_MAX
-from unit.node.peers.loopback import (
+from node.replication.peers import Peer
+from node.replication.peers.frames import FRAME_BYTES_MAX
+from unit.node.replication.peers.loopback import (
     FAST_RECONNECT,
     allocate_ports,
     async_test,
@@ -101,7 +101,7 @@ async def test_returning_node_cancels_peers_reconnect_backoff(
         backs_off.set()
         return 3_600.0
 
-    monkeypatch.setattr("node.peers.outbound._jittered", for_ever)
+    monkeypatch.setattr("node.replication.peers.outbound._jittered", for_ever)
     a, b = make_nodes("a", "b")
     async with running(a):
         await backs_off.wait()

@@ -1,4 +1,4 @@
-"""`node.peers.network`: queue limits, timeouts and connection quotas."""
+"""`network`: queue limits, timeouts and connection quotas."""
 
 import asyncio
 import errno
@@ -7,10 +7,10 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 
-from node.peers import PeerLimits
-from node.peers.frames import HELLO, FrameType, encode_frame, read_frame
-from node.peers.receiver import DirectReader, FrameReceiver
-from unit.node.peers.loopback import (
+from node.replication.peers import PeerLimits
+from node.replication.peers.frames import HELLO, FrameType, encode_frame, read_frame
+from node.replication.peers.receiver import DirectReader, FrameReceiver
+from unit.node.replication.peers.loopback import (
     allocate_ports,
     async_test,
     hello,

@@ -1,4 +1,4 @@
-"""`node.peers.network`: unauthenticated peers and protocol violations are rejected."""
+"""`network`: unauthenticated peers and protocol violations are rejected."""
 
 import asyncio
 import random
@@ -8,8 +8,8 @@ from contextlib import suppress
 import pytest
 
 from consensus.messages import PROTOCOL_VERSION
-from node.peers import Peer, PeerUnavailable
-from node.peers.frames import (
+from node.replication.peers import Peer, PeerUnavailable
+from node.replication.peers.frames import (
     FRAME_BYTES_MAX,
     GOODBYE,
     HELLO,
@@ -19,9 +19,9 @@ from node.peers.frames import (
     encode_frame,
     read_frame,
 )
-from node.peers.tls import create_tls_context
+from node.replication.peers.tls import create_tls_context
 from node.system.rate_limit import RateLimiter
-from unit.node.peers.loopback import (
+from unit.node.replication.peers.loopback import (
     LEDGER_ID,
     allocate_ports,
     async_test,

@@ -1,4 +1,4 @@
-"""`node.peers.read_scheduler`: fair, rate-limited reading of connections, with and without TLS."""
+"""`read_scheduler`: fair, rate-limited reading of connections, with and without TLS."""
 
 import asyncio
 import random
@@ -12,14 +12,14 @@ import pytest
 from support import event_loop
 
 from ledger.signatures import Signer
-from node.peers.read_scheduler import (
+from node.replication.peers.read_scheduler import (
     CONTENDED_CHUNK_BYTES_MAX,
     PAUSE_S_MAX,
     READ_BURST_S,
     SMALL_CHUNK_BYTES,
     ReadScheduler,
 )
-from node.peers.tls import create_tls_context
+from node.replication.peers.tls import create_tls_context
 from node.system.listener import ConnectionSlot, ConnectionTable
 
 

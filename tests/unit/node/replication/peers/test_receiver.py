@@ -1,4 +1,4 @@
-"""`node.peers.receiver`: a flood of small messages does not starve the event loop."""
+"""`receiver`: a flood of small messages does not starve the event loop."""
 
 import asyncio
 from typing import Any
@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from ledger.errors import Malformed
-from node.peers.frames import FRAME_BATCH_MAX, FrameType, PeerLimits, encode_frame
-from node.peers.receiver import DirectReader, FrameReceiver
+from node.replication.peers.frames import FRAME_BATCH_MAX, FrameType, PeerLimits, encode_frame
+from node.replication.peers.receiver import DirectReader, FrameReceiver
 
 
 def make_receiver(received: list[bytes], **overrides: Any) -> FrameReceiver:

@@ -1,4 +1,4 @@
-"""`node.peers.rpc`: a call yields a complete response or an error, whichever side fails."""
+"""`rpc`: a call yields a complete response or an error, whichever side fails."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 from support.ports import free_ports
 
-from node.peers import CallTimeout, PeerLimits, PeerUnavailable, RpcError
-from node.peers.frames import (
+from node.replication.peers import CallTimeout, PeerLimits, PeerUnavailable, RpcError
+from node.replication.peers.frames import (
     CHUNK,
     ERROR_RESPONSE,
     FRAME_BATCH_MAX,
@@ -31,7 +31,7 @@ from node.peers.frames import (
     encode_frame,
     read_frame,
 )
-from node.peers.rpc import (
+from node.replication.peers.rpc import (
     BURST_S,
     REQUEST_BATCH_MAX,
     REQUEST_BYTES_PER_S,
@@ -42,9 +42,9 @@ from node.peers.rpc import (
     first_chunk,
     read_response,
 )
-from node.peers.streams import start_tls
+from node.replication.peers.streams import start_tls
 from node.system.rate_limit import RateLimiter
-from unit.node.peers.loopback import (
+from unit.node.replication.peers.loopback import (
     Node,
     async_test,
     hello,
@@ -388,7 +388,7 @@ async def test_stop_during_removal_of_peer_closes_its_connections(
         dialled.append(writer)
         return reader, writer
 
-    monkeypatch.setattr("node.peers.outbound.start_tls", record_writer)
+    monkeypatch.setattr("node.replication.peers.outbound.start_tls", record_writer)
     ports = dict(zip("ab", free_ports(2), strict=True))
     a = make_node("a", ports)
     async with raw_server("b", ports["b"], "a", stall_after_hello):
@@ -697,7 +697,7 @@ async def test_connections_of_one_peer_share_rate_limiter(monkeypatch: pytest.Mo
         def spend(self, now_s: float, cost_s: float) -> None:
             spent.append((self, cost_s))
 
-    monkeypatch.setattr("node.peers.inbound.RateLimiter", RecordingLimiter)
+    monkeypatch.setattr("node.replication.peers.inbound.RateLimiter", RecordingLimiter)
     async with consumer_and_provider() as (a, b, _):
         for _ in range(2):
             await call(a, b, "nothing", bytes(REQUEST_BYTES_MAX // 2))

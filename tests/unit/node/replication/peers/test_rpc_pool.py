@@ -1,4 +1,4 @@
-"""`node.peers.rpc_pool`: calls over a link that is slow, silent or crowded with transfers."""
+"""`rpc_pool`: calls over a link that is slow, silent or crowded with transfers."""
 
 import asyncio
 import dataclasses
@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from support.stream_server import stream_server
 
-from node.peers import CallTimeout, PeerLimits, PeerUnavailable
-from node.peers.frames import REQUEST_BYTES_MAX
-from node.peers.rpc import RESPONSE_CHUNKS_MAX
-from node.peers.rpc_pool import TRANSFER_DIALS_MAX
-from unit.node.peers.loopback import (
+from node.replication.peers import CallTimeout, PeerLimits, PeerUnavailable
+from node.replication.peers.frames import REQUEST_BYTES_MAX
+from node.replication.peers.rpc import RESPONSE_CHUNKS_MAX
+from node.replication.peers.rpc_pool import TRANSFER_DIALS_MAX
+from unit.node.replication.peers.loopback import (
     Node,
     allocate_ports,
     async_test,

@@ -1,4 +1,4 @@
-"""`node.peers.send_queue`: a full queue drops messages that a newer one supersedes."""
+"""`send_queue`: a full queue drops messages that a newer one supersedes."""
 
 import asyncio
 import socket
@@ -10,13 +10,13 @@ from support import event_loop
 
 from consensus import messages
 from ledger.checkpoints import SignedCheckpoint
-from node.peers import Peer, PeerLimits
-from node.peers.frames import close
-from node.peers.send_queue import PeerConnection
-from node.peers.streams import close_gracefully
-from node.peers.tls import create_tls_context
-from node.replica.messages import CertificateAnnouncement, Cosignatures, coalescing_key
-from unit.node.peers.loopback import node_id, tls_key, tls_seed
+from node.replication.peers import Peer, PeerLimits
+from node.replication.peers.frames import close
+from node.replication.peers.send_queue import PeerConnection
+from node.replication.peers.streams import close_gracefully
+from node.replication.peers.tls import create_tls_context
+from node.replication.replica.messages import CertificateAnnouncement, Cosignatures, coalescing_key
+from unit.node.replication.peers.loopback import node_id, tls_key, tls_seed
 
 LIMITS = PeerLimits(queue_messages_max=4, queue_bytes_max=1_000, bulk_bytes_min=100)
 

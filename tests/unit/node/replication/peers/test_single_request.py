@@ -6,9 +6,9 @@ from hashlib import sha256
 
 import pytest
 
-from node.peers import PeerUnavailable, RpcError
-from node.peers.single_request import PROGRESS_CHUNK_BYTES
-from unit.node.peers.loopback import allocate_ports, async_test, make_node, running
+from node.replication.peers import PeerUnavailable, RpcError
+from node.replication.peers.single_request import PROGRESS_CHUNK_BYTES
+from unit.node.replication.peers.loopback import allocate_ports, async_test, make_node, running
 
 
 async def echo(sender: bytes, body: bytes) -> AsyncIterator[bytes]:

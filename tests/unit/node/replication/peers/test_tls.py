@@ -1,4 +1,4 @@
-"""`node.peers.tls`: mutual TLS accepts only the keys that the ledger lists."""
+"""`tls`: mutual TLS accepts only the keys that the ledger lists."""
 
 import asyncio
 import ssl
@@ -11,8 +11,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import NameOID
 
-from node.peers.tls import create_certificate, create_tls_context, create_trust_anchor, get_peer_key
-from unit.node.peers.loopback import (
+from node.replication.peers.tls import (
+    create_certificate,
+    create_tls_context,
+    create_trust_anchor,
+    get_peer_key,
+)
+from unit.node.replication.peers.loopback import (
     async_test,
     forge_certificate,
     tls_key,

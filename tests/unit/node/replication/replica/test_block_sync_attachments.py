@@ -9,7 +9,7 @@ from support.leveldb_ledger import LedgerBuilder, dataset, grant_request, receip
 
 from contracts.grants import GrantApprove
 from ledger import store_keys
-from node.replica import ports
+from node.replication.replica import ports
 
 TEN_YEARS_MS = 10 * 366 * 86_400_000
 

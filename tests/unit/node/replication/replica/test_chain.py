@@ -1,4 +1,4 @@
-"""`node.replica.chain`: genesis mismatch, the ledger clock and dry runs."""
+"""`chain`: genesis mismatch, the ledger clock and dry runs."""
 
 from contextlib import closing
 from pathlib import Path
@@ -10,12 +10,12 @@ from support.factories import START_MS, InMemoryConsortium
 from support.leveldb_ledger import LedgerBuilder, dataset, grant_request
 
 from contracts.grants import GrantApprove
-from node.replica.chain import Chain, LedgerClock
-from node.replica.errors import StoreCorrupt
-from node.replica.nonce_filter import NonceFilter
-from node.replica.ports import Accepted, Rejected
-from node.replica.write_buffer import WriteBuffer
-from node.storage.leveldb import LedgerStore
+from node.replication.replica.chain import Chain, LedgerClock
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.nonce_filter import NonceFilter
+from node.replication.replica.ports import Accepted, Rejected
+from node.replication.replica.write_buffer import WriteBuffer
+from node.replication.storage.leveldb import LedgerStore
 
 NOW_MS = 1_700_000_000_000
 

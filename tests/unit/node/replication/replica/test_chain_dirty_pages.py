@@ -8,8 +8,8 @@ import pytest
 from ledger import store_keys
 from ledger.state_tree import StateTree
 from ledger.types import Height
-from node.replica.chain import FLUSH_FACTOR, DirtyPages
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica.chain import FLUSH_FACTOR, DirtyPages
+from node.replication.replica.write_buffer import WriteBuffer
 
 
 class MemoryStore(dict[bytes, bytes]):

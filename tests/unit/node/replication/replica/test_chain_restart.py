@@ -10,10 +10,10 @@ from audit.verify.verifier import Verifier
 from ledger import store_keys
 from ledger.state_tree import StateTree, open_latest_tree
 from ledger.types import Height
-from node.replica.errors import StoreCorrupt, StoreTooNew
-from node.replica.ports import Batch, Watermark
-from node.replica.settings import ReplicaSettings
-from node.storage.leveldb import LedgerStore
+from node.replication.replica.errors import StoreCorrupt, StoreTooNew
+from node.replication.replica.ports import Batch, Watermark
+from node.replication.replica.settings import ReplicaSettings
+from node.replication.storage.leveldb import LedgerStore
 
 RECORDS_PER_ROUND = 3
 """Number of records per round, each in its own block."""

@@ -1,4 +1,4 @@
-"""`node.replica.cosigning`: one voter's wrong clock cannot invalidate a certificate."""
+"""`cosigning`: one voter's wrong clock cannot invalidate a certificate."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -7,8 +7,8 @@ import pytest
 
 from ledger.blocks import VoterSets
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, SignedCheckpoint
-from node.replica.cosigning import Cosigner, is_same_day
-from node.replica.errors import SignerError
+from node.replication.replica.cosigning import Cosigner, is_same_day
+from node.replication.replica.errors import SignerError
 
 DAY_S = 86_400
 VOTERS = tuple(bytes([number]) * 32 for number in range(1, 4))

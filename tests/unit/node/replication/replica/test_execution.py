@@ -10,9 +10,9 @@ from contracts.exchanges import DenialLine, Denials
 from ledger import store_keys
 from ledger.attachments import ITEMS_MAX, items_root
 from ledger.records import Record
-from node.replica import ports
-from node.replica.execution import ITEMS_PER_RECORD, ITERATION_RECORDS_MAX
-from node.replica.settings import ReplicaSettings
+from node.replication.replica import ports
+from node.replication.replica.execution import ITEMS_PER_RECORD, ITERATION_RECORDS_MAX
+from node.replication.replica.settings import ReplicaSettings
 
 RECORDS = 6
 

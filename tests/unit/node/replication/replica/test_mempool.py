@@ -1,4 +1,4 @@
-"""`node.replica.mempool`: quotas, invalid records and replayed nonces on the leader."""
+"""`mempool`: quotas, invalid records and replayed nonces on the leader."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,11 +13,11 @@ from consensus import Role
 from contracts.grants import GrantReply
 from ledger.records import assemble_record, parse_record
 from ledger.types import NodeId
-from node.replica import ports
-from node.replica.effect_queue import DurableProgress, EffectQueue
-from node.replica.mempool import Mempool
-from node.replica.messages import ForwardRefused
-from node.replica.settings import MempoolLimits, QueueLimits
+from node.replication.replica import ports
+from node.replication.replica.effect_queue import DurableProgress, EffectQueue
+from node.replication.replica.mempool import Mempool
+from node.replication.replica.messages import ForwardRefused
+from node.replication.replica.settings import MempoolLimits, QueueLimits
 
 CONSORTIUM = InMemoryConsortium()
 RAWS = [dataset(CONSORTIUM, "health", f"table-{number}").to_bytes() for number in range(12)]

@@ -6,7 +6,7 @@ from support.leveldb_ledger import dataset
 
 from contracts.state_machine import parse_candidate
 from ledger.types import NodeId
-from node.replica.mempool import (
+from node.replication.replica.mempool import (
     CACHE_TTL_TICKS,
     RECHECK_TICKS,
     PendingRecords,
@@ -14,8 +14,8 @@ from node.replica.mempool import (
     VerificationCache,
     chunks,
 )
-from node.replica.settings import QueueLimits
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica.settings import QueueLimits
+from node.replication.replica.write_buffer import WriteBuffer
 
 CONSORTIUM = InMemoryConsortium()
 ONE, OTHER = NodeId(b"1" * 32), NodeId(b"2" * 32)

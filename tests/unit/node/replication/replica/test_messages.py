@@ -1,10 +1,10 @@
-"""`node.replica.messages`: limits that bound the cost of decoding a message."""
+"""`messages`: limits that bound the cost of decoding a message."""
 
 import pytest
 
 from ledger.codec import encode
 from ledger.errors import Malformed
-from node.replica.messages import (
+from node.replication.replica.messages import (
     PEER_MESSAGE,
     RECORD_BYTES_MIN,
     CertifiedBlocks,

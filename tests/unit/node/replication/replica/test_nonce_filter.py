@@ -1,11 +1,11 @@
-"""`node.replica.nonce_filter`: a used nonce is never reported as new."""
+"""`nonce_filter`: a used nonce is never reported as new."""
 
 from collections.abc import Iterator
 
 import pytest
 
 from ledger import store_keys
-from node.replica.nonce_filter import LOAD_BATCH_SIZE, NonceFilter
+from node.replication.replica.nonce_filter import LOAD_BATCH_SIZE, NonceFilter
 
 
 class NonceStore:

@@ -1,6 +1,6 @@
 """`LogRetention`: the Raft log is compacted by entry count and by size."""
 
-from node.replica.raft import COMPACTION_STEP, LogRetention
+from node.replication.replica.raft import COMPACTION_STEP, LogRetention
 
 
 def test_log_is_compacted_in_steps_above_entry_limit() -> None:

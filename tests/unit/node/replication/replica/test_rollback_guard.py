@@ -1,14 +1,14 @@
-"""`node.replica.rollback_guard`: peers' promises are persisted with few extra writes."""
+"""`rollback_guard`: peers' promises are persisted with few extra writes."""
 
 from collections.abc import Iterator
 
 from consensus import messages
 from ledger import store_keys
 from ledger.checkpoints import SignedCheckpoint
-from node.replica import ports
-from node.replica.messages import PromiseResponse
-from node.replica.rollback_guard import FLUSH_TICKS, PeerPromises
-from node.replica.write_buffer import WriteBuffer
+from node.replication.replica import ports
+from node.replication.replica.messages import PromiseResponse
+from node.replication.replica.rollback_guard import FLUSH_TICKS, PeerPromises
+from node.replication.replica.write_buffer import WriteBuffer
 
 PEER, OTHER = b"p" * 32, b"q" * 32
 HASH = bytes(32)

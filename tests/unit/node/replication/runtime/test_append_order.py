@@ -4,7 +4,7 @@ import pytest
 
 from consensus import LogEntry
 from consensus.messages import Append, AppendRefused, AppendReply
-from node.runtime.append_order import AppendOrder
+from node.replication.runtime.append_order import AppendOrder
 
 PEER = bytes(32)
 

@@ -1,6 +1,6 @@
 """When a node counts as cut off from the ledger."""
 
-from node.runtime.lag_monitor import LAG_BLOCKS_MAX, LagMonitor
+from node.replication.runtime.lag_monitor import LAG_BLOCKS_MAX, LagMonitor
 
 
 class Follower:

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from support import event_loop
 
-from node.runtime.lifecycle import Lifecycle
+from node.replication.runtime.lifecycle import Lifecycle
 
 
 def create_node(events: list[str]) -> Mock:

@@ -1,4 +1,4 @@
-"""`node.runtime.notifier`: waiting for outcomes and certificates."""
+"""`notifier`: waiting for outcomes and certificates."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
-from node.replica.ports import Accepted
-from node.runtime.notifier import Notifier
+from node.replication.replica.ports import Accepted
+from node.replication.runtime.notifier import Notifier
 
 RECORD_ID = b"r" * 32
 

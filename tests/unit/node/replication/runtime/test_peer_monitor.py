@@ -1,4 +1,4 @@
-"""`node.runtime.peer_monitor`: alarms about unreachable peers and clock skew."""
+"""`peer_monitor`: alarms about unreachable peers and clock skew."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -9,9 +9,9 @@ from support.factories import node_description
 from contracts.consortium import NodeState
 from contracts.state import node_key
 from ledger.codec import encode
-from node.peers import DialFailure, Peer
-from node.runtime.peer_monitor import ON_HOLD_TIME_MS, PeerMonitor
-from node.system.alarms import Alarms
+from node.replication.peers import DialFailure, Peer
+from node.replication.runtime.peer_monitor import ON_HOLD_TIME_MS, PeerMonitor
+from node.system.active_alarms import Alarms
 from node.system.trusted_time import ClockReading
 
 OWN, ONE, TWO = (name * 32 for name in (b"o", b"1", b"2"))

@@ -1,8 +1,8 @@
-"""`node.runtime.peer_monitor`: estimating clock skew."""
+"""`peer_monitor`: estimating clock skew."""
 
 import pytest
 
-from node.runtime.peer_monitor import PeerClocks
+from node.replication.runtime.peer_monitor import PeerClocks
 
 PEER = b"p" * 32
 NOW_MS = 1_700_000_000_000

@@ -1,4 +1,4 @@
-"""`node.runtime.signature_pool`: signature verification outside the event loop."""
+"""`signature_pool`: signature verification outside the event loop."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -9,9 +9,9 @@ from support.leveldb_ledger import receipts
 
 from ledger.attachments import ITEMS_MAX
 from ledger.signatures import Signer
-from node.replica import ports
-from node.runtime import signature_pool
-from node.runtime.signature_pool import (
+from node.replication.replica import ports
+from node.replication.runtime import signature_pool
+from node.replication.runtime.signature_pool import (
     BATCH_SIGNATURES_PER_THREAD,
     INLINE_SIGNATURES_MAX,
     Results,

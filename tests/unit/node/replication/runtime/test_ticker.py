@@ -1,11 +1,11 @@
-"""`node.runtime.ticker`: elapsed time becomes ticks, in batches while the replica is idle."""
+"""`ticker`: elapsed time becomes ticks, in batches while the replica is idle."""
 
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from node.runtime.ticker import Ticker
+from node.replication.runtime.ticker import Ticker
 
 TICK_S = 0.05
 

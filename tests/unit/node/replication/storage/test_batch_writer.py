@@ -1,4 +1,4 @@
-"""`node.storage.batch_writer`: ordered writes, inline or in a thread, that stop at a failure."""
+"""`batch_writer`: ordered writes, inline or in a thread, that stop at a failure."""
 
 import asyncio
 import threading
@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from node.storage.batch_writer import AVERAGE_WINDOW_WRITES, BatchWriter
+from node.replication.storage.batch_writer import AVERAGE_WINDOW_WRITES, BatchWriter
 
 
 class Completions:
@@ -69,7 +69,9 @@ def test_nothing_is_written_after_failed_write() -> None:
 
 async def _small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     clock_s = [0.0]
-    monkeypatch.setattr("node.storage.batch_writer.time.perf_counter", lambda: clock_s[0])
+    monkeypatch.setattr(
+        "node.replication.storage.batch_writer.time.perf_counter", lambda: clock_s[0]
+    )
     writers: list[int] = []
 
     def write(took_s: float) -> None:

@@ -1,4 +1,4 @@
-"""`node.storage.erasable_table` behaves like a set, and keeps no copy of an erased row."""
+"""`erasable_table` behaves like a set, and keeps no copy of an erased row."""
 
 from pathlib import Path
 from random import Random
@@ -7,8 +7,8 @@ from unittest.mock import patch
 import pytest
 
 from node.errors import Unavailable
-from node.storage import erasable_table
-from node.storage.erasable_table import ROW_BYTES, ErasableTable, copy_buckets
+from node.replication.storage import erasable_table
+from node.replication.storage.erasable_table import ROW_BYTES, ErasableTable, copy_buckets
 
 
 @pytest.fixture

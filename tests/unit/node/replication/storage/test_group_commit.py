@@ -1,4 +1,4 @@
-"""`node.storage.group_commit`: concurrent changes share one write."""
+"""`group_commit`: concurrent changes share one write."""
 
 import asyncio
 import threading
@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import pytest
 from support import event_loop
 
-from node.storage.group_commit import GroupCommitWriter
+from node.replication.storage.group_commit import GroupCommitWriter
 
 
 class WriteRecorder:

@@ -1,4 +1,4 @@
-"""`node.storage.kv_store`: a full disk fails only the writes made while it is full."""
+"""`kv_store`: a full disk fails only the writes made while it is full."""
 
 import resource
 from collections.abc import Iterator
@@ -11,9 +11,9 @@ from queue import SimpleQueue
 import pytest
 
 from node.errors import StoreInUse, Unavailable
-from node.replica.errors import StoreCorrupt
-from node.storage.kv_store import PAGE_KEYS, KeyValueStore
-from node.system.alarms import Alarms
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.storage.kv_store import PAGE_KEYS, KeyValueStore
+from node.system.active_alarms import Alarms
 
 REMEDY = "Put a copy in its place."
 

@@ -1,4 +1,4 @@
-"""`node.storage.leveldb`: atomic batches, exclusive access and corruption."""
+"""`leveldb`: atomic batches, exclusive access and corruption."""
 
 import subprocess
 import sys
@@ -9,9 +9,9 @@ import pytest
 
 from ledger import store_keys
 from node.errors import StoreInUse, Unavailable
-from node.replica.errors import StoreCorrupt
-from node.replica.ports import Batch, Watermark
-from node.storage.leveldb import LedgerStore
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.ports import Batch, Watermark
+from node.replication.storage.leveldb import LedgerStore
 
 
 def batch(number: int, puts: dict[bytes, bytes], deletes: tuple[bytes, ...] = ()) -> Batch:
@@ -75,8 +75,8 @@ from pathlib import Path
 from threading import Barrier, Thread
 
 from node.errors import Unavailable
-from node.replica.ports import Batch, Watermark
-from node.storage.leveldb import LedgerStore
+from node.replication.replica.ports import Batch, Watermark
+from node.replication.storage.leveldb import LedgerStore
 
 store = LedgerStore(Path(sys.argv[1]))
 rows = {b"%d" % number: bytes(100) for number in range(10_000)}

@@ -1,4 +1,4 @@
-"""`node.storage.nonce_filter_file`: a saved filter is used only if it matches the store."""
+"""`nonce_filter_file`: a saved filter is used only if it matches the store."""
 
 import resource
 from pathlib import Path
@@ -7,10 +7,10 @@ import pytest
 from support.leveldb_ledger import LedgerBuilder, dataset
 
 from ledger import store_keys
-from node.replica.nonce_filter import NonceFilter
-from node.replica.ports import Batch, Watermark
-from node.storage import nonce_filter_file
-from node.storage.nonce_filter_file import load, save
+from node.replication.replica.nonce_filter import NonceFilter
+from node.replication.replica.ports import Batch, Watermark
+from node.replication.storage import nonce_filter_file
+from node.replication.storage.nonce_filter_file import load, save
 
 SIZE_BYTES = 1 << 12
 

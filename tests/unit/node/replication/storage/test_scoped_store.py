@@ -1,4 +1,4 @@
-"""`node.storage.scoped_store`: keys are durable, and a destroyed scope cannot be recovered."""
+"""`scoped_store`: keys are durable, and a destroyed scope cannot be recovered."""
 
 import shutil
 from collections.abc import Iterator
@@ -11,13 +11,13 @@ from unittest.mock import Mock
 import pytest
 from support.forensics import recover
 
-from node.credentials.identity import identity_for_vault
 from node.errors import Unavailable
-from node.replica.errors import StoreCorrupt
-from node.storage import scoped_store
-from node.storage.erasable_table import ErasableTable
-from node.storage.kv_store import KeyValueStore
-from node.storage.scoped_store import Scope, ScopedStore
+from node.replication.credentials.identity import identity_for_vault
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.storage import scoped_store
+from node.replication.storage.erasable_table import ErasableTable
+from node.replication.storage.kv_store import KeyValueStore
+from node.replication.storage.scoped_store import Scope, ScopedStore
 
 IDENTITY = identity_for_vault(bytes(32))
 OLD, NEW = Scope(b"g" * 32, 1), Scope(b"g" * 32, 2)

@@ -1,4 +1,4 @@
-"""`node.storage.torn_write`: a torn tail is truncated and saved; corruption is rejected (R43)."""
+"""`torn_write`: a torn tail is truncated and saved; corruption is rejected (R43)."""
 
 import multiprocessing
 from collections.abc import Callable
@@ -10,11 +10,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from node.errors import StoreInUse
-from node.replica.errors import StoreCorrupt
-from node.replica.ports import Batch, Watermark
-from node.storage import leveldb
-from node.storage.leveldb import LedgerStore
-from node.storage.torn_write import truncate_torn_writes
+from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.ports import Batch, Watermark
+from node.replication.storage import leveldb
+from node.replication.storage.leveldb import LedgerStore
+from node.replication.storage.torn_write import truncate_torn_writes
 
 PAGE = 4_096
 LARGE = 100_000

@@ -1,12 +1,12 @@
-"""`node.storage.watermark`: survives torn writes and detects a rolled-back store."""
+"""`watermark`: survives torn writes and detects a rolled-back store."""
 
 from pathlib import Path
 
 import pytest
 
 from node.errors import IdentityInvalid, StoreBehind, Unavailable
-from node.replica.ports import Watermark
-from node.storage.watermark import WatermarkFile, check_not_behind
+from node.replication.replica.ports import Watermark
+from node.replication.storage.watermark import WatermarkFile, check_not_behind
 
 
 def mark(number: int, *, vote: bytes | None = None) -> Watermark:

@@ -1,4 +1,4 @@
-"""`node.sync.block_sync`: peer addresses that are known without the ledger."""
+"""`block_fetcher`: peer addresses that are known without the ledger."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.sync.block_sync import MEMBERS_FILE, load_known_addresses
+from node.replication.sync.block_fetcher import MEMBERS_FILE, load_known_addresses
 
 
 @pytest.mark.parametrize("damaged", [b"", b"\0\0", b'{"ab":"c\xff:7400"}', b'{"ab":1}', b"[]"])

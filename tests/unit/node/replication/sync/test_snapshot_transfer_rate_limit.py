@@ -1,4 +1,4 @@
-"""`node.sync.state_sync`: a node spends at most half of its time serving snapshot rows."""
+"""`snapshot_transfer`: a node spends at most half of its time serving snapshot rows."""
 
 import asyncio
 from types import SimpleNamespace
@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from ledger.codec import encode
-from node.replica.state_sync import RowsRequest
-from node.sync import state_sync
+from node.replication.replica.state_sync import RowsRequest
+from node.replication.sync import snapshot_transfer
 
 
 @pytest.mark.parametrize("fails", [False, True])
@@ -27,21 +27,25 @@ def test_each_response_is_followed_by_equally_long_cooldown(
             raise OSError("the disk fails")
         return ()
 
-    async def ask(states: state_sync.SnapshotServer, sender: bytes) -> list[Any]:
-        return [each async for each in states.handlers[state_sync.ROWS_METHOD](sender, wanted)]
+    async def ask(states: snapshot_transfer.SnapshotServer, sender: bytes) -> list[Any]:
+        return [
+            each async for each in states.handlers[snapshot_transfer.ROWS_METHOD](sender, wanted)
+        ]
 
     async def scenario() -> None:
         unused: Any = None
         source: Any = SimpleNamespace(tip=SimpleNamespace(height=7), rows=rows)
-        states = state_sync.SnapshotServer(unused)
-        served = state_sync._ServedSnapshot(unused, source, b"", 0.0)
-        states._leases = {sender: state_sync._Lease(served, 0.0) for sender in (b"a", b"b", b"c")}
+        states = snapshot_transfer.SnapshotServer(unused)
+        served = snapshot_transfer._ServedSnapshot(unused, source, b"", 0.0)
+        states._leases = {
+            sender: snapshot_transfer._Lease(served, 0.0) for sender in (b"a", b"b", b"c")
+        }
         asked = (ask(states, sender) for sender in (b"a", b"b", b"c"))
         answers = await asyncio.gather(*asked, return_exceptions=True)
         assert [isinstance(each, OSError) for each in answers] == 3 * [fails]
 
     wanted = encode(RowsRequest(7, b""))
-    monkeypatch.setattr(state_sync, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(snapshot_transfer, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     monkeypatch.setattr(asyncio, "sleep", sleep)
     asyncio.run(scenario())
     assert pauses == [0, 3, 3]

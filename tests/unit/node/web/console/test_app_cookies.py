@@ -1,14 +1,14 @@
-"""`node.console.app`: finding the session cookie in a Cookie header."""
+"""`app`: finding the session cookie in a Cookie header."""
 
 from pathlib import Path
 
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.console.app import Console
-from node.console.sessions import SESSION_COOKIE
-from node.server.wiring import run_node
+from node.web.console.app import Console
+from node.web.console.sessions import SESSION_COOKIE
 
 
 def test_only_exact_session_cookie_name_is_accepted(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""`node.console.app`: responses to anonymous clients, and the store of rendered pages."""
+"""`app`: responses to anonymous clients, and the store of rendered pages."""
 
 from pathlib import Path
 
@@ -7,12 +7,12 @@ import pytest
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
+from node.admin.server.app import make_app
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.console.app import Console
-from node.console.post_redirect import BYTES_MAX, COUNT_MAX, RenderedPage, RenderedPageStore
-from node.http import admission
-from node.server.app import make_app
-from node.server.wiring import run_node
+from node.web.console.app import Console
+from node.web.console.post_redirect import BYTES_MAX, COUNT_MAX, RenderedPage, RenderedPageStore
+from node.web.http import admission
 
 
 @pytest.mark.parametrize(

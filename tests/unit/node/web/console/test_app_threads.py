@@ -1,4 +1,4 @@
-"""`node.console.app`: the thread pool that renders pages, and rendering errors."""
+"""`app`: the thread pool that renders pages, and rendering errors."""
 
 import asyncio
 import threading
@@ -13,10 +13,10 @@ import pytest
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.console import app
-from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
-from node.server.wiring import run_node
+from node.web.console import app
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 
 
 class ConcurrencyProbe:

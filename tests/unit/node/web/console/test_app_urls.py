@@ -8,11 +8,11 @@ import pytest
 from fastapi.routing import iter_route_contexts
 
 from node.config import TOP_LEVEL_PATHS, load_config
-from node.console.app import PACKAGE_DIR
-from node.console.oidc import is_safe_redirect
-from node.console.views import PAGES
 from node.errors import ConfigInvalid
-from node.http.app import create_api
+from node.web.console.app import PACKAGE_DIR
+from node.web.console.oidc import is_safe_redirect
+from node.web.console.views import PAGES
+from node.web.http.app import create_api
 
 URL_ATTRIBUTE = re.compile(r'\b(?:href|src|action|formaction|data-proof|data-list)="(.{1,40})')
 

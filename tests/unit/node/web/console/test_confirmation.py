@@ -1,4 +1,4 @@
-"""`node.console.confirmation`: which routes ask for confirmation before they act."""
+"""`confirmation`: which routes ask for confirmation before they act."""
 
 import inspect
 import re
@@ -8,9 +8,9 @@ import pytest
 from jinja2 import ChoiceLoader, DictLoader
 
 from common.terms.proposals import list_action_rows
-from node.console.app import Console
-from node.console.i18n import Translator
-from node.console.views import PAGES
+from node.web.console.app import Console
+from node.web.console.i18n import Translator
+from node.web.console.views import PAGES
 
 CONFIRMED = {
     "/console/consortium/vote",
@@ -43,7 +43,7 @@ def reachable_source(function: object, seen: set[object]) -> str:
     """Return the source of a view and of the console's functions that it names, recursively."""
     if not inspect.isfunction(function) or function in seen:
         return ""
-    if not function.__module__.startswith(("node.console.views", "node.console.login")):
+    if not function.__module__.startswith(("node.web.console.views", "node.web.console.login")):
         return ""
     seen.add(function)
     source = inspect.getsource(function)

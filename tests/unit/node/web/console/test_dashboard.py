@@ -1,4 +1,4 @@
-"""`node.console.dashboard`: the status relies on current data, and young ledgers fill a chart."""
+"""`dashboard`: the status relies on current data, and young ledgers fill a chart."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,12 +11,18 @@ from support.usage_ledger import UsageLedger
 
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.consortium import get_active_nodes, get_node
-from node.console.dashboard import LAG_MS_MAX, UnreachableNode, get_figures, get_series, get_status
-from node.console.periods import choose_default_period, parse_period
-from node.statistics.reader import Selection, UsageStatsReader
-from node.statistics.updater import DATABASE_FILE
-from node.statistics.writer import UsageStatsWriter
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.dashboard import (
+    LAG_MS_MAX,
+    UnreachableNode,
+    get_figures,
+    get_series,
+    get_status,
+)
+from node.web.console.periods import choose_default_period, parse_period
+from node.web.statistics.reader import Selection, UsageStatsReader
+from node.web.statistics.updater import DATABASE_FILE
+from node.web.statistics.writer import UsageStatsWriter
 
 
 class Console:

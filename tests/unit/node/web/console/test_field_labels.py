@@ -1,4 +1,4 @@
-"""`node.console.field_labels`: the words for the fields of an access."""
+"""`field_labels`: the words for the fields of an access."""
 
 import pytest
 from msgspec.structs import replace
@@ -6,7 +6,7 @@ from support.service_operations import PERSONS
 
 from common.i18n import Language
 from contracts.catalogue import Field
-from node.console.field_labels import list_meanings
+from node.web.console.field_labels import list_meanings
 
 TITLE, MEANING = (("zh-Hans", "收入"),), (("zh-Hans", "去年的收入"),)
 

@@ -1,6 +1,6 @@
-"""`node.console.flow_diagram`: the rows and lines of the data flow diagram."""
+"""`flow_diagram`: the rows and lines of the data flow diagram."""
 
-from node.console.flow_diagram import HEIGHT_PX, OTHERS, ROWS_MAX, Flow, Row, lay_out
+from node.web.console.flow_diagram import HEIGHT_PX, OTHERS, ROWS_MAX, Flow, Row, lay_out
 
 
 def test_flows_of_one_pair_form_one_line() -> None:

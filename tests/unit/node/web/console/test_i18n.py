@@ -1,4 +1,4 @@
-"""`node.console.i18n`: language negotiation, formatting and translation coverage."""
+"""`i18n`: language negotiation, formatting and translation coverage."""
 
 import ast
 import re
@@ -9,9 +9,9 @@ import pytest
 from babel.messages.pofile import read_po
 
 from common.i18n import LOCALE_DIR
-from node.console.i18n import LANGUAGES, Translator, negotiate_language, strip_bidi_controls
-from node.console.message_extraction import extract_messages
 from node.errors import LocalizedText, join_localized
+from node.web.console.i18n import LANGUAGES, Translator, negotiate_language, strip_bidi_controls
+from node.web.console.message_extraction import extract_messages
 
 MAY_2027_MS = 1_809_950_400_000
 """2027-05-10 12:00 UTC."""
@@ -130,7 +130,7 @@ def test_untranslated_message_is_marked_as_english() -> None:
 def test_all_template_text_is_marked_for_translation(project: Path) -> None:
     """Only punctuation may remain once expressions, translated blocks and code are removed."""
     for path in sorted(
-        [*project.glob("node/console/templates/*.html"), *project.glob("audit/**/*.html")]
+        [*project.glob("node/web/console/templates/*.html"), *project.glob("audit/**/*.html")]
     ):
         text = path.read_text(encoding="utf-8")
         for each in (r"{% trans.*?endtrans %}", r"{#.*?#}", r"{%.*?%}", r"{{.*?}}"):
@@ -144,7 +144,7 @@ def test_health_check_messages_are_not_f_strings(project: Path) -> None:
     faults = []
     for path in sorted((project / "node").rglob("*.py")):
         # Only `doctor` runs these checks, and the command line is not translated.
-        if path.parent.name == "doctor" or path == project / "node" / "server" / "tracing.py":
+        if path.parent.name == "doctor" or path == project / "node/admin/server/tracing.py":
             continue
         for call in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             name = getattr(getattr(call, "func", None), "id", "")

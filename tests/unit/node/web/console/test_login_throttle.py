@@ -1,8 +1,8 @@
-"""`node.console.login_throttle`: backoff after failed sign-ins."""
+"""`login_throttle`: backoff after failed sign-ins."""
 
 from support import event_loop
 
-from node.console.login_throttle import LoginThrottle
+from node.web.console.login_throttle import LoginThrottle
 
 
 def test_failed_logins_back_off_exponentially_until_success() -> None:

@@ -1,8 +1,8 @@
-"""`node.console.notifications.sanitize_title`: untrusted titles in emails."""
+"""`sanitize_title`: untrusted titles in emails."""
 
 import pytest
 
-from node.console.notifications import TITLE_MAX, sanitize_title
+from node.web.console.notifications import TITLE_MAX, sanitize_title
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`node.console.oidc`: anonymous clients can neither replay a sign-in nor learn settings."""
+"""`oidc`: anonymous clients can neither replay a sign-in nor learn settings."""
 
 import asyncio
 import math
@@ -12,13 +12,13 @@ from starlette.requests import Request
 from support import id_tokens
 from support.id_tokens import FixedKeys
 
-from node.console import oidc
-from node.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, TokenResponse
-from node.console.sessions import CookieSigner
-from node.handlers.problems import Problem
-from node.oidc.issuer_keys import IssuerKeys
 from node.outbound.http import Outgoing
+from node.privacy.oidc.issuer_keys import IssuerKeys
 from node.system.files import read_secret
+from node.web.console import oidc
+from node.web.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, TokenResponse
+from node.web.console.sessions import CookieSigner
+from node.web.handlers.problems import Problem
 
 DISCOVERY_DOCUMENT = {"authorization_endpoint": "https://issuer.example/sign-in"}
 

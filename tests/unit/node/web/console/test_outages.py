@@ -1,4 +1,4 @@
-"""`node.console.outages`: who loses their node, and whether the ledger keeps its quorum."""
+"""`outages`: who loses their node, and whether the ledger keeps its quorum."""
 
 import msgspec
 import pytest
@@ -8,7 +8,7 @@ from contracts.state import department_key
 from ledger.blocks import VoterSets
 from ledger.codec import encode
 from ledger.types import NodeId
-from node.console.outages import NodeOutage, assess_node_outage
+from node.web.console.outages import NodeOutage, assess_node_outage
 from unit.contracts.governance_harness import GovernanceScenario
 
 

@@ -1,11 +1,11 @@
-"""`node.console.periods`: the period that query parameters select."""
+"""`periods`: the period that query parameters select."""
 
 from datetime import datetime
 
 import pytest
 
-from node.console.periods import PeriodChoice, parse_period
-from node.handlers.problems import Problem
+from node.web.console.periods import PeriodChoice, parse_period
+from node.web.handlers.problems import Problem
 
 
 def to_ms(local_time: str) -> int:

@@ -1,4 +1,4 @@
-"""`node.console.sessions`: session revocation and signed cookies."""
+"""`sessions`: session revocation and signed cookies."""
 
 import asyncio
 from pathlib import Path
@@ -8,11 +8,11 @@ import pytest
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.console.oidc import is_safe_redirect
-from node.console.sessions import CookieSigner, Session, SessionContent, Sessions
-from node.credentials.tokens import TokenStore
-from node.server.wiring import run_node
+from node.replication.credentials.tokens import TokenStore
+from node.web.console.oidc import is_safe_redirect
+from node.web.console.sessions import CookieSigner, Session, SessionContent, Sessions
 
 
 def test_session_ends_on_sign_out_or_token_revocation(tmp_path: Path) -> None:
@@ -46,7 +46,7 @@ def test_session_ends_on_sign_out_or_token_revocation(tmp_path: Path) -> None:
 def test_revocation_list_overflow_ends_only_same_users_sessions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.console.sessions.REVOKED_MAX", 5)
+    monkeypatch.setattr("node.web.console.sessions.REVOKED_MAX", 5)
 
     async def scenario() -> None:
         folder = bootstrap_single_node(tmp_path)

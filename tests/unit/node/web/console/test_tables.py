@@ -1,14 +1,21 @@
-"""`node.console.tables`: a page's table as a CSV file."""
+"""`tables`: a page's table as a CSV file."""
 
 from types import SimpleNamespace
 from typing import cast
 
 import pytest
 
-from node.console.i18n import Translator
-from node.console.page_context import PageContext, PageResponse
-from node.console.tables import INCOMPLETE, Cell, Table, apply_download, last_day_cell, time_cell
-from node.handlers.problems import Problem
+from node.web.console.i18n import Translator
+from node.web.console.page_context import PageContext, PageResponse
+from node.web.console.tables import (
+    INCOMPLETE,
+    Cell,
+    Table,
+    apply_download,
+    last_day_cell,
+    time_cell,
+)
+from node.web.handlers.problems import Problem
 
 
 def create_context(method: str = "GET", **query: str) -> PageContext:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.handlers.access_logging import _contains_secret, contains_identifier
+from node.web.handlers.access_logging import _contains_secret, contains_identifier
 
 ACCESSED_DATA = (
     "A-17",

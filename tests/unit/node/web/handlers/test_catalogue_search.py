@@ -1,4 +1,4 @@
-"""`node.handlers.catalogue_search`: matching datasets and fields in several languages."""
+"""`catalogue_search`: matching datasets and fields in several languages."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, Field
-from node.handlers import catalogue_search
-from node.handlers.catalogue_search import (
+from node.web.handlers import catalogue_search
+from node.web.handlers.catalogue_search import (
     Match,
     is_internal,
     match_dataset,

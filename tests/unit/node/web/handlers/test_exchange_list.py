@@ -1,4 +1,4 @@
-"""`node.handlers.exchange_list`: the list agrees with the totals, at a bounded cost."""
+"""`exchange_list`: the list agrees with the totals, at a bounded cost."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -20,17 +20,17 @@ from contracts.writes import WriteOutcome
 from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.codec import encode
-from node.handlers import exchange_list, exchange_replies
-from node.handlers.exchange_list import (
+from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers import exchange_list, exchange_replies
+from node.web.handlers.exchange_list import (
     OUTCOMES,
     ExchangeFilter,
     ExchangeList,
     ExchangeSearch,
     ListedExchange,
 )
-from node.handlers.exchange_replies import Replies, Reply
-from node.statistics.reader import Selection, UsageStatsReader
-from node.storage.ledger_view import LedgerView
+from node.web.handlers.exchange_replies import Replies, Reply
+from node.web.statistics.reader import Selection, UsageStatsReader
 
 ZERO = bytes(32)
 

@@ -17,14 +17,14 @@ from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.blocks import BlockHeader, VoterSets
 from ledger.types import Height, LeafIndex
-from node.credentials.tokens import Token, TokenStore
-from node.handlers import exchange_history
-from node.handlers.pagination import PAGE_ROWS_MAX, paginate
-from node.handlers.schemas.sharing import ExchangeSummary, RecordView
-from node.http.routes import events as streams
-from node.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
-from node.runtime.notifier import Notifier
-from node.storage.ledger_view import KeyRange, LedgerView, StoredRecord
+from node.replication.credentials.tokens import Token, TokenStore
+from node.replication.runtime.notifier import Notifier
+from node.replication.storage.ledger_view import KeyRange, LedgerView, StoredRecord
+from node.web.handlers import exchange_history
+from node.web.handlers.pagination import PAGE_ROWS_MAX, paginate
+from node.web.handlers.schemas.sharing import ExchangeSummary, RecordView
+from node.web.http.routes import events as streams
+from node.web.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
 
 SERVICE = MagicMock()
 SERVICE.node.config.http.page_max = 5

@@ -1,13 +1,13 @@
-"""`node.handlers.scope`: which grants a token may use."""
+"""`scope`: which grants a token may use."""
 
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from node.credentials.tokens import Token
-from node.handlers.problems import Problem
-from node.handlers.scope import check_may_use
+from node.replication.credentials.tokens import Token
+from node.web.handlers.problems import Problem
+from node.web.handlers.scope import check_may_use
 from unit.contracts.harness import grant_request
 
 

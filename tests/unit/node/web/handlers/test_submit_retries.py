@@ -1,4 +1,4 @@
-"""`node.handlers.submit`: a write whose record expired is retried with a new record."""
+"""`submit`: a write whose record expired is retried with a new record."""
 
 import asyncio
 from pathlib import Path
@@ -9,12 +9,12 @@ from support.factories import START_MS
 
 from contracts.grants import GrantApprove
 from ledger.records import Record
-from node.credentials.identity import create_identity
-from node.credentials.record_signer import VALID_MS, RecordSigner
-from node.credentials.tokens import Token
-from node.handlers.schemas.sharing import WriteResult
-from node.handlers.submit import WriteOptions, write
-from node.replica.ports import Accepted, Rejected
+from node.replication.credentials.identity import create_identity
+from node.replication.credentials.record_signer import VALID_MS, RecordSigner
+from node.replication.credentials.tokens import Token
+from node.replication.replica.ports import Accepted, Rejected
+from node.web.handlers.schemas.sharing import WriteResult
+from node.web.handlers.submit import WriteOptions, write
 
 STEWARD = Token("desk", "steward", "", 2**62)
 

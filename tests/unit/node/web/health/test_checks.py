@@ -1,4 +1,4 @@
-"""`node.health.checks`: warning and failure thresholds."""
+"""`checks`: warning and failure thresholds."""
 
 import json
 import subprocess
@@ -14,7 +14,8 @@ from support.in_process_cluster import bootstrap_single_node
 from support.requirements import needs_tool
 
 from node.config import Config, load_config
-from node.health.checks import (
+from node.replication.peers import DialFailure
+from node.web.health.checks import (
     DAY_MS,
     SAMPLE_INTERVAL_MS,
     Disk,
@@ -26,7 +27,6 @@ from node.health.checks import (
     run_local_checks,
     sample_free_space,
 )
-from node.peers import DialFailure
 
 NOW_MS = 1_800_000_000_000
 DIAL_FAILURE = DialFailure("nobody listens there", "Does that node run?")

@@ -1,11 +1,11 @@
-"""`node.health.exchange_checks`: overloaded and failing sources, and ejected nodes."""
+"""`exchange_checks`: overloaded and failing sources, and ejected nodes."""
 
 from support import event_loop
 
 from ledger.types import NodeId
-from node.exchange.consumer.balancer import Ejection
-from node.health.exchange_checks import SAMPLES_MAX, SourceLoadMonitor, check_ejections
-from node.runtime.metrics import Metrics
+from node.gateway.exchange.consumer.balancer import Ejection
+from node.replication.runtime.metrics import Metrics
+from node.web.health.exchange_checks import SAMPLES_MAX, SourceLoadMonitor, check_ejections
 
 
 def test_shedding_is_reported_for_its_source_for_one_minute() -> None:

@@ -11,12 +11,12 @@ from structlog.testing import capture_logs
 from consensus.types import Role
 from ledger.types import NodeId
 from node.config import RpcSection, load_config
-from node.health.latency_checks import check_disk_latency, check_elections
-from node.runtime.election_monitor import BURST_LINES, LINE_INTERVAL_S, ElectionMonitor
-from node.runtime.metrics import Metrics
-from node.storage import sync_monitor
-from node.storage.sync_monitor import STALLED_S, WINDOW_S, SlowDisk, Store, SyncMonitor
+from node.replication.runtime.election_monitor import BURST_LINES, LINE_INTERVAL_S, ElectionMonitor
+from node.replication.runtime.metrics import Metrics
+from node.replication.storage import fsync_monitor
+from node.replication.storage.fsync_monitor import STALLED_S, WINDOW_S, SlowDisk, Store, SyncMonitor
 from node.system.logs import LINES_PER_MINUTE_MAX
+from node.web.health.latency_checks import check_disk_latency, check_elections
 
 HOUSING, HEALTH = NodeId(bytes(32)), NodeId(b"\x01" * 32)
 
@@ -68,8 +68,8 @@ def test_sync_that_has_not_returned_is_reported(monkeypatch: pytest.MonkeyPatch)
         events.append(event)
         logged.set()
 
-    monkeypatch.setattr(sync_monitor, "WATCHDOG_INTERVAL_S", 0.001)
-    monkeypatch.setattr(sync_monitor, "log", SimpleNamespace(warning=warning))
+    monkeypatch.setattr(fsync_monitor, "WATCHDOG_INTERVAL_S", 0.001)
+    monkeypatch.setattr(fsync_monitor, "log", SimpleNamespace(warning=warning))
     monitors.syncs.start()
     with monitors.syncs.measure("vault"):
         monitors.now_s += STALLED_S

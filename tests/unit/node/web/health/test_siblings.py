@@ -1,8 +1,8 @@
-"""`node.health.siblings`: when a difference between two copies counts as lasting."""
+"""`siblings`: when a difference between two copies counts as lasting."""
 
 import pytest
 
-from node.health.siblings import GRACE_S, Copy, Difference, find_differences
+from node.web.health.siblings import GRACE_S, Copy, Difference, find_differences
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`node.http.admission`: authentication, body limits and concurrency limits."""
+"""`admission`: authentication, body limits and concurrency limits."""
 
 import asyncio
 import json
@@ -13,15 +13,15 @@ import pytest
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
+from node.admin.server.app import make_app
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.tokens import TokenStore
-from node.exchange.consumer.client import Consumer
-from node.handlers import exchanges
-from node.handlers.problems import Problem
-from node.http import admission
-from node.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
-from node.server.app import make_app
-from node.server.wiring import run_node
+from node.gateway.exchange.consumer.client import Consumer
+from node.replication.credentials.tokens import TokenStore
+from node.web.handlers import exchanges
+from node.web.handlers.problems import Problem
+from node.web.http import admission
+from node.web.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
 
 EXCHANGE = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "A", "query": {}}
 

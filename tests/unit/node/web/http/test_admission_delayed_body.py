@@ -1,4 +1,4 @@
-"""`node.http.admission`: a client gains nothing by delaying the request body."""
+"""`admission`: a client gains nothing by delaying the request body."""
 
 import asyncio
 import json
@@ -11,11 +11,11 @@ from starlette.types import ASGIApp
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
+from node.admin.server.app import make_app
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.console.sessions import SESSION_COOKIE
-from node.credentials.tokens import TokenStore
-from node.server.app import make_app
-from node.server.wiring import run_node
+from node.replication.credentials.tokens import TokenStore
+from node.web.console.sessions import SESSION_COOKIE
 
 OFFER = {
     "name": "trees",

@@ -1,4 +1,4 @@
-"""`node.http.authorization`: which roles reach which routes.
+"""`authorization`: which roles reach which routes.
 
 The table lists every route, so a new route fails these tests until someone decides who may call it.
 """
@@ -14,9 +14,9 @@ from starlette.types import Receive, Scope, Send
 from support.openapi import APP
 
 from contracts.services import Method
-from node.credentials.tokens import Token
-from node.handlers.problems import ERROR_HEADER
+from node.replication.credentials.tokens import Token
 from node.roles import ROLES, Role
+from node.web.handlers.problems import ERROR_HEADER
 
 STAFF = "steward delegate auditor dpo operator"
 

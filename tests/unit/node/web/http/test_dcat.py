@@ -1,4 +1,4 @@
-"""`node.http.dcat`: the catalogue conforms to the official SHACL shapes of DCAT-AP 3.0.1."""
+"""`dcat`: the catalogue conforms to the official SHACL shapes of DCAT-AP 3.0.1."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +10,7 @@ from rdflib import DCAT, Graph, URIRef
 from support.service_operations import PERSONS
 
 from contracts.catalogue import Dataset, DatasetOffer, Description, Field
-from node.http.dcat import CatalogueEntry, build_graph
+from node.web.http.dcat import CatalogueEntry, build_graph
 
 
 def catalogue_entry(name: str, **terms: str) -> CatalogueEntry:

@@ -15,11 +15,11 @@ from support.in_process_cluster import bootstrap_single_node
 from support.paths import PROJECT
 from support.requirements import needs_tool
 
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.health.checks import BACKUP_FILE
-from node.http.metrics import render_metrics
-from node.peers.tls import create_certificate
-from node.server.wiring import run_node
+from node.replication.peers.tls import create_certificate
+from node.web.health.checks import BACKUP_FILE
+from node.web.http.metrics import render_metrics
 
 MONITORING = PROJECT / "docker" / "monitoring"
 NAME = re.compile(r"\b(?:concordat|process)_\w+")

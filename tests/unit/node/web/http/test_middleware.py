@@ -1,4 +1,4 @@
-"""`node.http.middleware`: proxy headers and unhandled errors."""
+"""`middleware`: proxy headers and unhandled errors."""
 
 import asyncio
 from unittest.mock import Mock
@@ -9,9 +9,13 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from node.handlers.client_address import client_address
-from node.http import middleware
-from node.http.middleware import ConventionsMiddleware, RequestMiddleware, TrustedProxyMiddleware
+from node.web.handlers.client_address import client_address
+from node.web.http import middleware
+from node.web.http.middleware import (
+    ConventionsMiddleware,
+    RequestMiddleware,
+    TrustedProxyMiddleware,
+)
 
 FORWARDED = {
     "X-Forwarded-For": "192.0.2.66, 192.0.2.1",  # the client itself supplied the first entry

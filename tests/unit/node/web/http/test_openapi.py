@@ -9,8 +9,8 @@ from typing import Any
 import httpx2
 from support.openapi import APP, OPENAPI_DOCUMENT
 
-from node.http.admission import HEALTH_PATHS
-from node.http.openapi import iter_schemas
+from node.web.http.admission import HEALTH_PATHS
+from node.web.http.openapi import iter_schemas
 
 OPERATIONS: dict[str, dict[str, Any]] = {
     f"{verb} {path}": operation

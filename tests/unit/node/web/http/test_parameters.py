@@ -1,4 +1,4 @@
-"""`node.http.parameters`: every route under /v1 rejects unknown query parameters."""
+"""`parameters`: every route under /v1 rejects unknown query parameters."""
 
 import asyncio
 import re
@@ -9,8 +9,8 @@ from starlette.types import Receive, Scope, Send
 from support.openapi import APP
 from support.paths import PROJECT
 
-from node.credentials.tokens import Token
-from node.handlers.problems import MEDIA_TYPE, TYPE_PREFIX
+from node.replication.credentials.tokens import Token
+from node.web.handlers.problems import MEDIA_TYPE, TYPE_PREFIX
 
 ROUTES = [
     (verb, path)

@@ -5,8 +5,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from node.handlers.problems import Problem
-from node.http import parameters
+from node.web.handlers.problems import Problem
+from node.web.http import parameters
 
 
 @pytest.fixture

@@ -1,9 +1,9 @@
-"""`node.http.ranges`: the `Range` header (RFC 9110 §14.1.2)."""
+"""`ranges`: the `Range` header (RFC 9110 §14.1.2)."""
 
 import pytest
 
-from node.handlers.problems import Problem
-from node.http.ranges import parse_range
+from node.web.handlers.problems import Problem
+from node.web.http.ranges import parse_range
 
 
 @pytest.mark.parametrize(

@@ -16,8 +16,8 @@ from audit.reports.metrics import Totals
 from audit.reports.request_counter import RequestCounts, RequestKey
 from audit.reports.usage_stats import COUNTER_NAMES, GrantNames, PendingCounts, Usage
 from contracts.calendars import DAY_MS, MINUTE_MS
-from node.statistics.reader import Selection, UsageStatsReader
-from node.statistics.writer import UsageStatsWriter
+from node.web.statistics.reader import Selection, UsageStatsReader
+from node.web.statistics.writer import UsageStatsWriter
 
 NOW_MS = 20_800 * DAY_MS + 617 * MINUTE_MS
 GRANTS = [

@@ -1,4 +1,4 @@
-"""`node.statistics.updater`: statistics over certified blocks agree with `audit sql`."""
+"""`updater`: statistics over certified blocks agree with `audit sql`."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -25,12 +25,12 @@ from contracts.grants import GrantApprove, GrantReply
 from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
-from node.access_logs.access_log import DESCRIPTION
-from node.replica.ports import Accepted
-from node.statistics.reader import Selection
-from node.statistics.writer import UsageStatsWriter
+from node.privacy.access_logs.access_log import DESCRIPTION
+from node.replication.replica.ports import Accepted
 from node.system import throttled_cache
 from node.system.throttled_cache import ThrottledCache
+from node.web.statistics.reader import Selection
+from node.web.statistics.writer import UsageStatsWriter
 from unit.contracts.harness import TAG_KEY
 
 ALL = Selection()
@@ -57,7 +57,7 @@ def ledger(tmp_path: Path) -> Iterator[UsageLedger]:
 
 
 def test_statistics_match_audit_sql(ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.statistics.writer.STEP_LEAVES", 7)  # force many steps
+    monkeypatch.setattr("node.web.statistics.writer.STEP_LEAVES", 7)  # force many steps
     ledger.simulate(days=5)
     reader = ledger.count()
     tables = build_tables(ledger.recorder.store, ledger.consortium.genesis_file)
@@ -237,7 +237,7 @@ def test_invented_applications_do_not_crowd_out_other_providers(
     )
     line = exchanges.ReceiptLine(grant_id, *GRANT_TERMS, len(items), 0, 0, items_root(items))
     ledger.put("tourism", "exchange.receipts", exchanges.Receipts((line,)), items)
-    monkeypatch.setattr("node.statistics.reader.ROWS_MAX", 2)
+    monkeypatch.setattr("node.web.statistics.reader.ROWS_MAX", 2)
     groups = ledger.count().totals(ALL, (), *ALL_TIME, by=("provider", "application"))
     assert set(groups) == {("health", "housing/"), ("tourism", "housing/a")}
 
@@ -265,7 +265,7 @@ def test_truncated_summary_keeps_grants_with_most_exchanges(
     for number, grant_id in enumerate(ledger.grants, start=1):
         ledger.exchange(grant_id, number=number)
     ledger.deny(bytes(32))
-    monkeypatch.setattr("node.statistics.reader.ROWS_MAX", 2)
+    monkeypatch.setattr("node.web.statistics.reader.ROWS_MAX", 2)
     reader = ledger.count()
     assert [each.counts.exchanges for each in reader.summary(*ALL_TIME)] == [3, 2]
 
@@ -281,7 +281,7 @@ def test_alert_candidates_are_filtered_and_capped(
     assert len(every) == len(ledger.grants)
     closed = list(every[0].hours)
     assert reader.alert_candidates(day, off_hours=closed, own_department="housing") == every
-    monkeypatch.setattr("node.statistics.alert_candidates.ALERT_CANDIDATES_MAX", 2)
+    monkeypatch.setattr("node.web.statistics.alert_candidates.ALERT_CANDIDATES_MAX", 2)
     assert len(reader.alert_candidates(day, off_hours=closed, own_department="housing")) == 2
 
 
@@ -376,7 +376,7 @@ def test_huge_counts_saturate_instead_of_overflowing(ledger: UsageLedger) -> Non
 def test_distinct_denial_codes_are_capped(
     ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.statistics.writer.CODES_MAX", 3)
+    monkeypatch.setattr("node.web.statistics.writer.CODES_MAX", 3)
     first = next(iter(ledger.grants))
     for number in range(4):
         ledger.deny(first, f"invented-{number}", number=1)

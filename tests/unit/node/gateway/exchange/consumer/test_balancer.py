@@ -1,4 +1,4 @@
-"""`node.exchange.consumer.balancer`: which node gets a request, and which errors move it on."""
+"""`balancer`: which node gets a request, and which errors move it on."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -7,8 +7,8 @@ import pytest
 from support.failover import CARS, PEOPLE, A, B, C, FakeBalancer, send
 
 from ledger.types import NodeId
-from node.exchange.consumer import balancer
-from node.exchange.consumer.balancer import EJECTION_S, Ejection
+from node.gateway.exchange.consumer import balancer
+from node.gateway.exchange.consumer.balancer import EJECTION_S, Ejection
 
 
 def test_keys_spread_evenly_and_move_only_from_silent_node() -> None:

@@ -9,18 +9,18 @@ from typing import Any, cast
 import pytest
 from support.event_loop import run
 
-from node.exchange.consumer import export_jobs
-from node.exchange.consumer.client import DataRequest, DataResponse
-from node.exchange.consumer.export_jobs import (
+from node.gateway.exchange.consumer import export_jobs
+from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.consumer.export_jobs import (
     JOBS_MAX,
     RUNNING_MAX,
     ExportJob,
     ExportJobs,
     UnknownExport,
 )
-from node.exchange.errors import ExchangeRefused, IdempotencyConflict
-from node.exchange.messages import FILE_CHUNK_BYTES
-from node.exchange.spool import Spool
+from node.gateway.exchange.errors import ExchangeRefused, IdempotencyConflict
+from node.gateway.exchange.messages import FILE_CHUNK_BYTES
+from node.gateway.exchange.spool import Spool
 
 ZERO = bytes(32)
 REQUEST = DataRequest(ZERO, "dpv:Research", "A-1", {}, None, "token-1", application="nightly")

@@ -1,4 +1,4 @@
-"""`node.exchange.consumer.idempotency_store`: evicted entries leave no chunks behind."""
+"""`idempotency_store`: evicted entries leave no chunks behind."""
 
 import asyncio
 import os
@@ -9,12 +9,12 @@ import pytest
 
 from contracts.exchanges import Acknowledgement
 from node.admin.init import init_node
-from node.credentials.identity import load_identity
-from node.exchange.consumer import idempotency_store
-from node.exchange.consumer.client import DataResponse
-from node.exchange.spool import Spool
-from node.exchange.vault import Vault
-from node.system.alarms import Alarms
+from node.gateway.exchange.consumer import idempotency_store
+from node.gateway.exchange.consumer.client import DataResponse
+from node.gateway.exchange.spool import Spool
+from node.gateway.exchange.vault import Vault
+from node.replication.credentials.identity import load_identity
+from node.system.active_alarms import Alarms
 
 CHUNKS = 12
 ZERO = bytes(32)

@@ -1,4 +1,4 @@
-"""`node.exchange.consumer.release_fetcher`: a release that overflows the spool blocks no other."""
+"""`release_fetcher`: a release that overflows the spool blocks no other."""
 
 from collections.abc import AsyncGenerator
 from pathlib import Path
@@ -8,9 +8,9 @@ from support import event_loop
 
 from ledger.codec import encode
 from ledger.tree import leaf_hash
-from node.exchange.consumer.release_fetcher import IncomingTransfer
-from node.exchange.messages import ReleaseHeader
-from node.exchange.spool import MEMORY_BYTES, Spool, SpoolFull
+from node.gateway.exchange.consumer.release_fetcher import IncomingTransfer
+from node.gateway.exchange.messages import ReleaseHeader
+from node.gateway.exchange.spool import MEMORY_BYTES, Spool, SpoolFull
 
 CHUNKS = (bytes(MEMORY_BYTES + 1), b"second", b"third")
 

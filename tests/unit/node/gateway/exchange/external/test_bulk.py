@@ -12,17 +12,21 @@ from support.factories import START_MS
 from support.leveldb_ledger import GRANT_TERMS
 
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
-from contracts.reports import reported_exchange_id
+from contracts.external_exchanges import reported_exchange_id
 from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.types import Height, LeafIndex
-from node.credentials.identity import create_identity
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.exchange.batcher import ACTOR
-from node.exchange.reported.bulk import AcknowledgementImporter, ImportInterrupted, ReportImporter
-from node.exchange.reported.bulk_journal import BulkJournal
-from node.runtime.notifier import Notifier
+from node.gateway.exchange.batcher import ACTOR
+from node.gateway.exchange.external.bulk import (
+    AcknowledgementImporter,
+    ImportInterrupted,
+    ReportImporter,
+)
+from node.gateway.exchange.external.bulk_journal import BulkJournal
+from node.replication.credentials.identity import create_identity
+from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.replication.runtime.notifier import Notifier
 
 ZERO = bytes(32)
 

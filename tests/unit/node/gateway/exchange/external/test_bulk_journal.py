@@ -1,9 +1,9 @@
-"""`node.exchange.reported.bulk_journal`: recorded and pending bulk imports survive a restart."""
+"""`bulk_journal`: recorded and pending bulk imports survive a restart."""
 
 import os
 from pathlib import Path
 
-from node.exchange.reported.bulk_journal import LOAD_BATCH_SIZE, BulkJournal
+from node.gateway.exchange.external.bulk_journal import LOAD_BATCH_SIZE, BulkJournal
 
 
 def test_lookup_finds_only_recorded_exchanges_of_same_side_across_restart(

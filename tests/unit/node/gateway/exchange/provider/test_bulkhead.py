@@ -1,4 +1,4 @@
-"""`node.exchange.provider.bulkhead`, against simulated sources in virtual time."""
+"""`bulkhead`, against simulated sources in virtual time."""
 
 import asyncio
 import random
@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from node.exchange.provider.bulkhead import NODE_SLOTS_MAX, Bulkheads, SourceOverloaded
-from node.runtime.metrics import Metrics
-from node.sources.base import CONCURRENCY_MAX
+from node.gateway.exchange.provider.bulkhead import NODE_SLOTS_MAX, Bulkheads, SourceOverloaded
+from node.gateway.sources.base import CONCURRENCY_MAX
+from node.replication.runtime.metrics import Metrics
 
 Register = Callable[[], Awaitable[object]]
 

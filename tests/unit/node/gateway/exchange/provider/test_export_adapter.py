@@ -11,7 +11,7 @@ from support.incremental_exports import export_warning
 from support.json_api import Reply, json_api
 
 from contracts.catalogue import Condition, SourceField
-from node.sources.config import load_sources
+from node.gateway.sources.config import load_sources
 
 FIRST_ROW_ONLY = Condition(SourceField("id", "integer"), "<", 2)
 DATED = {"id": 1, "changed": "2024-01-31"}

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from contracts.grants import Grant
 from contracts.limits import Counts
-from node.credentials.identity import create_identity
-from node.exchange.provider.reservations import Reservations
-from node.exchange.vault import Vault
+from node.gateway.exchange.provider.reservations import Reservations
+from node.gateway.exchange.vault import Vault
+from node.replication.credentials.identity import create_identity
 from unit.contracts.harness import Scenario
 
 ONE_ROW = Counts(0, 1, 70)

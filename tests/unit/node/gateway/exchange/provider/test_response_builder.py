@@ -19,7 +19,13 @@ from contracts.catalogue import QueryRefused
 from contracts.limits import Limits
 from contracts.row_filters import RowCondition
 from node.errors import Unavailable
-from node.sources.base import Row, Source, SourceDataError, SourceNotReached, SourceUnavailable
+from node.gateway.sources.base import (
+    Row,
+    Source,
+    SourceDataError,
+    SourceNotReached,
+    SourceUnavailable,
+)
 
 PEOPLE = ("AX", "BX", "CX", "DX")
 COUPLES = [("AX", "Hill", 1, "BX", 2), ("CX", "Lake", 3, "DX", 4)]
@@ -222,7 +228,9 @@ def test_failed_check_reads_nothing_and_has_no_receipt(
 def test_failed_check_does_not_reveal_a_missing_consent(
     pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.response_builder.needs_consent", lambda *_: True)
+    monkeypatch.setattr(
+        "node.gateway.exchange.provider.response_builder.needs_consent", lambda *_: True
+    )
     monkeypatch.setattr(pipeline._builder._consents, "find_active", AsyncMock(return_value=None))
     with pipeline.session(Mock(check_query=Mock(side_effect=SourceNotReached("down")))) as session:
         assert error_code(session.request(["person"], QUERIES["lookup"])) == "source-unavailable"

@@ -5,8 +5,8 @@ from typing import Any
 from unittest.mock import Mock
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.exchange.provider.row_filter import stream_filtered
-from node.sources.base import Row, Source, convert_and_filter, required_fields
+from node.gateway.exchange.provider.row_filter import stream_filtered
+from node.gateway.sources.base import Row, Source, convert_and_filter, required_fields
 
 NAME, DISTRICT = SourceField("name", "text"), SourceField("district", "text")
 SEEN = SourceField("seen", "timestamp")

@@ -1,11 +1,11 @@
-"""`node.console.views.access_log`: the page keeps to the datasets of the user's token."""
+"""`access_log`: the page keeps to the datasets of the user's token."""
 
 from unittest.mock import Mock
 
 import pytest
 
 from audit.reports.usage_stats import GrantNames, GrantUsage, Usage
-from node.console.views import access_log
+from node.web.console.views import access_log
 
 
 def test_failing_grants_are_limited_to_the_tokens_datasets(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""`node.console.views.alert_lists`: a member cannot hide what the page must list."""
+"""`alert_lists`: a member cannot hide what the page must list."""
 
 from contextlib import closing
 from pathlib import Path
@@ -12,10 +12,10 @@ from support.usage_ledger import UsageLedger
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.limits import Limits
-from node.console.i18n import Translator
-from node.console.views import alert_lists
-from node.console.views.alert_lists import AlertFilter, list_emergencies
-from node.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.i18n import Translator
+from node.web.console.views import alert_lists
+from node.web.console.views.alert_lists import AlertFilter, list_emergencies
 
 
 def test_declarations_do_not_hide_a_verdict(

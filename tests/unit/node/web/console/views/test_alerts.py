@@ -1,4 +1,4 @@
-"""`node.console.views.alerts`: each kind of alert links to the exchanges that it counted."""
+"""`alerts`: each kind of alert links to the exchanges that it counted."""
 
 import re
 from unittest.mock import Mock
@@ -8,8 +8,8 @@ import pytest
 
 from audit.reports.anomalies import HOUR_MS, RULES, Alert, Topic
 from audit.reports.usage_stats import GrantNames
-from node.console.views.alerts import build_alert_url
-from node.console.views.exchange_list import PARAMETERS
+from node.web.console.views.alerts import build_alert_url
+from node.web.console.views.exchange_list import PARAMETERS
 
 MIDNIGHT_MS = 16 * HOUR_MS  # of day 1, at UTC+8
 

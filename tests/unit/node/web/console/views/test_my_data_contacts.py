@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.console.views.my_data_contacts import find_addresses
+from node.web.console.views.my_data_contacts import find_addresses
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`node.console.views.partial_approval`: parsing the form that narrows a grant request."""
+"""`partial_approval`: parsing the form that narrows a grant request."""
 
 from zoneinfo import ZoneInfo
 
@@ -9,10 +9,10 @@ from starlette.datastructures import FormData
 from contracts.catalogue import Dataset, DatasetOffer
 from contracts.grants import GrantRequest
 from contracts.limits import Hours, Limits, Rate
-from node.console.i18n import Translator
-from node.console.views.partial_approval import parse_partial_approval
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import PartialApprovalBody
+from node.web.console.i18n import Translator
+from node.web.console.views.partial_approval import parse_partial_approval
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import PartialApprovalBody
 
 DAY_MS = 86_400_000
 JANUARY_MS = 1_893_456_000_000

@@ -1,4 +1,4 @@
-"""`node.console.views.publish_dataset`: editing a published dataset."""
+"""`publish_dataset`: editing a published dataset."""
 
 import asyncio
 from functools import partial
@@ -14,13 +14,13 @@ from support.console_client import console_session
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 
 from contracts.catalogue import Dataset, DatasetOffer, Description, Field, get_dataset
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.console.page_context import PageContext
-from node.console.views import publish_dataset as publishing
-from node.handlers.datasets import publish_dataset
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import DatasetBody, PublishResult
-from node.server.wiring import run_node
+from node.web.console.page_context import PageContext
+from node.web.console.views import publish_dataset as publishing
+from node.web.handlers.datasets import publish_dataset
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import DatasetBody, PublishResult
 
 OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "external")
 PUBLISHED = Dataset(

@@ -1,4 +1,4 @@
-"""`node.console.views.publish_service`, and the download of the published file."""
+"""`publish_service`, and the download of the published file."""
 
 import re
 from collections.abc import AsyncIterator
@@ -14,10 +14,10 @@ from support.descriptions import NEWER_PERSONS, PERSONS
 from support.in_process_cluster import bootstrap_cluster
 
 from contracts.catalogue import get_dataset
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.handlers.service_files import fetch_service_file
-from node.peers.rpc import RpcError
-from node.server.wiring import run_node
+from node.replication.peers.rpc import RpcError
+from node.web.handlers.service_files import fetch_service_file
 
 PAGE = "/console/publish-service"
 FILE = "/console/catalogue/taxes/persons/description"

@@ -1,10 +1,10 @@
-"""`node.console.views.verify`: the proof page has a message for every error and record kind."""
+"""`verify`: the proof page has a message for every error and record kind."""
 
 import re
 from pathlib import Path
 
 from contracts.registry import CONTRACTS
-from node.console.views.verify import KINDS, REASONS
+from node.web.console.views.verify import KINDS, REASONS
 
 
 def test_every_error_code_has_message(project: Path) -> None:

@@ -26,13 +26,13 @@ from contracts.governance import CastVote, Proposal, Propose
 from contracts.membership import ACTIONS, Action
 from ledger.genesis import EnrolledDepartment
 from node.admin.dev import _submit
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.console.views import consortium
-from node.handlers.consortium import action_to_json, get_consortium, parse_action, proposal_view
-from node.handlers.problems import Problem
-from node.handlers.schemas.consortium import ActionJson
-from node.handlers.serializers import to_jsonable
-from node.server.wiring import run_node
+from node.web.console.views import consortium
+from node.web.handlers.consortium import action_to_json, get_consortium, parse_action, proposal_view
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.consortium import ActionJson
+from node.web.handlers.serializers import to_jsonable
 
 CITY = InMemoryConsortium()
 FILE = joining_enrolment(CITY.ledger_id, "fisheries")

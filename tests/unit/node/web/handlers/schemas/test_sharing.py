@@ -1,4 +1,4 @@
-"""`node.handlers.schemas.sharing`: input limits and validation messages."""
+"""`sharing`: input limits and validation messages."""
 
 import asyncio
 import json
@@ -12,10 +12,14 @@ from fastapi.exceptions import RequestValidationError
 from pydantic import ValidationError
 from support.openapi import APP
 
-from node.handlers.grants import check_term
-from node.handlers.problems import Problem
-from node.handlers.schemas.sharing import PATTERN_DESCRIPTIONS, CalendarBody, ExchangeRequestBody
-from node.http.exception_handlers import ERRORS_MAX, handle_validation_error
+from node.web.handlers.grants import check_term
+from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import (
+    PATTERN_DESCRIPTIONS,
+    CalendarBody,
+    ExchangeRequestBody,
+)
+from node.web.http.exception_handlers import ERRORS_MAX, handle_validation_error
 
 LIMITS = {
     "string": {"maxLength", "pattern", "enum", "const", "format"},

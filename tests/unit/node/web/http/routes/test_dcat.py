@@ -1,9 +1,9 @@
-"""`node.http.routes.dcat`: the cached DCAT catalogue."""
+"""`dcat`: the cached DCAT catalogue."""
 
 import asyncio
 import tracemalloc
 
-from node.http.routes.dcat import BASE_PLACEHOLDER, iter_chunks
+from node.web.http.routes.dcat import BASE_PLACEHOLDER, iter_chunks
 
 
 def test_concurrent_readers_share_one_copy_of_catalogue() -> None:

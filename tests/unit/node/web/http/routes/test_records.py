@@ -1,4 +1,4 @@
-"""`node.http.routes.records`: the raw entries from which an auditor's mirror is synced."""
+"""`records`: the raw entries from which an auditor's mirror is synced."""
 
 from pathlib import Path
 
@@ -12,11 +12,11 @@ from support.in_process_cluster import bootstrap_single_node
 
 from ledger import store_keys
 from ledger.types import Height
+from node.admin.server.app import make_app
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.tokens import TokenStore
-from node.runtime.node import Node
-from node.server.app import make_app
-from node.server.wiring import run_node
+from node.replication.credentials.tokens import TokenStore
+from node.replication.runtime.node import Node
 
 
 def test_entries_include_certificate_that_is_reported_but_not_stored(

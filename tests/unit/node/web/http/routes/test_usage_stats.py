@@ -1,4 +1,4 @@
-"""`node.http.routes.usage_stats`: statistics are computed lazily, from the first query on."""
+"""`usage_stats`: statistics are computed lazily, from the first query on."""
 
 import asyncio
 import sqlite3
@@ -9,15 +9,15 @@ import pytest
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
+from node.admin.server.app import make_app
+from node.admin.server.http_server import HttpServer
+from node.admin.server.main import bind_http_socket
+from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.credentials.tokens import TokenStore
-from node.server.app import make_app
-from node.server.http_server import HttpServer
-from node.server.main import bind_http_socket
-from node.server.wiring import run_node
-from node.statistics import updater
-from node.statistics.reader import UsageStatsReader
-from node.statistics.updater import DATABASE_FILE
+from node.replication.credentials.tokens import TokenStore
+from node.web.statistics import updater
+from node.web.statistics.reader import UsageStatsReader
+from node.web.statistics.updater import DATABASE_FILE
 
 
 @pytest.mark.parametrize("counts", [True, False])
@@ -96,7 +96,7 @@ def test_query_stops_when_its_client_disconnects(
                 raise
             loop.call_soon_threadsafe(events.put_nowait, "completed")
 
-        monkeypatch.setattr("node.statistics.reader._query_bucket_calendar", query_slowly)
+        monkeypatch.setattr("node.web.statistics.reader._query_bucket_calendar", query_slowly)
         url = f"http://{config.http.listen}"
         client = httpx2.AsyncClient(base_url=url, headers=headers, trust_env=False, timeout=60)
         async with run_node(config) as department, client:

@@ -1,0 +1,1 @@
+"""The privacy part of a node."""
