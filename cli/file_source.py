@@ -18,14 +18,13 @@ from cli.output import CommandError, collapse_whitespace, console, error_console
 from cli.prompts import Prompter
 from contracts.catalogue import Query, SourceField
 from node.config import Config, default_config_path, load_config
-from node.errors import ConfigInvalid
+from node.errors import ConfigInvalid, NodeError
 from node.gateway.drafting import config_editor
 from node.gateway.drafting.datasets import DatasetDraft, find_spelling_problems, infer_draft
 from node.gateway.drafting.file_settings import suggest_settings
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
 from node.gateway.sources.base import SAMPLE_BYTES, Source, SourceDataError, SourceUnavailable
-from node.replication.replica.errors import NodeError
 
 PREVIEW_ROWS, PREVIEW_CHARACTERS = 3, 40
 """Number of rows shown, and the length at which their cells are cut."""

@@ -1,5 +1,7 @@
 """The alarms that a node raises for its operator, each with its meaning and remedy."""
 
+import msgspec
+
 from contracts.error_classes import Explanation
 
 _SHOW_EVIDENCE = "Copy this node's store and show both signatures to the consortium."
@@ -116,3 +118,13 @@ ALARMS: dict[str, Explanation] = {
     ),
 }
 """Alarms by code. A capitalised code is the type of evidence that the node has stored."""
+
+
+class Alarm(msgspec.Struct, frozen=True):
+    """An alarm for the operator. `code` is a key of `ALARMS`."""
+
+    code: str
+    detail: str
+
+    def __post_init__(self) -> None:
+        assert self.code in ALARMS, f"{self.code} is not in ALARMS"

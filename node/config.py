@@ -19,14 +19,11 @@ from zoneinfo import ZoneInfo
 import msgspec
 from msgspec import Meta
 
-from consensus import Settings
 from consensus.messages import PROTOCOL_VERSION
-from consensus.types import Tick
 from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE
 from ledger.witnesses import VerifierKey, parse_verifier_key
 from node.errors import ConfigInvalid, did_you_mean
-from node.replication.replica.settings import MempoolLimits, QueueLimits, ReplicaSettings
 from node.roles import READER_ROLES
 from node.system.files import ENVIRONMENT_PREFIX, read_secret, unavailable
 
@@ -451,29 +448,6 @@ def apply_reloadable(running: Config, loaded: Config) -> tuple[Config, list[str]
             if getattr(current, entry.name) != getattr(requested, entry.name)
         ]
     return config, needs_restart
-
-
-HEARTBEATS_PER_ELECTION_TIMEOUT = 3
-"""Heartbeats sent to each voter per election timeout. TCP retransmits lost ones."""
-
-
-def replica_settings(config: Config) -> ReplicaSettings:
-    """Extract the replica's settings from a configuration."""
-    limits, rpc = config.limits, config.rpc
-    return ReplicaSettings(
-        consensus=Settings(
-            election_ticks=Tick(rpc.election_ticks),
-            heartbeat_ticks=Tick(max(1, rpc.election_ticks // HEARTBEATS_PER_ELECTION_TIMEOUT)),
-        ),
-        block_records_max=limits.block_records_max,
-        log_entries_retained=limits.log_entries_retained,
-        mempool=MempoolLimits(
-            pending=QueueLimits(
-                limits.pending_records_max, limits.pending_bytes_max, resend_ticks=20
-            ),
-            queue=QueueLimits(limits.queue_records_max, limits.queue_bytes_max, resend_ticks=20),
-        ),
-    )
 
 
 def parse_trusted_networks(setting: str) -> list[ipaddress.IPv4Network | ipaddress.IPv6Network]:

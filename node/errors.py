@@ -8,10 +8,29 @@ import errno
 from collections.abc import Sequence
 from typing import Any
 
-from node.replication.replica.errors import ADMISSION_REMEDY, NodeError, SignerError
-
 RETRY_AFTER_S_MAX = 3_600
 """The longest wait that a source or another node can ask of an application."""
+
+
+ADMISSION_REMEDY = (
+    "Send its enrolment file to another member, who proposes the node for a governance vote."
+)
+"""The final steps of any remedy that creates a new node."""
+
+
+class NodeError(Exception):
+    """Base class. The message states what is wrong, and `remedy` what to do about it."""
+
+    remedy = "See the node's log."
+
+    def __init__(self, message: str, *, remedy: str | None = None) -> None:
+        super().__init__(message)
+        if remedy is not None:
+            self.remedy = remedy
+
+
+class SignerError(NodeError):
+    """A key cannot sign at the moment. This does not stop the replica."""
 
 
 class StoreMissing(NodeError):

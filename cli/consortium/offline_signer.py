@@ -25,8 +25,7 @@ from ledger.errors import LedgerError
 from ledger.genesis import RecordKey
 from ledger.records import RecordHeader, assemble_record
 from ledger.statements import record_statement
-from node.errors import KeysLost
-from node.replication.replica.errors import NodeError
+from node.errors import KeysLost, NodeError
 
 VALIDITY_MS = 120_000
 """Validity period of a locally signed record, unless the ledger's record window is shorter.

@@ -14,9 +14,9 @@ import structlog
 from contracts.successor_ledger import latest_approved_successor
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_genesis_file
+from node.errors import NodeError
 from node.replication.peers import RpcError
 from node.replication.peers.rpc import PeerUnavailable, RpcHandler, read_response
-from node.replication.replica.errors import NodeError
 from node.replication.replica.rollback_guard import ReplicaStatus
 from node.replication.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
 from node.system.files import write_atomically

@@ -4,7 +4,7 @@ from collections import deque
 
 import structlog
 
-from node.replication.replica.ports import Alarm
+from node.alarms import Alarm
 
 EVENTS_MAX = 100
 """Maximum number of event alarms retained. The oldest are dropped."""

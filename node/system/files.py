@@ -17,8 +17,7 @@ from typing import BinaryIO
 
 from common.files import copy_owner, find_temporary_files, open_replacement, sync_directory
 from common.permissions import is_private
-from node.errors import ConfigInvalid, Unavailable
-from node.replication.replica.errors import NodeError
+from node.errors import ConfigInvalid, NodeError, Unavailable
 
 FILE_TIME_RESOLUTION_S = 2.0
 """Worst-case resolution of file timestamps (FAT). Changes closer together may look like one."""

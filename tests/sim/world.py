@@ -25,9 +25,9 @@ from ledger.records import parse_record
 from ledger.signatures import verify
 from ledger.statements import term_statement
 from ledger.types import Height
-from node.errors import StoreBehind
+from node.alarms import Alarm
+from node.errors import NodeError, StoreBehind
 from node.replication.replica import ports
-from node.replication.replica.errors import NodeError
 from node.replication.replica.messages import CertificateRequest
 from node.replication.replica.rollback_guard import ReplicaStatus
 from node.replication.replica.settings import ReplicaSettings
@@ -136,7 +136,7 @@ class World:
         has_byzantine_voter = byzantine > 0 or hostile in self.voters
         self.history = History(strict=not has_byzantine_voter)
         self.certified: dict[bytes, int] = dict.fromkeys(self.nodes, 0)
-        self.alarms: list[tuple[bytes, ports.Alarm]] = []
+        self.alarms: list[tuple[bytes, Alarm]] = []
         self.barriers: list[tuple[int, int | None]] = []
         self.byzantine = frozenset(self.nodes[:byzantine] if hostile is None else (hostile,))
         self.adversary: ByzantineNodes | HostileMember | None = None
@@ -508,7 +508,7 @@ class World:
                         and not self.faults_stopped
                     ):
                         self.schedule(2 * TICK_MS, self._submit_read, address, effect.request_id)
-            case ports.Alarm() if address[:32] not in self.byzantine:
+            case Alarm() if address[:32] not in self.byzantine:
                 self.alarms.append((address, effect))
             case ports.MembersChanged():
                 self.network.members_changed(address, process)

@@ -11,7 +11,7 @@ import click
 from contracts.refusals import escape_control_characters
 from ledger.errors import LedgerError
 from node.config import INSTALLED_CONFIG, default_config_path
-from node.replication.replica.errors import NodeError
+from node.errors import NodeError
 from node.system.files import unavailable
 
 config_option = click.option(

@@ -24,10 +24,10 @@ from ledger.witnesses import AddCheckpoint
 from node.admin.doctor.identity_providers import check_identity_providers
 from node.admin.server.tracing import check_collector
 from node.config import Config
+from node.errors import NodeError
 from node.outbound.http import Outgoing
 from node.outbound.mail import check_server
 from node.replication.credentials.identity import is_hosted, load_genesis, load_identity
-from node.replication.replica.errors import NodeError
 from node.system.threads import run_in_daemon_thread
 from node.web.health.checks import EXPIRES_SOON_MS, HealthCheck, failed_check
 from node.web.health.runtime_checks import NODE_HEADER

@@ -10,7 +10,7 @@ from contracts.issuers import Issuer
 from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
-from node.errors import ConfigInvalid
+from node.errors import ConfigInvalid, NodeError
 from node.outbound.http import Outgoing
 from node.privacy.oidc.issuer_client import (
     IssuerRefusal,
@@ -19,7 +19,6 @@ from node.privacy.oidc.issuer_client import (
     request_token,
 )
 from node.privacy.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
-from node.replication.replica.errors import NodeError
 from node.web.health.checks import HealthCheck, check_issuers, check_portal_issuer
 
 _PUBLIC_CLIENT_REMEDY = (

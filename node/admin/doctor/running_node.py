@@ -16,11 +16,11 @@ from ledger.types import NodeId
 from node.admin.offline_state import read_stored_state
 from node.admin.replace_identity import find_department_and_address
 from node.config import Config, parse_address
+from node.errors import NodeError
 from node.replication.credentials.identity import is_hosted, load_genesis, load_identity
 from node.replication.peers import DialFailure
 from node.replication.peers.dialer import KEY_MISMATCH
 from node.replication.peers.frames import abort
-from node.replication.replica.errors import NodeError
 from node.replication.runtime.clock_guard import read_saved_clock
 from node.replication.runtime.peer_monitor import PeerClocks
 from node.replication.storage.fsync_monitor import (

@@ -11,6 +11,7 @@ from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.admin.server.source_monitor import find_source_errors, published_fields
 from node.config import Config
+from node.errors import NodeError
 from node.gateway.sources.base import (
     Source,
     SourceRegistry,
@@ -21,7 +22,6 @@ from node.gateway.sources.config import load_sources
 from node.gateway.sources.service import ServiceSource
 from node.outbound.http import Outgoing
 from node.replication.credentials.identity import is_hosted
-from node.replication.replica.errors import NodeError
 from node.web.health.checks import (
     HealthCheck,
     catch_as_failed_check,

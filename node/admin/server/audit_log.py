@@ -18,10 +18,9 @@ from contracts.admin_events import ABOUT_LENGTH_MAX, ABOUT_MAX, AdminEvent
 from contracts.consortium import department_of_key, get_node
 from ledger.codec import text_error
 from node.config import SECTIONS, TABLES
-from node.errors import SigningUnavailable
+from node.errors import NodeError, SigningUnavailable
 from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.credentials.tokens import Token
-from node.replication.replica.errors import NodeError
 from node.replication.replica.ports import Accepted
 from node.replication.runtime.lifecycle import Lifecycle
 from node.system.files import write_atomically

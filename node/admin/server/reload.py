@@ -16,11 +16,11 @@ import structlog
 
 from node.admin.server.setup import validate_setup
 from node.admin.server.source_monitor import SourceMonitor
+from node.alarms import Alarm
 from node.config import Config, apply_reloadable, load_config, load_hosted_config
 from node.gateway.sources.base import SourceRegistry
 from node.gateway.sources.config import load_sources
 from node.replication.credentials.tls_certificate import FileVersion, HttpCertificate
-from node.replication.replica.ports import Alarm
 from node.system.periodic import Worker, background_tasks, run_periodically
 from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext

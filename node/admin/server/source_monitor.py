@@ -13,10 +13,9 @@ import structlog
 from contracts import catalogue
 from contracts.catalogue import SourceField
 from contracts.state import View
-from node.errors import ConfigInvalid
+from node.alarms import Alarm
+from node.errors import ConfigInvalid, NodeError
 from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
-from node.replication.replica.errors import NodeError
-from node.replication.replica.ports import Alarm
 from node.system.periodic import run_periodically
 from node.web.handlers.context import DepartmentContext
 

@@ -33,9 +33,10 @@ from contracts.retention import (
 )
 from contracts.state import WITHDRAWALS_LIST, View
 from ledger.store_keys import hash_key, list_item_key
+from node.errors import NodeError
 from node.gateway.exchange.vault import Progress, Scope, Vault
 from node.privacy.consent.store import find_consent_end_ms, find_verified_ms, list_related_consents
-from node.replication.replica.errors import NodeError, StoreCorrupt
+from node.replication.replica.errors import StoreCorrupt
 from node.replication.runtime.node import Node
 from node.replication.storage.scope_schedule import UNKNOWN, QueueEntry
 from node.system.threads import in_thread

@@ -33,10 +33,10 @@ from contracts.usage_index import (
 from ledger.codec import Format
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
+from node.alarms import Alarm
 from node.privacy.usage_index.builder import INDEX_ENTRY_METHOD, IndexBuilder
 from node.privacy.usage_index.schedule import is_recount_window_closed, list_due_recounters
 from node.privacy.usage_index.stores import IndexStores, StoreId
-from node.replication.replica.ports import Alarm
 from node.replication.runtime.department_rpc import list_siblings
 from node.replication.runtime.node import Node
 from node.replication.runtime.prover import CertifiedSnapshot, create_prover

@@ -25,8 +25,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote, unquote
 
 from ledger.signatures import PUBLIC_KEY_BYTES, verify
-from node.errors import ConfigInvalid, SigningUnavailable
-from node.replication.replica.errors import NodeError
+from node.errors import ConfigInvalid, NodeError, SigningUnavailable
 from node.system.files import ENVIRONMENT_PREFIX, INVOKING_UID, read_secret
 
 SCHEME = "pkcs11:"

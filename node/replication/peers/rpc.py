@@ -31,6 +31,7 @@ from contracts.state import View
 from ledger.codec import text_error
 from ledger.errors import Malformed
 from ledger.types import NodeId
+from node.errors import NodeError
 from node.replication.peers.coalescing_writer import CoalescingWriter
 from node.replication.peers.frames import (
     CHUNK,
@@ -51,7 +52,6 @@ from node.replication.peers.frames import (
     encode_frame,
     iter_frames,
 )
-from node.replication.replica.errors import NodeError
 from node.system import tracing
 from node.system.rate_limit import RateLimiter
 

@@ -47,12 +47,13 @@ from ledger.checkpoints import (
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
+from node.alarms import Alarm
+from node.errors import SignerError
 from node.replication.replica.chain import AppendedBlock, Chain
 from node.replication.replica.effect_queue import DurableProgress
-from node.replication.replica.errors import SignerError
 from node.replication.replica.evidence import EvidenceLog
 from node.replication.replica.messages import COSIGNATURES_MAX, Cosignatures
-from node.replication.replica.ports import Alarm, Environment, SignatureJob
+from node.replication.replica.ports import Environment, SignatureJob
 from node.replication.replica.write_buffer import WriteBuffer
 
 DAY_S = 86_400

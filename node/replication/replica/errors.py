@@ -1,24 +1,6 @@
 """Fatal errors of a replica, each with a remedy for the operator."""
 
-ADMISSION_REMEDY = (
-    "Send its enrolment file to another member, who proposes the node for a governance vote."
-)
-"""The final steps of any remedy that creates a new node."""
-
-
-class NodeError(Exception):
-    """Base class. The message states what is wrong, and `remedy` what to do about it."""
-
-    remedy = "See the node's log."
-
-    def __init__(self, message: str, *, remedy: str | None = None) -> None:
-        super().__init__(message)
-        if remedy is not None:
-            self.remedy = remedy
-
-
-class SignerError(NodeError):
-    """A key cannot sign at the moment. Unlike the other errors, this one is not fatal."""
+from node.errors import ADMISSION_REMEDY, NodeError
 
 
 class StoreCorrupt(NodeError):

@@ -10,8 +10,9 @@ from consensus.ready import Evidence as ConsensusEvidence
 from ledger import evidence, store_keys
 from ledger.errors import Malformed
 from ledger.types import NodeId
+from node.alarms import Alarm
 from node.replication.replica.errors import StoreCorrupt
-from node.replication.replica.ports import Alarm, StoreReader
+from node.replication.replica.ports import StoreReader
 from node.replication.replica.write_buffer import WriteBuffer
 
 EVIDENCE_PER_NODE_MAX = 4

@@ -44,7 +44,7 @@ import msgspec
 from consensus import NodeId as ConsensusNodeId
 from ledger.records import Record
 from ledger.types import Height, LeafIndex
-from node.alarms import ALARMS
+from node.alarms import Alarm
 
 
 class Clock(Protocol):
@@ -220,16 +220,6 @@ class BarrierReady(msgspec.Struct, frozen=True):
 
     request_id: int
     height: Height | None
-
-
-class Alarm(msgspec.Struct, frozen=True):
-    """An alarm for the operator. `code` is a key of `node.alarms.ALARMS`."""
-
-    code: str
-    detail: str
-
-    def __post_init__(self) -> None:
-        assert self.code in ALARMS, f"{self.code} is not in ALARMS"
 
 
 class MembersChanged(msgspec.Struct, frozen=True):

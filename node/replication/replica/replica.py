@@ -28,6 +28,7 @@ from ledger.checkpoints import SIGNED_CHECKPOINT, Certificate, SignedCheckpoint
 from ledger.genesis import GenesisFile
 from ledger.records import Record
 from ledger.types import Height, NodeId
+from node.alarms import Alarm
 from node.replication.replica import ports
 from node.replication.replica.backfill import Backfill
 from node.replication.replica.block_sync import (
@@ -892,14 +893,14 @@ class Replica:
             raise StateSyncDiverged(detail)
         if self._rollback_check.set_final(status):
             self.raft.step_down()
-            self._effects.emit(ports.Alarm(status.value, detail))
+            self._effects.emit(Alarm(status.value, detail))
             if status is ReplicaStatus.OUTDATED:
                 return
             self._buffer.put(store_keys.KEY_DISABLED_MARK, status.value.encode("ascii"))
             if status.disables_key:
                 self._effects.emit(ports.KeyDisabled(status.value, detail))
 
-    def _emit_alarm(self, alarm: ports.Alarm | None) -> None:
+    def _emit_alarm(self, alarm: Alarm | None) -> None:
         if alarm is not None:
             self._effects.emit_when_durable(alarm)
 

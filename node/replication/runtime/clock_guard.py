@@ -10,11 +10,10 @@ import structlog
 
 from ledger.errors import LedgerError
 from ledger.timestamps import format_time
+from node.alarms import Alarm
 from node.config import Config
-from node.errors import ClockUnconfirmed, LocalizedText, Unavailable
+from node.errors import ClockUnconfirmed, LocalizedText, NodeError, Unavailable
 from node.replication.credentials.identity import load_genesis
-from node.replication.replica.errors import NodeError
-from node.replication.replica.ports import Alarm
 from node.system.active_alarms import Alarms
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread

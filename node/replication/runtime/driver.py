@@ -7,8 +7,8 @@ import structlog
 
 from consensus.types import LogCorrupt
 from ledger.errors import LedgerError
-from node.errors import InternalError
-from node.replication.replica.errors import NodeError, StoreCorrupt
+from node.errors import InternalError, NodeError
+from node.replication.replica.errors import StoreCorrupt
 from node.replication.replica.replica import Replica
 from node.replication.runtime.election_monitor import ElectionMonitor
 from node.replication.runtime.ticker import Ticker

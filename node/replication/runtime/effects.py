@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from node.alarms import Alarm
 from node.replication.replica import ports
 from node.replication.replica.replica import Replica
 from node.replication.runtime.driver import ReplicaDriver
@@ -91,7 +92,7 @@ class EffectExecutor:
                 self._notifier.notify_certified(effect.height)
             case ports.BarrierReady():
                 self._notifier.notify_barrier_ready(effect.request_id, effect.height)
-            case ports.Alarm():
+            case Alarm():
                 self._alarms.record_event(effect)
             case ports.MembersChanged():
                 self._transport.on_members_changed()

@@ -27,10 +27,12 @@ from ledger.signatures import self_test, verify
 from ledger.state_tree import UnflushedPageCache
 from ledger.tree import TILE_ROOTS_MAX, TileRoots
 from ledger.types import Height, NodeId
-from node.config import Config, replica_settings
+from node.alarms import Alarm
+from node.config import Config
 from node.errors import (
     IdentityInvalid,
     LocalizedText,
+    NodeError,
     SigningUnavailable,
     describe_unavailable,
     join_localized,
@@ -41,7 +43,6 @@ from node.replication.peers.frames import OTHER_RPCS_MAX
 from node.replication.peers.rpc import ResponsePart, RpcHandler
 from node.replication.replica import ports
 from node.replication.replica.chain import LedgerClock
-from node.replication.replica.errors import NodeError
 from node.replication.replica.messages import CertifiedBlocks
 from node.replication.replica.ports import Rejected
 from node.replication.replica.replica import Replica
@@ -55,6 +56,7 @@ from node.replication.runtime.lag_monitor import LagMonitor
 from node.replication.runtime.metrics import Metrics
 from node.replication.runtime.notifier import Notifier
 from node.replication.runtime.peer_monitor import PeerMonitor
+from node.replication.runtime.replica_settings import replica_settings
 from node.replication.runtime.store_writer import StoreWriter
 from node.replication.runtime.transport import ReplicaTransport
 from node.replication.storage import nonce_filter_file
@@ -566,7 +568,7 @@ class Node:
     def _open_replica(self) -> Replica:
         disabled = self._keys.disable_if_rolled_back(self.store, self._watermark)
         if disabled is not None:
-            self.alarms.record_event(ports.Alarm(disabled, self._keys.reason))
+            self.alarms.record_event(Alarm(disabled, self._keys.reason))
         return Replica(
             genesis=self.genesis,
             node_id=self.identity.node_id,

@@ -9,10 +9,10 @@ from contracts.consortium import get_node
 from ledger.checkpoints import signatures_needed
 from ledger.timestamps import format_time
 from ledger.types import NodeId
+from node.alarms import Alarm
 from node.errors import LocalizedText
 from node.replication.peers import DialFailure, Peer
 from node.replication.replica.chain import LedgerClock
-from node.replication.replica.ports import Alarm
 from node.replication.replica.replica import Replica
 from node.system.active_alarms import Alarms
 from node.system.trusted_time import GuardedClock

@@ -16,9 +16,8 @@ from pathlib import Path
 from threading import Condition, Lock
 from typing import Any
 
-from node.errors import Unavailable
-from node.replication.replica.errors import NodeError
-from node.replication.replica.ports import Alarm
+from node.alarms import Alarm
+from node.errors import NodeError, Unavailable
 from node.replication.storage.leveldb import (
     DISK_ERRORS,
     LARGE_STORE_OPTIONS,

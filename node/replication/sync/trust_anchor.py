@@ -16,9 +16,9 @@ from ledger.blocks import VoterSets
 from ledger.checkpoints import Certificate
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
+from node.alarms import Alarm
 from node.config import Config
 from node.errors import ConfigInvalid, Unavailable
-from node.replication.replica.ports import Alarm
 from node.replication.runtime.node import Node
 from node.replication.runtime.prover import create_prover
 from node.system.files import unreadable, write_atomically

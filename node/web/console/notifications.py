@@ -26,10 +26,10 @@ from contracts.consortium import get_active_departments
 from contracts.governance import get_open_proposals
 from contracts.grants import Grant, NextAction, get_next_action
 from ledger.quotas import select_fairly
+from node.alarms import Alarm
 from node.config import split_email_addresses
+from node.errors import NodeError
 from node.outbound.mail import deliver
-from node.replication.replica.errors import NodeError
-from node.replication.replica.ports import Alarm
 from node.replication.storage.ledger_view import LedgerView
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically

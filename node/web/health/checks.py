@@ -30,14 +30,13 @@ from ledger.errors import LedgerError
 from ledger.timestamps import format_date, format_time
 from node.alarms import ALARMS
 from node.config import Config
-from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, join_localized
+from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, NodeError, join_localized
 from node.gateway.exchange.vault import check_vault_exists
 from node.privacy.oidc.issuer_keys import IssuerStatus
 from node.replication.credentials.identity import load_genesis, load_identity, read_disabled_marker
 from node.replication.credentials.tls_certificate import create_tls_context, tls_files
 from node.replication.credentials.tokens import Token, TokenStore
 from node.replication.peers import DialFailure
-from node.replication.replica.errors import NodeError
 from node.replication.runtime.clock_guard import HOLD_REMEDY, describe_hold
 from node.replication.runtime.peer_monitor import format_skew
 from node.replication.storage.leveldb import check_store_exists

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
+from node.alarms import Alarm
 from node.replication.credentials.pkcs11 import Pkcs11Signer
-from node.replication.replica.ports import Alarm
 from node.system.active_alarms import Alarms
 from node.system.threads import in_thread
 

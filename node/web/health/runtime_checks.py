@@ -20,7 +20,7 @@ from ledger.checkpoints import signatures_needed
 from ledger.timestamps import LATEST_MS
 from ledger.types import NodeId
 from node.alarms import ALARMS
-from node.errors import LocalizedText, join_localized
+from node.errors import LocalizedText, NodeError, join_localized
 from node.gateway.exchange.consumer.balancer import LoadBalancer
 from node.gateway.exchange.provider.readiness import find_clock_skew_reason
 from node.privacy.consent.fetcher import ConsentSync
@@ -30,7 +30,6 @@ from node.privacy.usage_index.indexer import UsageIndexer
 from node.replication.peers import DialFailure, PeerUnavailable, RpcError
 from node.replication.peers.dialer import KEY_MISMATCH
 from node.replication.peers.rpc import read_response
-from node.replication.replica.errors import NodeError
 from node.replication.replica.rollback_guard import ReplicaStatus
 from node.replication.runtime.clock_guard import HOLD_REMEDY
 from node.replication.runtime.node import Node

@@ -30,12 +30,12 @@ from node.admin.server.main import serve
 from node.admin.server.reload import hot_reload
 from node.admin.server.wiring import run_node
 from node.config import SECTIONS, load_config
+from node.errors import NodeError
 from node.gateway.sources.config import _SCHEMAS
 from node.replication.credentials.identity import destroy_keys, mark_keys_disabled
 from node.replication.credentials.tls_certificate import HttpCertificate
 from node.replication.peers.tls import create_certificate
 from node.replication.replica.chain import STORE_NAME, STORE_VERSION
-from node.replication.replica.errors import NodeError
 
 PREPARE = runpy.run_path(str(PROJECT / "docker/helm/concordat/files/prepare.py"))
 

@@ -19,8 +19,7 @@ from ledger.errors import LedgerError
 from node.admin.commands.options import print_error
 from node.admin.server.setup import validate_setup
 from node.config import load_config
-from node.errors import ConfigInvalid
-from node.replication.replica.errors import NodeError
+from node.errors import ConfigInvalid, NodeError
 from node.system.files import write_atomically
 
 CONFIG = Path("node.toml")

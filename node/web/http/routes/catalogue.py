@@ -11,8 +11,8 @@ from contracts.shared_documents import DocumentKind, DocumentPublish
 from contracts.vocabularies import ApplicationTitle, Term, Vocabulary, get_current_terms
 from ledger.codec import Format, encode
 from ledger.translations import to_translations
+from node.errors import NodeError
 from node.replication.credentials.tokens import Token
-from node.replication.replica.errors import NodeError
 from node.web.handlers import datasets, service_files
 from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
 from node.web.handlers.context import DepartmentContext

@@ -7,8 +7,8 @@ import pytest
 
 from ledger.blocks import VoterSets
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, SignedCheckpoint
+from node.errors import SignerError
 from node.replication.replica.cosigning import Cosigner, is_same_day
-from node.replication.replica.errors import SignerError
 
 DAY_S = 86_400
 VOTERS = tuple(bytes([number]) * 32 for number in range(1, 4))
