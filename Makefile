@@ -14,7 +14,7 @@ PYTEST := $(BIN)/pytest
 # One more worker than CPUs, because many tests spend their time waiting for nodes.
 WORKERS ?= $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
 PARALLEL = -n $(WORKERS)
-SIM_TESTS := tests/sim tests/exhaustive
+SIM_TESTS := tests/simulation
 
 # Isolate .venv from Python settings inherited from the shell.
 unexport PYTHONHOME PYTHONPATH
@@ -63,32 +63,32 @@ test-slow: $(STAMP) ## Run the slow integration, application and browser tests
 
 test-sim: $(STAMP) ## Run the deterministic simulation and seeded-bug tests (SEED=1000 is the first of RUNS=30 seeds per mode)
 	$(PYTEST) -n auto --dist worksteal -m "slow and not extended" $(SIM_TESTS)
-	PYTHONPATH=tests $(BIN)/python -m sim $(or $(SEED),1000) $(or $(RUNS),30)
+	PYTHONPATH=tests $(BIN)/python -m simulation.replicas $(or $(SEED),1000) $(or $(RUNS),30)
 
 # These tests mostly wait for timeouts, so two files run side by side.
 faults: $(STAMP) ## Run the fault injection tests: crashes, power loss, partitions (needs root)
-	$(PYTEST) -n 2 --dist loadfile -m "faults and not (extended or interop)" tests/faults
+	$(PYTEST) -n 2 --dist loadfile -m "faults and not (extended or interop)" tests/system/faults
 
 soak: $(STAMP) ## Inject random faults under load, and report the failed lookups (MINUTES=30; SEED=… repeats a run; needs root)
-	PYTHONPATH=tests:examples $(BIN)/python -m faults.availability.soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
+	PYTHONPATH=tests:examples $(BIN)/python -m system.faults.availability.soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
-$(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/generated/,requirements.txt package.json npm-shrinkwrap.json)
+$(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/conformance/tools/generated/,requirements.txt package.json npm-shrinkwrap.json)
 	$(BIN)/python -m venv $(API_TOOLS)
-	$(API_TOOLS)/bin/python -m pip install -qq --require-hashes --only-binary :all: -r tests/generated/requirements.txt
-	cp tests/generated/*.json $(API_TOOLS)
+	$(API_TOOLS)/bin/python -m pip install -qq --require-hashes --only-binary :all: -r tests/conformance/tools/generated/requirements.txt
+	cp tests/conformance/tools/generated/*.json $(API_TOOLS)
 	PATH="$$PWD/$(API_TOOLS)/bin:$$PATH" npm ci --prefix $(API_TOOLS) --silent --ignore-scripts --no-audit --no-fund
 	@touch $@
 
 # Kinto needs an older setuptools than the other tools have, and spyne needs Python 3.11.
-$(REAL_SERVERS)/.ready: $(STAMP) tests/differential/requirements.txt
+$(REAL_SERVERS)/.ready: $(STAMP) tests/conformance/differential/requirements.txt
 	rm -rf $(REAL_SERVERS)
 	micromamba create --quiet --yes --prefix "$$PWD/$(REAL_SERVERS)" --override-channels -c conda-forge python=3.11 pip gitea=1.25
-	$(REAL_SERVERS)/bin/python -m pip install -qq --require-hashes --only-binary :all: --no-binary spyne --use-pep517 -r tests/differential/requirements.txt
+	$(REAL_SERVERS)/bin/python -m pip install -qq --require-hashes --only-binary :all: --no-binary spyne --use-pep517 -r tests/conformance/differential/requirements.txt
 	@touch $@
 
-$(FIREBIRD)/.ready: $(STAMP) tests/differential/sources/requirements.txt
+$(FIREBIRD)/.ready: $(STAMP) tests/conformance/differential/sources/requirements.txt
 	rm -rf $(FIREBIRD)
-	$(BIN)/python -m pip install -qq --require-hashes --only-binary :all: --no-deps --target $(FIREBIRD) -r tests/differential/sources/requirements.txt
+	$(BIN)/python -m pip install -qq --require-hashes --only-binary :all: --no-deps --target $(FIREBIRD) -r tests/conformance/differential/sources/requirements.txt
 	@touch $@
 
 interop-tools:
@@ -105,31 +105,31 @@ test-all: interop-tools ## Run every test, with a random seed and more examples;
 	@seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM))); \
 	echo "seed $$seed: make test-all SEED=$$seed repeats this run"; \
 	$(PYTEST) $(PARALLEL) --dist loadfile -m "not faults" --hypothesis-profile=thorough --hypothesis-seed=$$seed; \
-	PYTHONPATH=tests $(BIN)/python -m sim $$seed $(or $(RUNS),500); \
-	$(PYTEST) -m faults tests/faults
+	PYTHONPATH=tests $(BIN)/python -m simulation.replicas $$seed $(or $(RUNS),500); \
+	$(PYTEST) -m faults tests/system/faults
 
 fuzz: $(STAMP) ## Fuzz the peer protocol (SECONDS=60; CORPUS=directory saves the corpus)
-	PYTHONPATH=tests $(BIN)/python -m fuzz.peers -max_total_time=$(or $(SECONDS),60) -artifact_prefix=$(or $(CORPUS),/tmp)/ $(CORPUS)
+	PYTHONPATH=tests $(BIN)/python -m conformance.fuzz.peers -max_total_time=$(or $(SECONDS),60) -artifact_prefix=$(or $(CORPUS),/tmp)/ $(CORPUS)
 
 mutants: $(STAMP) ## Run mutation tests on the consensus package (PATTERN="consensus.log*")
 	WORKERS=$(WORKERS) bash scripts/run_mutation_tests.sh $(PATTERN)
 
 bench: $(STAMP) ## Benchmark a local cluster (AGAINST=commit, QUICK=1, WORKLOAD=ageing, ROW=expiry, SCENARIO=frozen-node, JSON=file, PROFILE=directory, FLAMES=directory)
 ifdef AGAINST
-	PYTHONPATH=tests:examples $(BIN)/python -m bench.compare '$(AGAINST)' $(addprefix --workload=,$(WORKLOAD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(JSON),--json $(JSON))
+	PYTHONPATH=tests:examples $(BIN)/python -m benchmarks.compare '$(AGAINST)' $(addprefix --workload=,$(WORKLOAD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(JSON),--json $(JSON))
 else
-	PYTHONPATH=tests:examples $(BIN)/python -m bench $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(addprefix --ageing-row=,$(ROW)) $(addprefix --scenario=,$(SCENARIO)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
+	PYTHONPATH=tests:examples $(BIN)/python -m benchmarks $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(addprefix --ageing-row=,$(ROW)) $(addprefix --scenario=,$(SCENARIO)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
 endif
 
 leader-loss: $(STAMP) ## Measure failover time after kill -9 of the leader, and that of etcd if installed (KILLS=50)
-	PYTHONPATH=tests:examples $(BIN)/python -m bench.leader_loss --kills $(or $(KILLS),50)
+	PYTHONPATH=tests:examples $(BIN)/python -m benchmarks.leader_loss --kills $(or $(KILLS),50)
 
 docs: $(STAMP) ## Regenerate the reference pages and build the site in site/ (CHECK=1 fails on stale pages instead)
 	PYTHONPATH=tests:client:examples $(BIN)/python -m docs.generate $(if $(CHECK),--check)
 	$(BIN)/mkdocs build --strict
 
 screenshots: $(STAMP) ## Regenerate the screenshots in docs/images, in 15 minutes; PARTS=console or town
-	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.screenshots $(PARTS)
+	PYTHONPATH=tests:client:examples $(BIN)/python -m system.browser.screenshots $(PARTS)
 
 messages: $(STAMP) ## Extract translatable messages into common/locale
 	$(BIN)/python -m node.web.console.message_extraction

@@ -1,4 +1,4 @@
-"""Command line of the benchmarks: `python -m bench`.
+"""Command line of the benchmarks: `python -m benchmarks`.
 
 A failing workload is reported, the others still run, and the exit code is 1. The JSON file is
 updated after each workload.
@@ -15,9 +15,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import click
-from faults.availability.scenarios import SCENARIOS
+from system.faults.availability.scenarios import SCENARIOS
 
-from bench import (
+from benchmarks import (
     audit_mirror,
     availability,
     baselines,
@@ -36,10 +36,10 @@ from bench import (
     scale_out,
     services,
 )
-from bench.ageing.workload import ROWS, ageing
-from bench.machine import Primitives, measure_primitives
-from bench.report import Comparison, Figures, Report, Result, Situation
-from bench.settings import QUICK, Settings
+from benchmarks.ageing.workload import ROWS, ageing
+from benchmarks.figures import Comparison, Figures, Report, Result, Situation
+from benchmarks.machine import Primitives, measure_primitives
+from benchmarks.settings import QUICK, Settings
 
 Workload = Callable[
     [Path, Settings, Primitives], Iterable[Result | Comparison | Situation | Figures]

@@ -4,7 +4,7 @@ Three nodes run as separate processes. One department publishes a table with a C
 department's steward requests a grant and waits until its node sees the approval, and then its
 application fetches one row. Rounds run sequentially, each with a new grant.
 
-    PYTHONPATH=tests:examples .venv/bin/python -m bench.approval_latency --requests 100
+    PYTHONPATH=tests:examples .venv/bin/python -m benchmarks.approval_latency --requests 100
 """
 
 import asyncio
@@ -16,8 +16,8 @@ from pathlib import Path
 import click
 from support.cluster import Cluster
 
-from bench.cluster import NAMES
-from bench.exchanges import (
+from benchmarks.cluster import NAMES
+from benchmarks.exchanges import (
     CONSUMER,
     POLL_S,
     add_source,
@@ -26,7 +26,7 @@ from bench.exchanges import (
     request_grant,
     wait_until_approved,
 )
-from bench.http_client import Connection
+from benchmarks.http_client import Connection
 
 
 async def run_round(

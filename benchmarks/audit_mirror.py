@@ -14,12 +14,12 @@ from pathlib import Path
 
 from support.cluster import build_command
 
-from bench import bulk, prefill, records
-from bench.cluster import BenchCluster, run_cluster
-from bench.driver import Run
-from bench.machine import Primitives
-from bench.report import Result, summarize
-from bench.settings import Settings
+from benchmarks import bulk, prefill, records
+from benchmarks.cluster import BenchCluster, run_cluster
+from benchmarks.driver import Run
+from benchmarks.figures import Result, summarize
+from benchmarks.machine import Primitives
+from benchmarks.settings import Settings
 
 GRANTS = 20
 

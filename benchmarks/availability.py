@@ -1,17 +1,17 @@
-"""Workload `availability`: the latencies in the scenarios of `faults.availability`."""
+"""Workload `availability`: the latencies in the scenarios of `system.faults.availability`."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import click
-from faults.availability.deployment import deploy
-from faults.availability.outcome import Outcome
-from faults.availability.scenarios import SCENARIOS, play, warm_up
-from faults.availability.traffic import count_errors, get_median_s, select
+from system.faults.availability.deployment import deploy
+from system.faults.availability.outcome import Outcome
+from system.faults.availability.scenarios import SCENARIOS, play, warm_up
+from system.faults.availability.traffic import count_errors, get_median_s, select
 
-from bench.machine import Primitives
-from bench.report import Situation
-from bench.settings import Settings
+from benchmarks.figures import Situation
+from benchmarks.machine import Primitives
+from benchmarks.settings import Settings
 
 LONG_SCENARIOS = ("overloaded-register", "lookup-cost")
 """They run twice as long, because they have few requests to measure."""

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import click
 
-from bench.machine import Primitives
-from bench.measure import measure
-from bench.peers.etcd import Etcd
-from bench.report import Result
-from bench.settings import Settings
+from benchmarks.figures import Result
+from benchmarks.machine import Primitives
+from benchmarks.measure import measure
+from benchmarks.peers.etcd import Etcd
+from benchmarks.settings import Settings
 
 VALUE_BYTES = 256
 

@@ -12,15 +12,15 @@ from pathlib import Path
 
 import msgspec
 
-from bench import limit
-from bench.cluster import DAY_MS, BenchCluster, run_cluster
-from bench.driver import drive
-from bench.http_client import Connection
-from bench.machine import Primitives
-from bench.measure import measure
-from bench.records import DATASET, publish
-from bench.report import Result
-from bench.settings import Settings
+from benchmarks import limit
+from benchmarks.cluster import DAY_MS, BenchCluster, run_cluster
+from benchmarks.driver import drive
+from benchmarks.figures import Result
+from benchmarks.http_client import Connection
+from benchmarks.machine import Primitives
+from benchmarks.measure import measure
+from benchmarks.records import DATASET, publish
+from benchmarks.settings import Settings
 from node.gateway.exchange.external.bulk import BATCH_ITEMS_MAX
 from node.web.http.routes.external_exchanges import NDJSON
 

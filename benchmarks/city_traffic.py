@@ -4,7 +4,7 @@ Three consumers use 300 grants of three providers, and a seventh node only keeps
 node of each role votes. Arrivals are a Poisson process, and the grants' popularity follows Zipf's
 law. The load is open-loop: a latency counts from the time at which its request was due.
 
-Two providers read PostgreSQL, and the third an HTTP table (`bench.registers`).
+Two providers read PostgreSQL, and the third an HTTP table (`benchmarks.registers`).
 """
 
 import asyncio
@@ -23,11 +23,11 @@ from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
 from audit.sources.directory import DirectorySource
-from bench.driver import Run, drive
-from bench.http_client import Connection
-from bench.machine import process_cpu_s
-from bench.registers import DATASET, FIELDS, RESIDENTS, build_row, run_api, run_database
-from bench.settings import Settings
+from benchmarks.driver import Run, drive
+from benchmarks.http_client import Connection
+from benchmarks.machine import process_cpu_s
+from benchmarks.registers import DATASET, FIELDS, RESIDENTS, build_row, run_api, run_database
+from benchmarks.settings import Settings
 from contracts.calendars import DAY_MS
 from ledger import store_keys
 

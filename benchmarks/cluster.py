@@ -11,11 +11,11 @@ from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.offline_ledger import RecordSigner
 
-from bench.flames import FlameGraphSampler
-from bench.http_client import Connection
-from bench.machine import Usage, usage
-from bench.settings import Settings
-from bench.traffic import sent_bytes
+from benchmarks.flames import FlameGraphSampler
+from benchmarks.http_client import Connection
+from benchmarks.machine import Usage, usage
+from benchmarks.settings import Settings
+from benchmarks.traffic import sent_bytes
 from ledger.genesis import Setting
 
 NAMES = ("housing", "tourism", "transport", "health", "schools", "taxes", "police")
@@ -110,7 +110,7 @@ def run_cluster(
         settings.profile.mkdir(parents=True, exist_ok=True)
         for name, department in cluster.departments.items():
             profile = settings.profile / f"{folder.name}-{name}.pstats"
-            department.launcher = (sys.executable, "-m", "bench.profiled", str(profile))
+            department.launcher = (sys.executable, "-m", "benchmarks.profiled", str(profile))
     try:
         bootstrap_cluster(cluster, genesis)
         before_start(cluster)

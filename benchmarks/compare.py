@@ -2,7 +2,7 @@
 
 A machine's speed drifts, so the two versions run in alternation, and each ratio is the median over
 the rounds. Formats differ between versions, so each one runs its own benchmarks in its own
-environment. A run is one `python -m bench --quick --workload NAME`. The exceptions are the
+environment. A run is one `python -m benchmarks --quick --workload NAME`. The exceptions are the
 `SHARED_WORKLOADS`.
 """
 
@@ -19,10 +19,10 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from bench.__main__ import WORKLOADS
-from bench.report import Figures, format_figure
+from benchmarks.__main__ import WORKLOADS
+from benchmarks.figures import Figures, format_figure
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 CHECKOUTS = ROOT / ".venv" / "bench-commits"
 """Holds each compared commit with its environment, about 700 MB, until `make clean`."""
 
@@ -36,7 +36,7 @@ import importlib, json, pathlib, sys, tempfile
 import bench
 package, name, output = sys.argv[1:]
 bench.__path__ = [package]
-from bench.settings import QUICK
+from benchmarks.settings import QUICK
 workload = getattr(importlib.import_module(f"bench.{name}"), name)
 figures = {}
 with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
@@ -47,7 +47,7 @@ pathlib.Path(output).write_text(json.dumps(figures))
 
 _LIST_WORKLOADS = """
 import json
-from bench.__main__ import WORKLOADS
+from benchmarks.__main__ import WORKLOADS
 print(json.dumps({function.__name__: name for name, function in WORKLOADS.items()}))
 """
 """A program that maps each workload's function to its name, which may differ between versions."""

@@ -5,7 +5,7 @@ space than batched exchanges. The output is in bytes per exchange: keys and valu
 LevelDB's files, then those of a fresh copy. The difference is garbage that LevelDB has not
 compacted yet, about ten megabytes regardless of ledger length.
 
-    PYTHONPATH=tests:examples .venv/bin/python -m bench.disk_usage --exchanges 20000
+    PYTHONPATH=tests:examples .venv/bin/python -m benchmarks.disk_usage --exchanges 20000
 """
 
 import os

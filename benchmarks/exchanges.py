@@ -6,7 +6,7 @@ afterwards. The baseline is the same query run directly on the table.
 
 `approvals`: A steward requests a grant, which a policy on the provider's node approves. The
 operation ends when the steward's node has emitted the event and allows exchanges.
-`bench.approval_latency` also measures the first exchange.
+`benchmarks.approval_latency` also measures the first exchange.
 """
 
 import asyncio
@@ -19,14 +19,14 @@ from pathlib import Path
 
 from support.cluster import Cluster
 
-from bench import limit
-from bench.cluster import DAY_MS, NAMES, BenchCluster, run_cluster
-from bench.driver import Run, drive
-from bench.http_client import Connection
-from bench.machine import Primitives
-from bench.measure import measure
-from bench.report import Result, summarize
-from bench.settings import Settings
+from benchmarks import limit
+from benchmarks.cluster import DAY_MS, NAMES, BenchCluster, run_cluster
+from benchmarks.driver import Run, drive
+from benchmarks.figures import Result, summarize
+from benchmarks.http_client import Connection
+from benchmarks.machine import Primitives
+from benchmarks.measure import measure
+from benchmarks.settings import Settings
 
 PROVIDER, CONSUMER = NAMES[:2]
 ROWS = 1_000

@@ -25,13 +25,13 @@ from concordat_client import Client
 from support.cluster import Cluster
 from support.databases import postgres
 
-from bench import exchanges
-from bench.cluster import run_cluster
-from bench.driver import Run
-from bench.exchanges import CONSUMER, PROVIDER, PURPOSE
-from bench.machine import Primitives, usage
-from bench.report import Result, summarize
-from bench.settings import Settings
+from benchmarks import exchanges
+from benchmarks.cluster import run_cluster
+from benchmarks.driver import Run
+from benchmarks.exchanges import CONSUMER, PROVIDER, PURPOSE
+from benchmarks.figures import Result, summarize
+from benchmarks.machine import Primitives, usage
+from benchmarks.settings import Settings
 
 FIELDS = {"id": "text", "name": "text", "born": "date", "rooms": "integer", "income": "decimal"}
 COLUMNS = "id text, name text, born date, rooms bigint, income decimal(12, 2)"

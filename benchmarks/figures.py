@@ -12,8 +12,8 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from bench.driver import Run
-from bench.machine import Primitives
+from benchmarks.driver import Run
+from benchmarks.machine import Primitives
 
 Figures = dict[str, float]
 """Measured values by label. A label ends with its unit."""
@@ -30,7 +30,7 @@ class Result:
         cpu_s_per_1000: CPU time of all nodes per 1,000 operations.
         rss_max_mb: Resident memory of the largest process, including mapped files.
         own_max_mb: The same without mapped files.
-        limit_rate: Theoretical limit on this machine (`bench.limit`), or None if undefined.
+        limit_rate: Theoretical limit on this machine (`benchmarks.limit`), or None if undefined.
     """
 
     workload: str

@@ -1,10 +1,10 @@
 """Workloads `growth` and `voters`: scaling with ledger length and cluster size.
 
 `growth`: One cluster's ledger grows to each configured size, first with signed records and then
-with batched receipts (`bench.prefill`). At each size all nodes restart, so that memory reflects the
-size and not the growth. Once the stores are idle, the workload measures 256 clients, reads by ID,
-proofs and memory. Because machine speed drifts, runs alternate between this ledger and a new one of
-the smallest size, and the notes compare the two.
+with batched receipts (`benchmarks.prefill`). At each size all nodes restart, so that memory
+reflects the size and not the growth. Once the stores are idle, the workload measures 256 clients,
+reads by ID, proofs and memory. Because machine speed drifts, runs alternate between this ledger and
+a new one of the smallest size, and the notes compare the two.
 
 `voters`: One client and 64 clients on 3, 5 and 7 voters.
 """
@@ -15,14 +15,14 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from bench import bulk, ledgers, records
-from bench.cluster import BenchCluster, run_cluster
-from bench.driver import drive
-from bench.machine import Primitives
-from bench.measure import measure
-from bench.prefill import BLOCK_EXCHANGES, add_exchanges, grow
-from bench.report import Result, merge_results
-from bench.settings import Settings
+from benchmarks import bulk, ledgers, records
+from benchmarks.cluster import BenchCluster, run_cluster
+from benchmarks.driver import drive
+from benchmarks.figures import Result, merge_results
+from benchmarks.machine import Primitives
+from benchmarks.measure import measure
+from benchmarks.prefill import BLOCK_EXCHANGES, add_exchanges, grow
+from benchmarks.settings import Settings
 from ledger.records import parse_record
 
 CLIENTS = 64

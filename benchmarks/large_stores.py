@@ -29,13 +29,13 @@ from support.aged_history import (
 from support.aged_indexes import INDEX_DIRECTORY
 from support.cluster import build_command, run
 
-from bench.ageing import jobs
-from bench.ageing.manual_jobs import LAUNCHER
-from bench.ageing.meter import LookupClient, Meter, get_pid, time_ms
-from bench.control_groups import ControlGroup
-from bench.machine import Primitives, usage
-from bench.report import Comparison, Figures
-from bench.settings import Settings
+from benchmarks.ageing import jobs
+from benchmarks.ageing.manual_jobs import LAUNCHER
+from benchmarks.ageing.meter import LookupClient, Meter, get_pid, time_ms
+from benchmarks.control_groups import ControlGroup
+from benchmarks.figures import Comparison, Figures
+from benchmarks.machine import Primitives, usage
+from benchmarks.settings import Settings
 from contracts.calendars import DAY_MS
 
 GRANTS = 400

@@ -23,7 +23,7 @@ import click
 import httpx2
 from support.cluster import TITLES, Cluster
 
-from bench.peers.etcd import Etcd
+from benchmarks.peers.etcd import Etcd
 
 CLIENTS_PER_PROCESS = 3
 ATTEMPT_S = 0.6

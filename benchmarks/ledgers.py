@@ -18,14 +18,14 @@ from pathlib import Path
 from support.cluster import Department
 from support.proposals import admit_department, init_new_department
 
-from bench.bulk import PROVIDER, create_grant, post_receipts
-from bench.cluster import BenchCluster, run_cluster
-from bench.driver import Run
-from bench.flames import FlameGraphSampler
-from bench.machine import Primitives
-from bench.records import build_grant_request, post_record, publish
-from bench.report import Result, summarize
-from bench.settings import Settings
+from benchmarks.bulk import PROVIDER, create_grant, post_receipts
+from benchmarks.cluster import BenchCluster, run_cluster
+from benchmarks.driver import Run
+from benchmarks.figures import Result, summarize
+from benchmarks.flames import FlameGraphSampler
+from benchmarks.machine import Primitives
+from benchmarks.records import build_grant_request, post_record, publish
+from benchmarks.settings import Settings
 
 CATCH_UP_S_MAX = 600.0
 POLL_S = 0.05

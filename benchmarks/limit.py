@@ -7,7 +7,7 @@ execution, storage, networking and clients are assumed to be free.
 from dataclasses import astuple, dataclass, replace
 from operator import add
 
-from bench.machine import Primitives
+from benchmarks.machine import Primitives
 from node.replication.replica.settings import ReplicaSettings
 
 RECORD_HASHES = 10

@@ -9,10 +9,10 @@ from pathlib import Path
 import sqlalchemy
 from support.databases import mariadb, postgres
 
-from bench.driver import Run
-from bench.machine import Primitives
-from bench.report import Result, summarize
-from bench.settings import Settings
+from benchmarks.driver import Run
+from benchmarks.figures import Result, summarize
+from benchmarks.machine import Primitives
+from benchmarks.settings import Settings
 from contracts.catalogue import Condition, Query, SourceField
 from node.gateway.sources.base import Source
 from node.gateway.sources.config import load_sources

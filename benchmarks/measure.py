@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
-from bench.driver import Run
-from bench.http_client import Connection
-from bench.machine import Usage
-from bench.report import Result, summarize
-from bench.settings import Settings
+from benchmarks.driver import Run
+from benchmarks.figures import Result, summarize
+from benchmarks.http_client import Connection
+from benchmarks.machine import Usage
+from benchmarks.settings import Settings
 
 
 class System(Protocol):

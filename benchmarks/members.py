@@ -13,12 +13,12 @@ from pathlib import Path
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
-from bench import records
-from bench.cluster import BenchCluster
-from bench.driver import Run
-from bench.machine import Primitives, usage
-from bench.report import Result, summarize
-from bench.settings import Settings
+from benchmarks import records
+from benchmarks.cluster import BenchCluster
+from benchmarks.driver import Run
+from benchmarks.figures import Result, summarize
+from benchmarks.machine import Primitives, usage
+from benchmarks.settings import Settings
 from node.admin.server.audit_log import FLUSH_INTERVAL_S
 
 VOTERS = 5

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from support.ports import free_ports
 
-from bench.machine import Usage, usage
+from benchmarks.machine import Usage, usage
 
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 10.0
@@ -58,7 +58,7 @@ server {{
 
 @dataclass(frozen=True, slots=True)
 class Proxies:
-    """Two proxies as a `bench.measure.System`. Its usage excludes the service behind them."""
+    """Two proxies as a `benchmarks.measure.System`. Its usage excludes the service behind them."""
 
     service_port: int
     consumer_port: int

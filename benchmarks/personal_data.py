@@ -12,13 +12,13 @@ from pathlib import Path
 
 from support.cluster import Cluster
 
-from bench.city_traffic import RUN_S, Traffic, share_registers
-from bench.cluster import NAMES, BenchCluster, run_cluster
-from bench.delayed_link import DelayedLink
-from bench.machine import process_cpu_s
-from bench.registers import Register, run_api, run_database
-from bench.report import Figures
-from bench.settings import Settings
+from benchmarks.city_traffic import RUN_S, Traffic, share_registers
+from benchmarks.cluster import NAMES, BenchCluster, run_cluster
+from benchmarks.delayed_link import DelayedLink
+from benchmarks.figures import Figures
+from benchmarks.machine import process_cpu_s
+from benchmarks.registers import Register, run_api, run_database
+from benchmarks.settings import Settings
 
 PROVIDER, CONSUMER = NAMES[:2]
 CLIENTS = 64

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from support.offline_ledger import SETTINGS, RecordSigner, extend
 
-from bench.cluster import BenchCluster
-from bench.records import build_grant_request
+from benchmarks.cluster import BenchCluster
+from benchmarks.records import build_grant_request
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,

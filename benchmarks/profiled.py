@@ -1,4 +1,4 @@
-"""Runs a node under cProfile: `python -m bench.profiled FILE concordat-node …`.
+"""Runs a node under cProfile: `python -m benchmarks.profiled FILE concordat-node …`.
 
 Profiling starts on the first SIGUSR1, to exclude startup. The `pstats` data is written to FILE when
 the node exits. Times are CPU time of the event loop thread, so waiting and other processes do not

@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 
-from bench.cluster import BenchCluster, run_cluster
-from bench.driver import Run, drive
-from bench.machine import Primitives
-from bench.measure import measure
-from bench.records import build_grant_request, post_record, publish
-from bench.report import Result, summarize
-from bench.settings import Settings
+from benchmarks.cluster import BenchCluster, run_cluster
+from benchmarks.driver import Run, drive
+from benchmarks.figures import Result, summarize
+from benchmarks.machine import Primitives
+from benchmarks.measure import measure
+from benchmarks.records import build_grant_request, post_record, publish
+from benchmarks.settings import Settings
 from contracts.state_machine import parse_candidate
 
 WRITERS, READERS = 16, 8

@@ -10,14 +10,14 @@ from pathlib import Path
 
 from support.offline_ledger import RecordSigner
 
-from bench import limit
-from bench.cluster import DAY_MS, BenchCluster, run_cluster
-from bench.driver import drive
-from bench.http_client import Connection
-from bench.machine import Primitives
-from bench.measure import measure
-from bench.report import Result
-from bench.settings import Settings
+from benchmarks import limit
+from benchmarks.cluster import DAY_MS, BenchCluster, run_cluster
+from benchmarks.driver import drive
+from benchmarks.figures import Result
+from benchmarks.http_client import Connection
+from benchmarks.machine import Primitives
+from benchmarks.measure import measure
+from benchmarks.settings import Settings
 from contracts.grants import GrantRequest
 from contracts.limits import Limits
 

@@ -6,7 +6,7 @@ approver revokes mid-stream. Around that time the provider is briefly stopped wi
 delay runs from when the consumer sees the certified revocation until the last chunk arrives. Chunks
 sent earlier may still be in buffers.
 
-    PYTHONPATH=tests:examples .venv/bin/python -m bench.revocation --rounds 10
+    PYTHONPATH=tests:examples .venv/bin/python -m benchmarks.revocation --rounds 10
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from typing import Any
 import click
 from support.cluster import Cluster
 
-from bench.cluster import DAY_MS, NAMES
+from benchmarks.cluster import DAY_MS, NAMES
 from contracts.grants import GrantRequest, get_grant
 from contracts.limits import Limits
 from node.admin.dev import _submit

@@ -1,7 +1,7 @@
 """Workload `scale-out`: a provider's capacity with one node and with three.
 
 One machine stands in for several. Each of the provider's nodes is limited to `NODE_CORES`, so that
-they are the bottleneck. The traffic is that of `bench.city_traffic`, and the consumers vote.
+they are the bottleneck. The traffic is that of `benchmarks.city_traffic`, and the consumers vote.
 """
 
 import asyncio
@@ -12,10 +12,10 @@ from pathlib import Path
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
-from bench.city_traffic import CONSUMERS, Traffic, share_registers
-from bench.control_groups import ControlGroup
-from bench.registers import Register, run_database
-from bench.report import Figures
+from benchmarks.city_traffic import CONSUMERS, Traffic, share_registers
+from benchmarks.control_groups import ControlGroup
+from benchmarks.figures import Figures
+from benchmarks.registers import Register, run_database
 
 PROVIDER_NODES = ("police", "police-2", "police-3")
 NODE_CORES = 0.25

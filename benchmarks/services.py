@@ -24,16 +24,16 @@ import click
 from support.cluster import Cluster
 from support.services import OPENAPI, describe_service
 
-from bench import exchanges
-from bench.cluster import BenchCluster, run_cluster
-from bench.driver import drive
-from bench.exchanges import CONSUMER, PROVIDER
-from bench.http_client import Connection
-from bench.machine import Primitives
-from bench.measure import System, measure
-from bench.nginx import HOST, Proxies, run_nginx
-from bench.report import Result, merge_results
-from bench.settings import Settings
+from benchmarks import exchanges
+from benchmarks.cluster import BenchCluster, run_cluster
+from benchmarks.driver import drive
+from benchmarks.exchanges import CONSUMER, PROVIDER
+from benchmarks.figures import Result, merge_results
+from benchmarks.http_client import Connection
+from benchmarks.machine import Primitives
+from benchmarks.measure import System, measure
+from benchmarks.nginx import HOST, Proxies, run_nginx
+from benchmarks.settings import Settings
 from contracts.services import Operation, Service, SubjectLocator
 from node.web.handlers.serializers import to_jsonable
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 
 class AgeingSizes(NamedTuple):
-    """Sizes of the consortia in workload `ageing` (`bench.ageing.fixtures`).
+    """Sizes of the consortia in workload `ageing` (`benchmarks.ageing.fixtures`).
 
     Attributes:
         grants: Grants of the wide consortium.
@@ -47,7 +47,7 @@ class Settings:
         ageing_rows: The rows that workload `ageing` measures. Empty means all.
         scenarios: The scenarios that workload `availability` plays. Empty means its usual ones.
         profile: Directory for node profiles. Profiling makes nodes several times slower.
-        flames: Directory for flame graphs, with a subdirectory per workload (`bench.flames`).
+        flames: Directory for flame graphs, with a subdirectory per workload (`benchmarks.flames`).
     """
 
     runs: int = 5

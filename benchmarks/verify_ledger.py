@@ -1,6 +1,6 @@
 """Measures the CPU cost of ledger verification beyond signature checks.
 
-    python tests/bench/verify_ledger.py [RECORDS] [BULK_RECEIPTS] [PROCESSES]
+    python benchmarks/verify_ledger.py [RECORDS] [BULK_RECEIPTS] [PROCESSES]
 
 Builds two ledgers on disk, with leaves and attachments as in a ledger export: one of individually
 signed records and one of bulk receipts, 5,000 per record. Each is verified as by
@@ -30,7 +30,7 @@ from typing import Any
 
 from common import leveldb
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 for folder in (ROOT, ROOT / "tests"):
     sys.path.insert(0, str(folder))
 

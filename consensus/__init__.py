@@ -59,7 +59,7 @@ Membership changes use joint consensus and take effect when their entry is appli
 why that is safe. A removed voter still receives entries while the driver lists it as a learner.
 
 The following suffices to replay another implementation's scenarios and to check invariants after
-each step, as tests/scenarios/adapter.py does with etcd's scenarios.
+each step, as tests/simulation/scenarios/adapter.py does with etcd's scenarios.
 
 | to observe                         | read                                                        |
 |------------------------------------|-------------------------------------------------------------|

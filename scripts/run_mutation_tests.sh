@@ -12,8 +12,8 @@ set -euo pipefail
 root="$(cd "$(dirname "$0")/.." && pwd)"
 package="${PACKAGE:-consensus}"
 case "$package" in
-    consensus) paper_tests="tests/paper/test_raft_*.py" ;;
-    ledger) paper_tests="tests/paper/test_rfc9162_vectors.py" ;;
+    consensus) paper_tests="tests/conformance/paper/test_raft_*.py" ;;
+    ledger) paper_tests="tests/conformance/paper/test_rfc9162_vectors.py" ;;
     audit) paper_tests="" ;;
     *) echo "unsupported PACKAGE=$package: use consensus, ledger or audit" >&2; exit 2 ;;
 esac
@@ -23,7 +23,7 @@ folder="$(cd "$folder" && pwd)"
 rm -rf "${folder:?}/$package" "$folder/tests" "$folder/mutants/tests"
 # Copy the package, its tests and all shared test code. Other packages come from the checkout.
 cd "$root"
-cp --parents -r "$package" "tests/unit/$package" tests/support tests/vectors $paper_tests "$folder/"
+cp --parents -r "$package" "tests/unit/$package" tests/support tests/conformance/vectors $paper_tests "$folder/"
 find tests -name '*.py' ! -name 'test_*.py' ! -name conftest.py \
     -exec cp --parents -t "$folder" {} +
 only="[]"
@@ -86,7 +86,7 @@ source_paths = ["$package"]
 only_mutate = $only
 process_isolation = "$isolation"
 pytest_add_cli_args = ["-p", "no:cacheprovider", "-k", "not in_a_process_with_neither"]
-pytest_add_cli_args_test_selection = ["tests/unit", "tests/paper"]
+pytest_add_cli_args_test_selection = ["tests/unit", "tests/conformance/paper"]
 timeout_constant = 3.0
 timeout_multiplier = 5.0
 use_git_change_detection = false

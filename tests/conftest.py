@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, settings
 PROJECT = Path(__file__).resolve().parent.parent
 
 # Failed assertions in shared harnesses show their values, like those in test modules.
-pytest.register_assert_rewrite("support", "differential.comparison")
+pytest.register_assert_rewrite("support", "conformance.differential.comparison")
 
 # Tables fit COLUMNS, which the shell may export, and which readline sets for child processes.
 os.environ.pop("COLUMNS", None)
@@ -43,7 +43,9 @@ settings.load_profile("quick")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add `--rewrite`, which updates golden files. Review the diff before committing it."""
-    parser.addoption("--rewrite", action="store_true", help="rewrite tests/scenarios/*.txt")
+    parser.addoption(
+        "--rewrite", action="store_true", help="rewrite tests/simulation/scenarios/*.txt"
+    )
 
 
 def pytest_configure() -> None:
@@ -80,7 +82,14 @@ def pytest_runtest_setup() -> None:
     os.umask(0o022)
 
 
-NO_COVERAGE_DIRS = ("apps", "attacks", "browser", "exhaustive", "integration", "sim")
+NO_COVERAGE_DIRS = (
+    "conformance/tools/",
+    "conformance/verifiers/",
+    "integration/",
+    "simulation/exhaustive/",
+    "simulation/replicas/",
+    "system/",
+)
 """Test directories that run without coverage, which would make the longest tests 4 times slower.
 
 The remaining tests must cover the cores on their own.
@@ -93,7 +102,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 
     pytest-cov's `no_cover` marker stops only one tracer, but an xdist worker has two.
     """
-    if item.path.relative_to(PROJECT / "tests").parts[0] not in NO_COVERAGE_DIRS:
+    if not item.path.relative_to(PROJECT / "tests").as_posix().startswith(NO_COVERAGE_DIRS):
         return (yield)
     tracer, thread_tracer = sys.gettrace(), threading.gettrace()
     sys.settrace(None)

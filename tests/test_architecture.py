@@ -51,7 +51,7 @@ def test_replica_imports_no_runtime_modules() -> None:
 def test_no_unexpected_top_level_package_exists() -> None:
     root = Path(__file__).resolve().parent.parent
     packages = {path.parent.name for path in root.glob("*/__init__.py")}
-    assert packages == PACKAGES
+    assert packages == {*PACKAGES, "benchmarks"}
 
 
 def test_the_client_and_the_node_share_no_code() -> None:

@@ -170,7 +170,9 @@ def test_no_todo_markers_remain() -> None:
 def test_lock_files_have_hashes_and_no_urls() -> None:
     lock = (ROOT / "requirements.lock").read_text(encoding="utf-8")
     assert "://" not in lock and "--hash=sha256:" in lock
-    packages = (ROOT / "tests" / "generated" / "npm-shrinkwrap.json").read_text(encoding="utf-8")
+    packages = (ROOT / "tests/conformance/tools/generated/npm-shrinkwrap.json").read_text(
+        encoding="utf-8"
+    )
     assert '"resolved"' not in packages and '"integrity": "sha512-' in packages
 
 
@@ -224,7 +226,7 @@ IMPORT_STATEMENT = re.compile(
 
 
 def test_no_module_imports_a_test_module() -> None:
-    paths = source_files("tests", "docs/generate", "scripts")
+    paths = source_files("tests", "benchmarks", "docs/generate", "scripts")
     test_modules = {path.stem for path in paths if path.stem.startswith("test_")}
     violations = []
     for path in paths:
@@ -257,13 +259,15 @@ DEMO_IMPORTERS = {
 
 
 def test_tests_use_the_demo_only_through_support_modules() -> None:
-    importers = find_importers(source_files("tests", "docs/generate", "scripts"), {"demo"})
+    importers = find_importers(
+        source_files("tests", "benchmarks", "docs/generate", "scripts"), {"demo"}
+    )
     assert importers == DEMO_IMPORTERS, "use support.cluster, support.ports or support.demo_scenes"
 
 
 def test_examples_do_not_import_test_code() -> None:
     packages = {path.parent.name for path in (ROOT / "tests").glob("*/__init__.py")}
-    assert find_importers(source_files("examples"), {"tests", *packages}) == set()
+    assert find_importers(source_files("examples"), {"tests", "benchmarks", *packages}) == set()
 
 
 def test_annotations_with_duckdb_classes_are_not_evaluated() -> None:
@@ -273,7 +277,7 @@ def test_annotations_with_duckdb_classes_are_not_evaluated() -> None:
     example, still refers to the pytest session, and through it to every test.
     """
     violations = []
-    for path in source_files(*PACKAGES, "examples", "tests"):
+    for path in source_files(*PACKAGES, "examples", "tests", "benchmarks"):
         source = path.read_text(encoding="utf-8")
         is_postponed = "from __future__ import annotations" in source
         if re.search(r"\bDuckDBPy[A-Z]", source) and not is_postponed:

@@ -13,12 +13,12 @@ from support.aged_history import DEPARTMENTS, PROVIDER, quarter_start_ms
 from support.cluster import Department, build_command, run
 from support.proposals import admit_department, init_new_department
 
-from bench.ageing.manual_jobs import TIMEOUT_S
-from bench.ageing.meter import Meter, get_pid, time_ms
-from bench.ageing.storage import measure_directory_bytes
-from bench.machine import process_cpu_s, usage
-from bench.report import Figures
-from bench.settings import AgeingSizes
+from benchmarks.ageing.manual_jobs import TIMEOUT_S
+from benchmarks.ageing.meter import Meter, get_pid, time_ms
+from benchmarks.ageing.storage import measure_directory_bytes
+from benchmarks.figures import Figures
+from benchmarks.machine import process_cpu_s, usage
+from benchmarks.settings import AgeingSizes
 from cli.output import CommandError
 
 KILLED_AFTER = 0.7

@@ -15,8 +15,8 @@ from tempfile import TemporaryDirectory
 from support.aged_consortium import AgedConsortium
 from support.aged_history import Plan, last_midnight_ms, quarter_of, quarter_start_ms
 
-from bench.ageing.manual_jobs import LAUNCHER
-from bench.settings import AgeingSizes
+from benchmarks.ageing.manual_jobs import LAUNCHER
+from benchmarks.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 
 WIDE_AGES = (1, 12)
@@ -37,7 +37,7 @@ def plan_wide(sizes: AgeingSizes) -> list[Plan]:
 
 
 def plan_overview(sizes: AgeingSizes) -> list[Plan]:
-    """Plan a consortium with all the city's grants. `bench.ageing.usage_stats` adds its traffic."""
+    """Plan a consortium with all the city's grants. `usage_stats` adds its traffic."""
     return [Plan(quarters, grants=2 * sizes.grants, lookups=0) for quarters in OVERVIEW_AGES]
 
 

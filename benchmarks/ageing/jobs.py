@@ -11,10 +11,10 @@ from typing import NamedTuple
 from support.aged_consortium import AgedConsortium
 from support.aged_history import CONSUMER, PROVIDER, RECOUNTER, open_history, open_node_vault
 
-from bench.ageing.manual_jobs import poll
-from bench.ageing.meter import Cost, LookupClient, Meter, get_pid, time_ms
-from bench.report import Figures
-from bench.settings import AgeingSizes
+from benchmarks.ageing.manual_jobs import poll
+from benchmarks.ageing.meter import Cost, LookupClient, Meter, get_pid, time_ms
+from benchmarks.figures import Figures
+from benchmarks.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 from node.gateway.exchange.batcher import ACKNOWLEDGEMENT_DELAY_S
 from node.gateway.exchange.vault import Scope

@@ -1,6 +1,6 @@
 """Launches a node whose long jobs run only on request, so that each can be timed alone.
 
-    python -m bench.ageing.manual_jobs concordat-node run ...
+    python -m benchmarks.ageing.manual_jobs concordat-node run ...
 
 Each job listens on an abstract Unix socket, and does all its due work once per connection.
 """
@@ -20,7 +20,7 @@ from node.privacy.retention.enforcer import RetentionEnforcer
 from node.privacy.usage_index.indexer import UsageIndexer
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 
-LAUNCHER = (sys.executable, "-m", "bench.ageing.manual_jobs")
+LAUNCHER = (sys.executable, "-m", "benchmarks.ageing.manual_jobs")
 
 TIMEOUT_S = 600.0
 

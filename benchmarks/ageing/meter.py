@@ -7,12 +7,12 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import count
 from typing import NamedTuple
 
-from faults.load import wait_for
 from support.aged_consortium import SOURCE_RESIDENTS, AgedConsortium
 from support.aged_history import format_resident
 from support.cluster import Department
+from support.write_load import wait_for
 
-from bench.machine import process_cpu_s, usage
+from benchmarks.machine import process_cpu_s, usage
 
 IDLE_SAMPLE_S = 0.2
 MEMORY_SAMPLE_S = 0.02

@@ -3,16 +3,16 @@
 from functools import partial
 
 import httpx2
-from faults.load import wait_for
 from support.aged_consortium import AgedConsortium
 from support.aged_history import ADA, CONSUMER, PROVIDER, open_history, quarter_of
+from support.write_load import wait_for
 
-from bench.ageing.fixtures import preserve_directory
-from bench.ageing.manual_jobs import TIMEOUT_S
-from bench.ageing.meter import Meter
-from bench.ageing.usage_stats import write_daily_usage
-from bench.report import Figures
-from bench.settings import AgeingSizes
+from benchmarks.ageing.fixtures import preserve_directory
+from benchmarks.ageing.manual_jobs import TIMEOUT_S
+from benchmarks.ageing.meter import Meter
+from benchmarks.ageing.usage_stats import write_daily_usage
+from benchmarks.figures import Figures
+from benchmarks.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 
 

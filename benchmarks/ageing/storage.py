@@ -7,8 +7,8 @@ from support.aged_consortium import AgedConsortium
 from support.aged_history import CONSUMER, PROVIDER, open_history
 from support.aged_indexes import INDEX_DIRECTORY
 
-from bench.report import Figures
-from bench.settings import AgeingSizes
+from benchmarks.figures import Figures
+from benchmarks.settings import AgeingSizes
 from common import leveldb
 from contracts.calendars import DAY_MS
 from node.admin.backup import create_backup

@@ -9,11 +9,11 @@ import click
 from support.aged_consortium import AgedConsortium, build_aged_consortium
 from support.aged_history import Plan
 
-from bench.ageing import copies, jobs, requests, storage
-from bench.ageing.fixtures import plan_deep, plan_overview, plan_wide, use_copy
-from bench.machine import Primitives
-from bench.report import Comparison, Figures
-from bench.settings import Settings
+from benchmarks.ageing import copies, jobs, requests, storage
+from benchmarks.ageing.fixtures import plan_deep, plan_overview, plan_wide, use_copy
+from benchmarks.figures import Comparison, Figures
+from benchmarks.machine import Primitives
+from benchmarks.settings import Settings
 
 ROWS = {
     "my-data": (plan_wide, requests.measure_my_data),

@@ -1,1 +1,1 @@
-"""Process management, durability settings and clients of the systems in `bench.baselines`."""
+"""Process management, durability settings and clients of the systems in `benchmarks.baselines`."""

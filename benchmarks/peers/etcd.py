@@ -19,10 +19,10 @@ import httpx2
 import msgspec
 from support.ports import free_ports
 
-from bench.driver import Run, drive
-from bench.http_client import Connection
-from bench.machine import Usage, usage
-from bench.traffic import sent_bytes
+from benchmarks.driver import Run, drive
+from benchmarks.http_client import Connection
+from benchmarks.machine import Usage, usage
+from benchmarks.traffic import sent_bytes
 
 START_S_MAX = 60.0
 

@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any, cast
 
 import click
-from attacks.catalogue import UNDETECTABLE, list_attacks
 from concordat_client.errors import CODES as CLIENT_CODES
 from fastapi.dependencies.models import Dependant
 from fastapi.routing import APIRoute, iter_route_contexts
+from integration.attacks.catalogue import UNDETECTABLE, list_attacks
 from support.openapi import APP
 
 import cli.main

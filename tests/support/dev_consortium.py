@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import httpx2
-from faults.load import wait_for
 
 from node.web.handlers.problems import Problem
 from support.ports import free_ports
 from support.runbook_commands import page_command
+from support.write_load import wait_for
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 STEWARD = "cct_dev-service-desk-steward"

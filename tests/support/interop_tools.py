@@ -5,16 +5,16 @@ import sys
 from pathlib import Path
 
 TOOLS = Path(sys.prefix) / "api-tools" / "bin"
-"""Node.js and the programs of `tests/generated/requirements.txt`."""
+"""Node.js and the programs of `tests/conformance/tools/generated/requirements.txt`."""
 
 NODE_MODULES = TOOLS.parent / "node_modules"
-"""The packages of `tests/generated/package.json`."""
+"""The packages of `tests/conformance/tools/generated/package.json`."""
 
 REAL_SERVERS = Path(sys.prefix) / "real-servers" / "bin"
-"""Python and the programs of `tests/differential/requirements.txt`."""
+"""Python and the programs of `tests/conformance/differential/requirements.txt`."""
 
 FIREBIRD_PACKAGES = Path(sys.prefix) / "firebird"
-"""The packages of `tests/differential/sources/requirements.txt`."""
+"""The packages of `tests/conformance/differential/sources/requirements.txt`."""
 
 # The versions are those of scripts/install_interop_tools.sh.
 _CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "concordat"

@@ -3,4 +3,4 @@
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
-VECTORS = PROJECT / "tests/vectors"
+VECTORS = PROJECT / "tests/conformance/vectors"

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from faults.load import wait_for
 from hypothesis import find, strategies
 
 from support.interop_tools import NODE_MODULES, TOOLS
 from support.ports import free_ports
 from support.requirements import needs_file
+from support.write_load import wait_for
 
 Json = dict[str, Any]
 

@@ -5,11 +5,10 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
-from faults.load import wait_for
-
 from cli.client import Client
 from cli.output import CommandError
 from support.cluster import Cluster, Department, build_command, run
+from support.write_load import wait_for
 
 ROLES = ("steward", "operator", "delegate")
 

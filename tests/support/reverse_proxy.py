@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import IO
 
 import httpx2
-from faults.load import wait_for
 
 from support.cluster import Department
 from support.paths import PROJECT
 from support.private_ca import issue_certificates
 from support.requirements import needs_address, needs_tool
+from support.write_load import wait_for
 
 CONFIG = PROJECT / "docker" / "nginx.conf"
 HAPROXY_CONFIG = CONFIG.with_name("haproxy.cfg")

@@ -9,10 +9,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 
-from faults.load import wait_for
-
 from cli.client import Client
 from cli.output import CommandError
+from support.write_load import wait_for
 
 
 class Terminal:

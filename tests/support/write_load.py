@@ -9,9 +9,8 @@ from itertools import count, pairwise
 from pathlib import Path
 from typing import Any
 
-from support.cluster import Cluster, Department, build_command
-
 from cli.output import CommandError
+from support.cluster import Cluster, Department, build_command
 
 WAIT_S = 60.0
 

@@ -1,0 +1,1 @@
+"""Tests of single modules. The folders mirror the source tree."""

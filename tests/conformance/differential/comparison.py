@@ -9,7 +9,7 @@ import re
 
 import msgspec
 
-from differential.pairs import Call, Run, Step
+from conformance.differential.pairs import Call, Run, Step
 
 _CONNECTION_HEADERS = {"connection", "content-length", "date", "server", "transfer-encoding"}
 _RESERVED_HEADERS = {

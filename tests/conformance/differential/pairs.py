@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from faults.load import wait_for
 from support.interop_tools import REAL_SERVERS
 from support.ports import free_ports
+from support.write_load import wait_for
 
 PROGRAMS = Path(__file__).parent / "programs"
 

@@ -15,9 +15,9 @@ from support.interop_tools import REAL_SERVERS
 from support.requirements import needs_file
 from support.service_gateway import APPLICATION_TOKEN, PROVIDER, Gateway, run_gateway
 
+from conformance.differential.comparison import assert_identical, find_persons, normalize
+from conformance.differential.pairs import Call, Gitea, Kinto, Pair, RestFramework, Run, Spyne
 from contracts.catalogue import FIELDS_MAX
-from differential.comparison import assert_identical, find_persons, normalize
-from differential.pairs import Call, Gitea, Kinto, Pair, RestFramework, Run, Spyne
 
 pytestmark = pytest.mark.interop
 

@@ -1,4 +1,4 @@
-"""Coverage-guided fuzzing of the peer protocol with atheris (libFuzzer): `python -m fuzz.peers`.
+"""Coverage-guided fuzzing of the peer protocol with atheris (libFuzzer): `make fuzz`.
 
 Accepts libFuzzer options, such as `-max_total_time=60`, and corpus directories.
 """
@@ -11,7 +11,7 @@ from pathlib import Path
 import atheris
 
 with atheris.instrument_imports(include=["node", "ledger", "consensus"]):
-    from fuzz.peer_streams import check, framed, samples, unframed
+    from conformance.fuzz.peer_streams import check, framed, samples, unframed
 
 
 def check_both(data: bytes) -> None:

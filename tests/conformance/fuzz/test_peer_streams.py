@@ -3,9 +3,10 @@
 from random import Random
 
 import pytest
-from fuzz.peer_streams import check, framed, samples, unframed
 from hypothesis import given
 from hypothesis import strategies as st
+
+from conformance.fuzz.peer_streams import check, framed, samples, unframed
 
 SAMPLES = list(samples())
 

@@ -1,6 +1,6 @@
 """Records the golden data: the files that this version's nodes and commands write.
 
-    .venv/bin/python tests/golden/make.py
+    .venv/bin/python tests/conformance/golden/make.py
 
 The tests read them to catch accidental changes (`test_current_data.py`). Run this again only for a
 release, or after a deliberate break that the changelog lists. It replaces the files in `current/`.
@@ -36,24 +36,28 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
+ROOT = HERE.parents[2]
 for each in ("", "client", "examples", "tests"):
     sys.path.insert(0, str(ROOT / each))
 
-from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change  # noqa: E402
 from concordat_client import Client  # noqa: E402
-from faults.load import has_converged, offer, wait_for  # noqa: E402
 from support.cluster import Cluster, build_command, run  # noqa: E402
 from support.forged_ledgers import Branch, write_store  # noqa: E402
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key  # noqa: E402
+from support.write_load import has_converged, offer, wait_for  # noqa: E402
 from unit.contracts.golden import golden_ledger  # noqa: E402
 from unit.contracts.governance_harness import NEWCOMER, GovernanceScenario  # noqa: E402
 from unit.contracts.harness import THIRD_PARTY  # noqa: E402
-from vectors.proof_files import golden_proofs, golden_results  # noqa: E402
 
+from conformance.golden.interfaces import encode_snapshot, take_snapshot  # noqa: E402
+from conformance.golden.service_scenario import make_services  # noqa: E402
+from conformance.vectors.proof_files import golden_proofs, golden_results  # noqa: E402
+from conformance.verifiers.voter_change import (  # noqa: E402
+    build_voter_change_ledger,
+    get_voter_chain,
+    proofs_after_change,
+)
 from contracts.state_machine import ExecutedBlock  # noqa: E402
-from golden.interfaces import encode_snapshot, take_snapshot  # noqa: E402
-from golden.service_scenario import make_services  # noqa: E402
 from ledger.blocks import ConfigChange  # noqa: E402
 from ledger.genesis import Setting  # noqa: E402
 from ledger.records import Record  # noqa: E402

@@ -7,20 +7,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from apps.differential import VerifierComparison
 from click.testing import CliRunner
-from faults.load import has_converged, verify, wait_for
 from support import event_loop
 from support.browser_verifier import compare
 from support.cluster import Cluster
 from support.forensics import list_exchanges
 from support.golden_data import unpack_golden
-from vectors.proof_files import proof_to_json
+from support.write_load import has_converged, verify, wait_for
 
 from audit.evidence.format import check_evidence
 from audit.proofs.verify import check_proof
 from cli.main import main as concordat
-from golden.service_scenario import check_services
+from conformance.golden.service_scenario import check_services
+from conformance.vectors.proof_files import proof_to_json
+from conformance.verifiers.differential import VerifierComparison
 from ledger.genesis import parse_genesis_file
 from node.admin.commands import main as concordat_node
 from node.config import load_config

@@ -7,7 +7,12 @@ import msgspec
 import pytest
 from support.golden_data import GOLDEN
 
-from golden.interfaces import Snapshot, describe_struct, find_breaking_changes, take_snapshot
+from conformance.golden.interfaces import (
+    Snapshot,
+    describe_struct,
+    find_breaking_changes,
+    take_snapshot,
+)
 from ledger.codec import Format
 
 
@@ -19,7 +24,9 @@ def current() -> Snapshot:
 def test_recorded_interfaces_are_kept(current: Snapshot) -> None:
     recorded = json.loads((GOLDEN / "current" / "interfaces.json").read_bytes())
     changes = list(find_breaking_changes(recorded, current))
-    advice = "If this is deliberate, list it in CHANGELOG.md and run tests/golden/make.py:"
+    advice = (
+        "If this is deliberate, list it in CHANGELOG.md and run tests/conformance/golden/make.py:"
+    )
     assert not changes, "\n".join([advice, *changes])
 
 

@@ -50,7 +50,7 @@ def test_verifier_imports_only_allowed_packages(name: str) -> None:
 def test_importing_verifier_loads_no_product_module(name: str) -> None:
     lines = (
         "import sys",
-        f"sys.path[:0] = [{str(HERE.parent.parent)!r}, {str(HERE)!r}]",
+        f"sys.path[:0] = [{str(HERE.parents[2])!r}, {str(HERE)!r}]",
         f"import {name.removesuffix('.py')}",
         f"print(*sorted({{each.split('.')[0] for each in sys.modules}} & set({PRODUCT!r})))",
     )

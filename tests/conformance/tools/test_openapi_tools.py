@@ -1,6 +1,7 @@
 """Runs third-party client generators and a fuzzer against the OpenAPI description.
 
-The tools have a separate environment, which `make test-interop` builds from `tests/generated/`.
+The tools have a separate environment, which `make test-interop` builds from
+`tests/conformance/tools/generated/`.
 """
 
 import json
@@ -25,7 +26,7 @@ from node.roles import ROLES
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
 
-GENERATED = PROJECT / "tests/generated"
+GENERATED = PROJECT / "tests/conformance/tools/generated"
 
 EXCLUDED = (
     "--exclude-path=/v1/events",  # an endless stream
@@ -141,7 +142,7 @@ def java_project(node: DevConsortium, tmp_path_factory: pytest.TempPathFactory) 
 
 
 def run_java(project: Path, program: str, *arguments: str, **given: str) -> list[str]:
-    """Run a program of `tests/generated` with the generated client, and return its output lines."""
+    """Run a program of `generated/` with the generated client, and return its output lines."""
     class_path = f"target/classes:{OPENAPI_GENERATOR}/lib/*"
     command = ("java", QUICK_JVM, "-cp", class_path, GENERATED / program, *arguments)
     done = run(command, project, **given)

@@ -5,11 +5,12 @@ from hashlib import sha256
 from typing import Any
 
 from support.factories import joining_enrolment, signer
-from vectors.bodies import contract_vectors
-from vectors.evidence import evidence_vectors
-from vectors.governance import KEY_ADD, NEW_KEY, RECOVERY, SIGNED_MS, governance_vectors
-from vectors.plain import Vector, packed, to_json, vector
-from vectors.sample import (
+
+from conformance.vectors.bodies import contract_vectors
+from conformance.vectors.evidence import evidence_vectors
+from conformance.vectors.governance import KEY_ADD, NEW_KEY, RECOVERY, SIGNED_MS, governance_vectors
+from conformance.vectors.plain import Vector, packed, to_json, vector
+from conformance.vectors.sample import (
     CERTIFICATE,
     CITY,
     DOCUMENT,
@@ -26,8 +27,13 @@ from vectors.sample import (
     RECORD_WITH_ITEMS,
     VILLAGE,
 )
-from vectors.trees import hash_vectors, key_hash_vectors, state_vectors, tile_vectors, tree_vectors
-
+from conformance.vectors.trees import (
+    hash_vectors,
+    key_hash_vectors,
+    state_vectors,
+    tile_vectors,
+    tree_vectors,
+)
 from contracts.exchanges import (
     Role,
     commitment,

@@ -3,8 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from vectors.plain import Vector, packed
-
+from conformance.vectors.plain import Vector, packed
 from contracts.admin_events import AdminEvent
 from contracts.calendars import Calendar, parse_calendar
 from contracts.catalogue import DatasetOffer

@@ -2,8 +2,7 @@
 
 from collections.abc import Callable
 
-from vectors.bodies import BODY_REENCODERS
-
+from conformance.vectors.bodies import BODY_REENCODERS
 from contracts.registry import CONTRACTS
 from ledger.attachments import parse_items
 from ledger.blocks import ConfigChange, VoterSets, parse_any_leaf, parse_block_header, parse_entry

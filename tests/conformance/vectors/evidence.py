@@ -2,9 +2,8 @@
 
 from collections.abc import Iterator
 
-from vectors.plain import Vector, packed
-from vectors.sample import CERTIFICATE, CITY
-
+from conformance.vectors.plain import Vector, packed
+from conformance.vectors.sample import CERTIFICATE, CITY
 from ledger.blocks import Entry
 from ledger.checkpoints import Checkpoint, cosignature_message
 from ledger.codec import encode

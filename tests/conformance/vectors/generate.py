@@ -1,6 +1,6 @@
 """Generates the golden vectors of the ledger's formats, or checks that they are up to date.
 
-    python tests/vectors/generate.py [--check]
+    python tests/conformance/vectors/generate.py [--check]
 
 `ledger.json` is a list with one vector per line: name, format, description, format-specific fields,
 and the bytes as `hex`. A vector with a `refused` field must be refused for that reason. `proofs/`
@@ -13,12 +13,12 @@ import sys
 from pathlib import Path
 
 DIRECTORY = Path(__file__).resolve().parent
-if str(DIRECTORY.parent) not in sys.path:
-    sys.path.insert(0, str(DIRECTORY.parent))
+if str(DIRECTORY.parents[1]) not in sys.path:
+    sys.path.insert(0, str(DIRECTORY.parents[1]))
 
-from vectors.accepted import accepted_vectors  # noqa: E402
-from vectors.proof_files import golden_proofs, golden_results  # noqa: E402
-from vectors.refused import refused_vectors  # noqa: E402
+from conformance.vectors.accepted import accepted_vectors  # noqa: E402
+from conformance.vectors.proof_files import golden_proofs, golden_results  # noqa: E402
+from conformance.vectors.refused import refused_vectors  # noqa: E402
 
 GOLDEN = DIRECTORY / "ledger.json"
 PROOFS = DIRECTORY / "proofs"

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 from support.factories import joining_enrolment, sign_in_issuer, signer
-from vectors.plain import Vector, packed
-from vectors.sample import CITY, NEW_VOTERS, OLD_VOTERS
 
+from conformance.vectors.plain import Vector, packed
+from conformance.vectors.sample import CITY, NEW_VOTERS, OLD_VOTERS
 from contracts.governance import Ballot, Propose
 from contracts.keys import KeyAdd, KeyRecover
 from contracts.membership import (

@@ -5,11 +5,12 @@ from collections.abc import Iterator
 from typing import Any
 
 import msgspec
-from vectors import sample
-from vectors.bodies import BODIES
-from vectors.evidence import EVIDENCE
-from vectors.governance import KEY_ADD, KEY_RECOVER, PROPOSED_ACTIONS
-from vectors.plain import (
+
+from conformance.vectors import sample
+from conformance.vectors.bodies import BODIES
+from conformance.vectors.evidence import EVIDENCE
+from conformance.vectors.governance import KEY_ADD, KEY_RECOVER, PROPOSED_ACTIONS
+from conformance.vectors.plain import (
     Vector,
     Verbatim,
     array_header,
@@ -18,8 +19,7 @@ from vectors.plain import (
     to_plain,
     vector,
 )
-from vectors.sample import CITY, VILLAGE
-
+from conformance.vectors.sample import CITY, VILLAGE
 from contracts.governance import Ballot, Propose
 from ledger.blocks import Entry
 from ledger.codec import encode

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 from support.factories import signer
-from vectors.plain import Vector, packed, vector
-from vectors.sample import PAGES, STATE, STATE_ROOT
 
+from conformance.vectors.plain import Vector, packed, vector
+from conformance.vectors.sample import PAGES, STATE, STATE_ROOT
 from ledger.notes import ED25519_TYPE, key_id
 from ledger.state_tree import EMPTY, StateTree
 from ledger.store_keys import hash_key

@@ -4,11 +4,11 @@ import itertools
 import json
 from collections.abc import Iterator
 
-from sim.disk import Disk
-from sim.keys import consortium
-from sim.options import Options
-from sim.randomness import RandomSource
-from sim.runs import run_seed
+from simulation.replicas.disk import Disk
+from simulation.replicas.keys import consortium
+from simulation.replicas.options import Options
+from simulation.replicas.randomness import RandomSource
+from simulation.replicas.runs import run_seed
 
 from audit.proofs.build import Prover
 from ledger.genesis import GenesisFile

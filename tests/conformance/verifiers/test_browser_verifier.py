@@ -10,9 +10,13 @@ from support.browser_verifier import compare
 from support.dev_consortium import ADA, PURPOSE, DevConsortium
 from support.paths import VECTORS
 
-from apps.differential import flip_bits, mutate_json
-from apps.simulated_ledgers import sample_proofs, simulate_ledgers
-from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
+from conformance.verifiers.differential import flip_bits, mutate_json
+from conformance.verifiers.simulated_ledgers import sample_proofs, simulate_ledgers
+from conformance.verifiers.voter_change import (
+    build_voter_change_ledger,
+    get_voter_chain,
+    proofs_after_change,
+)
 
 pytestmark = pytest.mark.slow
 

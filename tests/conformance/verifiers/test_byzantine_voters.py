@@ -7,11 +7,11 @@ import msgspec
 import pytest
 from support.factories import START_MS
 from support.leveldb_ledger import GRANT_TERMS
-from vectors.proof_files import golden_branch
 
-from apps.differential import VerifierComparison
-from apps.forged_proofs import ForgedBlock, mutate_msgpack
 from audit.proofs import format as files
+from conformance.vectors.proof_files import golden_branch
+from conformance.verifiers.differential import VerifierComparison
+from conformance.verifiers.forged_proofs import ForgedBlock, mutate_msgpack
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
 from contracts.grants import (
     Emergency,

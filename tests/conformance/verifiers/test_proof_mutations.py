@@ -16,12 +16,16 @@ from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 from support.mutations import find_misleading_mutations, mutate
 from support.paths import PROJECT
-from vectors.proof_files import golden_branch, golden_proofs
 
-from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
 from audit.proofs.build import Prover
 from audit.proofs.format import Statement
 from cli.audit.check import check_file
+from conformance.vectors.proof_files import golden_branch, golden_proofs
+from conformance.verifiers.voter_change import (
+    build_voter_change_ledger,
+    get_voter_chain,
+    proofs_after_change,
+)
 from contracts.membership import ChangeVoters
 from ledger.errors import LedgerError
 from ledger.genesis import parse_genesis_file

@@ -12,7 +12,6 @@ import pytest
 from click.testing import CliRunner, Result
 from support.browser_verifier import verify_in_browser
 from support.forged_ledgers import Branch, make_successor_genesis
-from vectors.anchors import CASES, RETIRED, build_attack
 
 from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file
@@ -22,6 +21,7 @@ from audit.proofs.format import InvalidProof
 from audit.proofs.trust import TrustRoot, UnconfirmedProof
 from audit.proofs.verify import check_proof
 from cli.main import main
+from conformance.vectors.anchors import CASES, RETIRED, build_attack
 from ledger.errors import CertificateRefused
 from ledger.signatures import verify
 from node.replication.replica.state_sync import SnapshotSource, verify_offer

@@ -13,10 +13,14 @@ from concordat_client.receipts import verify_checkpoint
 from concordat_client.trust import TrustRoot
 from support.paths import VECTORS
 
-from apps.differential import VerifierComparison, flip_bits, mutate_json
-from apps.simulated_ledgers import sample_proofs, simulate_ledgers
-from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
 from audit.proofs.trust import TrustRoot as AuditorsTrust
+from conformance.verifiers.differential import VerifierComparison, flip_bits, mutate_json
+from conformance.verifiers.simulated_ledgers import sample_proofs, simulate_ledgers
+from conformance.verifiers.voter_change import (
+    build_voter_change_ledger,
+    get_voter_chain,
+    proofs_after_change,
+)
 from ledger.checkpoints import Certificate, parse_certificate
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file

@@ -13,10 +13,10 @@ from pathlib import Path
 import httpx2
 import pytest
 from cryptography import x509
-from faults.load import offer, wait_for
 from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_device, needs_tool
+from support.write_load import offer, wait_for
 
 from node.replication.peers.tls import create_certificate
 from node.web.http.middleware import SECURITY_HEADERS

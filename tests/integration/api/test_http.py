@@ -11,10 +11,10 @@ from typing import Any
 import httpx2
 import msgspec
 import pytest
-from faults.load import has_converged, offer, verify, wait_for
 from support.cluster import Cluster, Department, build_command, run
 from support.in_process_cluster import bootstrap_cluster
 from support.mirrors import create_mirror
+from support.write_load import has_converged, offer, verify, wait_for
 
 from contracts.catalogue import DatasetOffer, DatasetWithdraw, Description, Field
 from contracts.exchanges import QUERY_BYTES_MAX

@@ -6,8 +6,8 @@ attacker in `operators`, `departments`, `voters` and `outsiders`. `make docs` ge
 docs/internals/attacks.md from them.
 """
 
-from attacks import departments, operators, outsiders, voters
-from attacks.registry import ATTACKS, Attack
+from integration.attacks import departments, operators, outsiders, voters
+from integration.attacks.registry import ATTACKS, Attack
 
 MODULES_BY_ATTACKER = {
     "operator": operators,

@@ -7,8 +7,11 @@ voter signs the block.
 from support.factories import START_MS, InMemoryConsortium
 from support.leveldb_ledger import GRANT_TERMS, dataset, grant_request, receipts
 
-from attacks.registry import LEDGER_COPY, SIGNED_RECORDS, attack
-from attacks.target_ledger import (
+from contracts import exchanges as forms
+from contracts.grants import GrantApprove, GrantDecision
+from contracts.membership import RevokeKey
+from integration.attacks.registry import LEDGER_COPY, SIGNED_RECORDS, attack
+from integration.attacks.target_ledger import (
     TargetLedger,
     acknowledge,
     discrepancy_codes,
@@ -16,9 +19,6 @@ from attacks.target_ledger import (
     force_block,
     last_record_id,
 )
-from contracts import exchanges as forms
-from contracts.grants import GrantApprove, GrantDecision
-from contracts.membership import RevokeKey
 from ledger.attachments import items_root, parse_items
 from ledger.codec import encode
 

@@ -8,15 +8,15 @@ from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import dataset
 
-from attacks.registry import LEDGER_COPY, attack, flip_bit
-from attacks.target_ledger import (
+from audit.sources.directory import DirectorySource
+from audit.verify.verifier import Verifier
+from contracts.grants import parse_grant
+from integration.attacks.registry import LEDGER_COPY, attack, flip_bit
+from integration.attacks.target_ledger import (
     TargetLedger,
     find_leaf_key,
     finding_codes,
 )
-from audit.sources.directory import DirectorySource
-from audit.verify.verifier import Verifier
-from contracts.grants import parse_grant
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.types import Height

@@ -7,16 +7,6 @@ from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, cosign
 from support.leveldb_ledger import dataset, receipts
 
-from attacks.registry import FILE_REJECTED, LEDGER_COPY, attack
-from attacks.target_ledger import (
-    TargetLedger,
-    accused_departments,
-    finding_codes,
-    proof_rejection,
-    prover,
-    rejection,
-)
-from attacks.voters import fork
 from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import certificate_statements, genesis_signatories
@@ -26,6 +16,16 @@ from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_tlog_proof
 from contracts.grants import parse_grant
 from contracts.membership import ChangeVoters
+from integration.attacks.registry import FILE_REJECTED, LEDGER_COPY, attack
+from integration.attacks.target_ledger import (
+    TargetLedger,
+    accused_departments,
+    finding_codes,
+    proof_rejection,
+    prover,
+    rejection,
+)
+from integration.attacks.voters import fork
 from ledger import store_keys
 from ledger.checkpoints import parse_certificate
 from ledger.codec import encode

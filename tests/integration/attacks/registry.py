@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from attacks.target_ledger import TargetLedger
+from integration.attacks.target_ledger import TargetLedger
 
 AttackFunction = Callable[[TargetLedger], set[str]]
 

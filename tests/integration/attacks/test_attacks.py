@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from attacks.catalogue import list_attacks
-from attacks.registry import KEY_HOLDERS, Attack
-from attacks.target_ledger import TargetLedger, finding_codes, make_target_ledger
+from integration.attacks.catalogue import list_attacks
+from integration.attacks.registry import KEY_HOLDERS, Attack
+from integration.attacks.target_ledger import TargetLedger, finding_codes, make_target_ledger
 
 
 @pytest.fixture(scope="module")

@@ -5,16 +5,16 @@ from support.factories import START_MS, InMemoryConsortium, signer
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, receipts
 
-from attacks.registry import EVIDENCE_FILE, LEDGER_COPY, attack
-from attacks.target_ledger import (
+from audit.evidence.statements import certificate_statements
+from contracts.grants import GrantApprove
+from contracts.membership import ChangeVoters
+from integration.attacks.registry import EVIDENCE_FILE, LEDGER_COPY, attack
+from integration.attacks.target_ledger import (
     TargetLedger,
     accused_departments,
     finding_codes,
     force_block,
 )
-from audit.evidence.statements import certificate_statements
-from contracts.grants import GrantApprove
-from contracts.membership import ChangeVoters
 from ledger import store_keys
 from ledger.records import assemble_record
 from ledger.types import LeafIndex

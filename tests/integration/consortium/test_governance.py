@@ -8,10 +8,10 @@ from typing import Any
 import httpx2
 import pytest
 from concordat_client import Client
-from faults.load import has_converged, offer, verify, wait_for
 from support.cluster import Cluster, DemoFailed, Department, build_command, run
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.proposals import admit_department, init_new_department, pass_proposal
+from support.write_load import has_converged, offer, verify, wait_for
 
 from integration.consortium.delegates import add_delegate_token
 

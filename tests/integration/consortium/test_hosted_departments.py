@@ -13,11 +13,11 @@ from typing import Any
 
 import httpx2
 import pytest
-from faults.load import has_converged, verify, wait_for
 from support.cluster import Cluster, DemoFailed, Department, build_command, run
 from support.in_process_cluster import ROLES, bootstrap_cluster, get_recovery_key
 from support.proposals import pass_proposal
 from support.runbook_commands import page_command
+from support.write_load import has_converged, verify, wait_for
 
 from cli.output import CommandError
 from node.replication.credentials.tokens import TokenStore

@@ -10,9 +10,9 @@ from typing import Any
 
 import httpx2
 import pytest
-from faults.load import has_converged, offer, verify, wait_for
 from support.cluster import Cluster, DemoFailed, Department, build_command, run
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
+from support.write_load import has_converged, offer, verify, wait_for
 
 pytestmark = pytest.mark.slow
 

@@ -9,10 +9,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from faults.load import WriteLoad, assert_consistent, verify, wait_for
 from support.cluster import Cluster, Department
 from support.patched_versions import make_patched_version
 from support.proposals import pass_proposal
+from support.write_load import WriteLoad, assert_consistent, verify, wait_for
 
 from cli.output import CommandError
 from common import leveldb

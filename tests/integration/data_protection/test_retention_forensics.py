@@ -6,7 +6,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from faults.load import verify
 from msgspec import msgpack
 from support import event_loop, id_tokens
 from support.consents import BY_CONSENT, give, withdraw
@@ -16,6 +15,7 @@ from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, ru
 from support.residents import ADA, BEN, EVE
 from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import publish_index
+from support.write_load import verify
 
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantDecision

@@ -1,6 +1,6 @@
 """`docker/haproxy.cfg` with real HAProxy in front of two scripted nodes.
 
-The availability suite runs it in front of real ones (`faults.availability.own_nodes`).
+The availability suite runs it in front of real ones (`system.faults.availability.own_nodes`).
 """
 
 import time
@@ -13,10 +13,10 @@ from unittest.mock import Mock
 
 import httpx2
 import pytest
-from faults.load import wait_for
 from support.ports import free_ports
 from support.reverse_proxy import Proxy, run_haproxy, status_of
 from support.services import Received, RegistryService, Reply, registry_service
+from support.write_load import wait_for
 
 from node.web.handlers.problems import CLASS_HEADER, Problem
 

@@ -18,11 +18,11 @@ from typing import Any
 
 import httpx2
 import pytest
-from faults.load import has_converged, offer, verify, wait_for
 from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.requirements import needs_file, needs_package, needs_tool
 from support.runbook_commands import page_section
+from support.write_load import has_converged, offer, verify, wait_for
 
 from ledger.genesis import parse_genesis_file
 from ledger.signatures import Signer

@@ -15,11 +15,11 @@ import httpx2
 import pytest
 from click.testing import CliRunner
 from concordat_client import AsyncClient, Client, ConcordatError
-from faults.load import wait_for
 from support.cluster import Cluster, Department, build_command
 from support.forward_proxy import forward_proxy
 from support.in_process_cluster import bootstrap_cluster
 from support.private_ca import issue_certificates
+from support.write_load import wait_for
 
 from cli.main import main
 from common.ca_bundle import get_tls_remedy

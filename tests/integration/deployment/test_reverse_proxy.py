@@ -8,7 +8,6 @@ from unittest.mock import Mock
 
 import httpx2
 import pytest
-from faults.load import offer, wait_for
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.ports import free_ports
@@ -21,6 +20,7 @@ from support.reverse_proxy import (
     write_config,
 )
 from support.services import Reply, registry_service
+from support.write_load import offer, wait_for
 
 from node.web.handlers.problems import CLASS_HEADER, Problem
 

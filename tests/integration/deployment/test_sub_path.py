@@ -13,10 +13,7 @@ from pathlib import Path
 import httpx2
 import lxml.html
 import pytest
-from browser.helpers import chromium
-from browser.openid_server import CLIENT_ID, SECRET, openid_provider
 from concordat_client import Client
-from faults.load import offer, wait_for
 from support.cluster import Cluster, build_command, run
 from support.crawler import Crawler, User
 from support.in_process_cluster import bootstrap_cluster
@@ -32,6 +29,9 @@ from support.reverse_proxy import (
     write_config,
 )
 from support.runbook_commands import read_guide
+from support.write_load import offer, wait_for
+from system.browser.helpers import chromium
+from system.browser.openid_server import CLIENT_ID, SECRET, openid_provider
 
 pytestmark = pytest.mark.slow
 

@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from bench import city_traffic, registers
-from faults.load import wait_for
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.node_pair import Pair, catch_up, create_grant, exchange_for_case, run
 from support.residents import ADA
+from support.write_load import wait_for
 
+from benchmarks import city_traffic, registers
 from contracts.exchanges import LINES_MAX
 from node.gateway.exchange.consumer import acknowledger
 from node.gateway.exchange.consumer.acknowledger import Acknowledger

@@ -16,11 +16,11 @@ import httpx2
 import pytest
 import sqlalchemy
 from concordat_client import Client, Problem
-from faults.load import wait_for
 from support.databases import mariadb, mysql
 from support.dev_consortium import PURPOSE
 from support.ports import free_ports
 from support.source_values import ODD_TEXTS, Row, make_fields, parse_export
+from support.write_load import wait_for
 
 pytestmark = pytest.mark.interop
 

@@ -18,7 +18,6 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from faults.load import wait_for
 from support import id_tokens
 from support.bulk_pair import BulkPair
 from support.ledger_checks import recount_all
@@ -31,6 +30,7 @@ from support.residents import ADA, BEN
 from support.reverse_proxy import write_main_config
 from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
+from support.write_load import wait_for
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetOffer, Description, Field

@@ -10,11 +10,11 @@ from typing import Any
 
 import httpx2
 import pytest
-from faults.load import wait_for
 from support import bulk_pair
 from support.cluster import build_command
 from support.dev_consortium import run_dev_consortium
 from support.ports import free_ports
+from support.write_load import wait_for
 
 from ledger import store_keys
 

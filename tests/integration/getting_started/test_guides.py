@@ -1,8 +1,8 @@
 """Runs the commands of the README and of the guides for founders, delegates and stewards.
 
 The first group of tests founds a consortium and then administers it. The second group shares one
-development consortium. `tests/apps/test_examples.py` runs the code of the application guide,
-and `tests/apps/test_city.py` the auditor's guides.
+development consortium. `tests/system/applications/test_examples.py` runs the code of the
+application guide, and `tests/system/example_city/test_city.py` the auditor's guides.
 """
 
 import json
@@ -17,7 +17,6 @@ from typing import Any
 import duckdb
 import pytest
 from concordat_client import Client, Problem
-from faults.load import has_converged, wait_for
 from support.cluster import Cluster, Department
 from support.dev_consortium import DevConsortium, run_dev_consortium
 from support.id_tokens import issuer_json
@@ -25,6 +24,7 @@ from support.requirements import needs_tool
 from support.runbook_commands import code_blocks, page_line, page_section
 from support.shown_output import assert_shows
 from support.terminal import Terminal
+from support.write_load import has_converged, wait_for
 
 from cli.output import CommandError
 from node.replication.credentials.tokens import TokenStore

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from faults.load import wait_for
 from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node, write_tls_config
 from support.node_user import NODE_USER, give_to_node_user, public_directory
 from support.requirements import needs_root
+from support.write_load import wait_for
 
 from cli.main import main
 from node.admin.doctor import run_checks

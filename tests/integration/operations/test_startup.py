@@ -9,9 +9,9 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from faults.load import offer, wait_for
 from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster
+from support.write_load import offer, wait_for
 
 from ledger.genesis import Setting
 from node.admin.backup import create_backup

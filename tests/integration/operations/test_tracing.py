@@ -10,10 +10,10 @@ from typing import Any
 
 import httpx2
 import pytest
-from faults.load import wait_for
 from support.dev_consortium import PURPOSE, DevConsortium, run_dev_consortium
 from support.json_api import json_api
 from support.otlp import Span, parse_spans, render_tree
+from support.write_load import wait_for
 
 pytestmark = pytest.mark.slow
 

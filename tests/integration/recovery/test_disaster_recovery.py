@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 from concordat_client import Client, ExchangeResult
-from faults.load import has_converged, offer, wait_for
 from support.browser_verifier import compare
 from support.bulk_pair import BulkPair, counts, run, to_ndjson
 from support.cluster import Cluster, Department, build_command
@@ -22,6 +21,7 @@ from support.paths import PROJECT
 from support.ports import free_ports
 from support.runbook_commands import page_command
 from support.usage_indexes import exchange_about, publish_index, wait_for_recount
+from support.write_load import has_converged, offer, wait_for
 
 from cli.output import CommandError
 from ledger.genesis import Setting

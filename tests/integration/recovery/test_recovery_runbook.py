@@ -18,11 +18,11 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from faults.load import has_converged, offer, verify, wait_for
 from support import event_loop
 from support.cluster import Cluster, build_command
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.runbook_commands import page_section
+from support.write_load import has_converged, offer, verify, wait_for
 
 from cli.output import CommandError
 from node.admin.doctor.running_node import check_running_node

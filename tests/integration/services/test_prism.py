@@ -16,7 +16,6 @@ import msgspec
 import pytest
 import tomlkit
 import yaml
-from faults.load import has_converged, wait_for
 from support import id_tokens
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
@@ -24,6 +23,7 @@ from support.node_pair import PURPOSE, Pair, run
 from support.prism import Sampler, SampleRequest, run_prism
 from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index
+from support.write_load import has_converged, wait_for
 
 from node.admin.dev import write_tokens
 from node.admin.server.app import make_app

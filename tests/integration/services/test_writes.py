@@ -1,7 +1,7 @@
 """Writes between two consumer nodes and two provider nodes, any of which may crash.
 
 A crash makes the node fail, so that it neither flushes its vault nor submits another record. Its
-write stays suspended at the current step. `tests/faults/test_writes.py` uses a real SIGKILL.
+write stays suspended at the current step. `tests/system/faults/test_writes.py` uses a real SIGKILL.
 """
 
 import asyncio

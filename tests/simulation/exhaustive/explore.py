@@ -20,16 +20,15 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 
-from scenarios import words
-
 from consensus import NodeId
 from consensus.types import LogCorrupt
-from exhaustive import states as s
-from exhaustive.bounds import NODES, Bounds
-from exhaustive.interning import Interner
-from exhaustive.message_sets import MessageClassifier
-from exhaustive.states import bits
-from exhaustive.symmetry import Renaming, renamed
+from simulation.exhaustive import states as s
+from simulation.exhaustive.bounds import NODES, Bounds
+from simulation.exhaustive.interning import Interner
+from simulation.exhaustive.message_sets import MessageClassifier
+from simulation.exhaustive.states import bits
+from simulation.exhaustive.symmetry import Renaming, renamed
+from simulation.scenarios import words
 
 (
     ENTRIES,

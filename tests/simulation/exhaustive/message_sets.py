@@ -3,7 +3,7 @@
 from collections import defaultdict
 from typing import Any
 
-from exhaustive.states import (
+from simulation.exhaustive.states import (
     REDUNDANT,
     STALE_TERM,
     States,

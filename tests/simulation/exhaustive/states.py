@@ -10,13 +10,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from scenarios.driver import ENTER, LEAVE, Driver, Output
-
 from consensus import NodeId, Role, SoftState, Term
 from consensus import messages as m
 from consensus.types import NO_HASH
-from exhaustive.bounds import NODES, Bounds
-from exhaustive.symmetry import (
+from simulation.exhaustive.bounds import NODES, Bounds
+from simulation.exhaustive.symmetry import (
     HISTORIES,
     Histories,
     Renaming,
@@ -26,6 +24,7 @@ from exhaustive.symmetry import (
     token_of,
     value_of,
 )
+from simulation.scenarios.driver import ENTER, LEAVE, Driver, Output
 
 TIMEOUT, BEAT, LAPSE, FINISH_WRITE, CRASH, PROPOSE, CHANGE, LEAVING, COMPACT, READ = range(
     -1, -11, -1

@@ -18,7 +18,7 @@ import msgspec
 
 from consensus import Configuration, LogEntry, NodeId, Settings
 from consensus.ready import OutgoingMessage
-from exhaustive.bounds import NODES, Bounds
+from simulation.exhaustive.bounds import NODES, Bounds
 
 Value = Any
 """A tree of tuples and frozensets over int, bytes, str, bool and None."""

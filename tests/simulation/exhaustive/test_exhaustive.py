@@ -3,12 +3,12 @@
 from random import Random
 
 import pytest
-from scenarios import words
-from sim.bugs import seeded_by_name
 
-from exhaustive.bounds import DEEP, LARGE, NODES, PLAIN, SMALL, Bounds
-from exhaustive.explore import Exploration, InvariantViolation, StateLimitExceeded
-from exhaustive.states import PROPOSE, TIMEOUT, Facts, States, bits
+from simulation.exhaustive.bounds import DEEP, LARGE, NODES, PLAIN, SMALL, Bounds
+from simulation.exhaustive.explore import Exploration, InvariantViolation, StateLimitExceeded
+from simulation.exhaustive.states import PROPOSE, TIMEOUT, Facts, States, bits
+from simulation.replicas.bugs import seeded_by_name
+from simulation.scenarios import words
 
 STATES_MAX = 60_000
 """A seeded bug must be found within this many states."""

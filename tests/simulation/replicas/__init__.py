@@ -18,8 +18,8 @@ must elect a leader within 10 election timeouts and converge within 20.
 A failing seed writes its trace and prints the command that reproduces it. `--shrink` minimizes the
 trace while preserving the failure:
 
-    PYTHONPATH=tests .venv/bin/python -m sim.reproduce .simulator/crash-1234.trace
-    PYTHONPATH=tests .venv/bin/python -m sim.reproduce .simulator/crash-1234.trace --shrink
+    PYTHONPATH=tests .venv/bin/python -m simulation.replicas.reproduce .simulator/crash-1234.trace
+    PYTHONPATH=tests .venv/bin/python -m simulation.replicas.reproduce TRACE --shrink
 
 Traces of real bugs are stored in `traces/` with their cause and run as regression tests.
 

@@ -1,4 +1,6 @@
-"""`python -m sim SEED RUNS`: simulate RUNS clusters per mode in PROCESSES worker processes.
+"""Simulates RUNS clusters per mode in PROCESSES worker processes.
+
+    python -m simulation.replicas SEED RUNS
 
 Seeds count up from SEED. Prints how often each kind of fault was injected, and how to reproduce a
 failure. Exits with 1 if a seed fails, or if a kind of fault never occurs in COVERAGE_SEEDS_MIN
@@ -7,9 +9,9 @@ seeds.
 
 import sys
 
-from sim.fault_descriptions import DESCRIPTIONS
-from sim.modes import MODES
-from sim.seeds import Stats, missing_kinds, run_parallel
+from simulation.replicas.fault_descriptions import DESCRIPTIONS
+from simulation.replicas.modes import MODES
+from simulation.replicas.seeds import Stats, missing_kinds, run_parallel
 
 BATCH_SIZE = 5
 """Number of seeds per worker task."""

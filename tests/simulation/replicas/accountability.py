@@ -28,9 +28,9 @@ from ledger.evidence import ProposedTwice, SignedProposal, SignedText, SignedTwi
 from ledger.statements import proposal_statement
 from ledger.tree import leaf_hash
 from ledger.types import NodeId
-from sim.disk import Disk
-from sim.ledger_checks import BLOCK_TAG, check_ledger, leaves_of
-from sim.world import World
+from simulation.replicas.disk import Disk
+from simulation.replicas.ledger_checks import BLOCK_TAG, check_ledger, leaves_of
+from simulation.replicas.world import World
 
 
 def all_signatories(world: World) -> dict[NodeId, Signatory]:

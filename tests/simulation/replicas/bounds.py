@@ -21,7 +21,7 @@
 | evidence, per kind and accused node             | `EVIDENCE_PER_NODE_MAX`                        |
 
 The first three are checked on every tick and every submitted record, the rest on every fourth tick.
-`sim.invariants` checks the leader's in-flight and uncommitted windows.
+`invariants` checks the leader's in-flight and uncommitted windows.
 """
 
 from itertools import islice

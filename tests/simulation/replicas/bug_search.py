@@ -1,12 +1,12 @@
 """Searches for seeds that catch the seeded bugs.
 
-    PYTHONPATH=tests .venv/bin/python -m sim.bug_search [WORD…]
-    PYTHONPATH=tests .venv/bin/python -m sim.bug_search --stale
+    PYTHONPATH=tests .venv/bin/python -m simulation.replicas.bug_search [WORD…]
+    PYTHONPATH=tests .venv/bin/python -m simulation.replicas.bug_search --stale
 
 The first command selects the bugs whose name or pitfall matches a word. For each, it tries up to
 ORDINARY_SEEDS_MAX ordinary seeds, then seeds with the bug's own profile, which `test_bugs.py` uses.
-A bug with a scenario (`sim.scenarios`) is tried only in that scenario. The results are stored in
-`bugs/found.json`.
+A bug with a scenario (`scenarios`) is tried only in that scenario. The results
+are stored in `bugs/found.json`.
 
 After a product change, a stored seed may no longer catch its bug, and `test_bugs.py` spends minutes
 trying others. `--stale` replaces such seeds.
@@ -21,10 +21,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from sim.bugs import BUGS, UNCAUGHT, Bug, seeded
-from sim.randomness import RandomSource
-from sim.runs import run_simulation
-from sim.scenarios import run_scenario
+from simulation.replicas.bugs import BUGS, UNCAUGHT, Bug, seeded
+from simulation.replicas.randomness import RandomSource
+from simulation.replicas.runs import run_simulation
+from simulation.replicas.scenarios import run_scenario
 
 SEED_S_MAX = 30
 SEEDS_MAX = 5_000

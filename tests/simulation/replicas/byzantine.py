@@ -25,8 +25,8 @@ from node.replication.replica.messages import (
     Cosignatures,
     ServedBlock,
 )
-from sim.keys import NodeKeys
-from sim.world import World
+from simulation.replicas.keys import NodeKeys
+from simulation.replicas.world import World
 
 TWIN_SUFFIX = b"/2"
 REPLAY_BUFFER_SIZE = 200

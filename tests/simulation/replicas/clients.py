@@ -8,9 +8,9 @@ from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from ledger.records import parse_record
 from node.replication.replica import ports
-from sim.keyring import record_id_of
-from sim.keys import consortium, record_signer
-from sim.world import World
+from simulation.replicas.keyring import record_id_of
+from simulation.replicas.keys import consortium, record_signer
+from simulation.replicas.world import World
 
 SHORT_LIVED_EVERY = 13
 """One in this many records has a short validity period."""
@@ -23,7 +23,7 @@ def build_record(
     """Build a department's numbered record and return its id and bytes.
 
     Args:
-        key: Number of the signing key (`sim.keyring`).
+        key: Number of the signing key (`keyring`).
     """
     description = Description(
         title=f"Table {number}",

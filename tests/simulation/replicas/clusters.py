@@ -6,10 +6,10 @@ from typing import Any
 from consensus import Role, Settings
 from consensus.types import Tick
 from node.replication.replica.settings import ReplicaSettings
-from sim.clients import Clients
-from sim.options import Options
-from sim.randomness import RandomSource
-from sim.world import World
+from simulation.replicas.clients import Clients
+from simulation.replicas.options import Options
+from simulation.replicas.randomness import RandomSource
+from simulation.replicas.world import World
 
 SHORT_LOG = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_retained=10)
 

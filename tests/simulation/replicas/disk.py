@@ -3,7 +3,7 @@
 It models the guarantees of LevelDB, not its implementation. After a power loss, a synced batch is
 either complete or absent. Corruption of acknowledged data is detected on read (paranoid checks).
 The watermark, stored next to the node's keys, is written after the batch without a sync and may
-lag. `tests/faults` checks the real store against the same guarantees.
+lag. `tests/system/faults` checks the real store against the same guarantees.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Descriptions of the counted faults and events, for the report of `python -m sim`."""
+"""Descriptions of the counted faults and events, for the summary of `make test-sim`."""
 
 DESCRIPTIONS = {
     "partition": "the cluster is partitioned in two",

@@ -1,4 +1,4 @@
-"""Random fault injection. Per-message and per-write faults are in `sim.network` and `sim.world`.
+"""Random fault injection. Per-message and per-write faults are in `network` and `world`.
 
 Each kind of fault is a method of the same name. Partitions and filters last until the network
 heals, slow disks and pauses for a limited time, and crashes until the restart. A corrupted or
@@ -21,9 +21,9 @@ from node.replication.replica.messages import (
     Forward,
 )
 from node.replication.replica.replica import Replica
-from sim.disk import Disk
-from sim.options import DATA_LOSS
-from sim.world import World
+from simulation.replicas.disk import Disk
+from simulation.replicas.options import DATA_LOSS
+from simulation.replicas.world import World
 
 FILTERED = (
     m.Heartbeat,

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import inspect
 
 from node.replication.replica.messages import PeerMessage
-from sim.randomness import RandomSource
+from simulation.replicas.randomness import RandomSource
 
 KINDS: tuple[type[msgspec.Struct], ...] = get_args(PeerMessage)
 """Every message type that a peer may send."""

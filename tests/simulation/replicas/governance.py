@@ -2,7 +2,7 @@
 
 Departments submit proposals and ballots to random nodes until each proposal is decided. New nodes
 start before they are admitted. Every possible outcome leaves a live quorum in each voter set
-(`sim.voter_tracker`).
+(`voter_tracker`).
 """
 
 from collections import Counter
@@ -24,10 +24,10 @@ from contracts.membership import (
 )
 from ledger.genesis import SignedEnrolment
 from node.replication.replica.replica import Replica
-from sim.clients import Clients
-from sim.keys import consortium, record_signer
-from sim.voter_tracker import Change
-from sim.world import World
+from simulation.replicas.clients import Clients
+from simulation.replicas.keys import consortium, record_signer
+from simulation.replicas.voter_tracker import Change
+from simulation.replicas.world import World
 
 PROPOSAL_KINDS = (
     "admit",

@@ -1,11 +1,12 @@
 """A hostile member that has valid keys and sends arbitrary messages at any time.
 
-Its node runs normally. In addition, it sends messages from `sim.forging` to any peer: boundary
-values, values close to the victim's own, replays, equivocations and floods. It prefers nodes that
-have just started, and signs anything with its own keys. Partitions do not stop it, because it can
-always reconnect.
+Its node runs normally. In addition, it sends messages from `forging` to any
+peer: boundary values, values close to the victim's own, replays, equivocations and floods. It
+prefers nodes that have just started, and signs anything with its own keys. Partitions do not stop
+it, because it can always reconnect.
 
-`sim.runs.run_hostile` states what must still hold for a hostile learner and for a hostile voter.
+`runs.run_hostile` states what must still hold for a hostile learner and for a
+hostile voter.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,9 +30,9 @@ from node.replication.replica.messages import (
 )
 from node.replication.replica.replica import Replica
 from node.replication.replica.rollback_guard import ReplicaStatus
-from sim.forging import KINDS, Forger
-from sim.keys import NodeKeys
-from sim.world import World
+from simulation.replicas.forging import KINDS, Forger
+from simulation.replicas.keys import NodeKeys
+from simulation.replicas.world import World
 
 FLOODS = (*[20] * 15, 1_200)
 """Flood sizes, in messages. The largest exceeds every per-sender limit."""
@@ -72,7 +73,7 @@ class HostileMember:
             self._world.crash(self.node)
         self._world.dead[self.node] = "cut off"
 
-    # Hooks that `sim.network` calls for the member's own node.
+    # Hooks that `network` calls for the member's own node.
 
     def on_send(self, _: bytes, message: Any) -> Any:
         """Return an outgoing message, sometimes mutated."""

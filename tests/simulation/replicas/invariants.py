@@ -33,7 +33,7 @@
 | each record is in the ledger once, and evidence is bounded   | `on_write`               |
 
 With Byzantine voters, only the invariants that an honest node can maintain alone are checked.
-`sim.accountability` checks the certificates afterwards.
+`accountability` checks the certificates afterwards.
 """
 
 from collections.abc import Callable, Iterable
@@ -52,7 +52,7 @@ from ledger.statements import entry_hash, term_statement
 from ledger.types import Height
 from node.replication.replica.messages import Cosignatures
 from node.replication.replica.replica import Replica, ports
-from sim.disk import Disk
+from simulation.replicas.disk import Disk
 
 EVIDENCE_MAX = 64
 

@@ -5,7 +5,8 @@ governance vote can also revoke one. Departments usually sign with their newest 
 sometimes with one that is revoked or not yet enrolled. Ledger order alone decides which of those
 records are valid.
 
-A checkpoint key belongs to its node and is rotated by replacing the node (`sim.governance`).
+A checkpoint key belongs to its node and is rotated by replacing the node
+(`governance`).
 """
 
 from collections.abc import Callable
@@ -23,7 +24,7 @@ from ledger.records import Record, parse_record
 from ledger.signatures import Signer
 from ledger.statements import record_key_statement
 from node.replication.replica.replica import Replica
-from sim.keys import consortium, record_signer
+from simulation.replicas.keys import consortium, record_signer
 
 KEYS_MAX = 6
 """Maximum number of keys that a department generates in one run."""

@@ -1,8 +1,8 @@
 """Builds a simulated cluster in which one node has fallen behind the compacted log."""
 
-from sim.clients import SHORT_LIVED_EVERY, dataset_record
-from sim.clusters import SHORT_LOG, leader
-from sim.world import Options, World
+from simulation.replicas.clients import SHORT_LIVED_EVERY, dataset_record
+from simulation.replicas.clusters import SHORT_LOG, leader
+from simulation.replicas.world import Options, World
 
 
 def write_records(world: World, node: bytes, numbers: range) -> None:

@@ -8,9 +8,9 @@ from ledger.checkpoints import check_signers, cosignature_message, parse_certifi
 from ledger.records import parse_leaf
 from ledger.tree import leaf_hash, root_of
 from ledger.types import LeafIndex
-from sim.disk import Disk
-from sim.keyring import KeyModel
-from sim.world import World
+from simulation.replicas.disk import Disk
+from simulation.replicas.keyring import KeyModel
+from simulation.replicas.world import World
 
 BLOCK_TAG = 2
 

@@ -6,9 +6,9 @@ from support.factories import InMemoryConsortium
 
 from contracts.governance import Ballot, Propose, get_proposal
 from node.replication.replica.rollback_guard import ReplicaStatus
-from sim.clusters import SHORT_LOG, leader
-from sim.keys import DEPARTMENTS
-from sim.world import CLOCK_MS, Options, World
+from simulation.replicas.clusters import SHORT_LOG, leader
+from simulation.replicas.keys import DEPARTMENTS
+from simulation.replicas.world import CLOCK_MS, Options, World
 
 
 def start_cluster(seed: int, *, nodes: int = 3, byzantine_voters: int = 0, **options: Any) -> World:

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 from consensus.messages import AppendReply, HeartbeatReply
 from ledger.codec import encode
 from node.replication.replica.messages import PEER_MESSAGE, CertifiedBlocks, is_supported
-from sim.processes import Process
+from simulation.replicas.processes import Process
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from simulation.replicas.world import World
 
 RESPONSES_RETAINED = 24
 """Number of recent responses retained per link and type for replay."""

@@ -9,7 +9,7 @@ logs.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from sim.randomness import RandomSource
+from simulation.replicas.randomness import RandomSource
 
 TICK_MS = 10
 
@@ -32,7 +32,7 @@ DATA_LOSS = ("bit-rot", "misdirected-read", "store-rollback", "lost-disk")
 CLOCK = ("clock-jump",)
 
 KINDS = (*NETWORK, *PROCESS, *DISK, *DATA_LOSS, *CLOCK)
-"""Faults injected by `sim.faults`. Per-message and per-write faults are configured by rate."""
+"""Faults injected by `faults`. Per-message and per-write faults are configured by rate."""
 
 
 @dataclass(slots=True)
@@ -56,8 +56,10 @@ class Options:
         mixed: Whether some nodes run an older version, as in a rolling upgrade.
         log_entries_retained: Certified entries kept in the log. Nodes further behind use block
             sync.
-        membership_share: Share of injected events that change the membership (`sim.governance`).
-        rotation_share: Share of injected events that add or revoke a record key (`sim.keyring`).
+        membership_share: Share of injected events that change the membership
+            (`governance`).
+        rotation_share: Share of injected events that add or revoke a record key
+            (`keyring`).
         batching_ms: Inputs within this window may share one replica iteration; -1 disables this.
     """
 
@@ -103,7 +105,7 @@ class Options:
 
     @property
     def run_properties(self) -> dict[str, bool]:
-        """Properties of the whole run, by counter name (`sim.seeds`)."""
+        """Properties of the whole run, by counter name (`seeds`)."""
         return {
             "skewed-clocks": self.clock_skew_ms > 0,
             "drifting-ticks": self.drift_ms > 0,

@@ -10,12 +10,12 @@ from consensus.types import Tick
 from node.replication.replica.replica import Replica, ports
 from node.replication.replica.rollback_guard import ReplicaStatus
 from node.replication.replica.settings import MempoolLimits, QueueLimits, ReplicaSettings
-from sim.disk import Disk
-from sim.keys import NodeKeys
-from sim.options import Options
+from simulation.replicas.disk import Disk
+from simulation.replicas.keys import NodeKeys
+from simulation.replicas.options import Options
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from simulation.replicas.world import World
 
 
 @dataclass(slots=True)

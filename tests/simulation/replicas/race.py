@@ -40,10 +40,10 @@ from ledger.codec import encode
 from ledger.vrf import VrfKey
 from node.gateway.exchange.provider.release_gate import GateContext, PendingRevocations, ReleaseGate
 from node.replication.replica import ports
-from sim.keys import DEPARTMENTS, record_signer
-from sim.options import Options
-from sim.randomness import RandomSource
-from sim.world import World
+from simulation.replicas.keys import DEPARTMENTS, record_signer
+from simulation.replicas.options import Options
+from simulation.replicas.randomness import RandomSource
+from simulation.replicas.world import World
 
 WINDOW_MS = 150
 """Release window, short enough for pauses and partitions to outlast it."""

@@ -1,4 +1,6 @@
-"""`PYTHONPATH=tests .venv/bin/python -m sim.reproduce SOURCE`: reproduce a run byte for byte.
+"""Reproduces a run byte for byte.
+
+    PYTHONPATH=tests .venv/bin/python -m simulation.replicas.reproduce SOURCE
 
 SOURCE is a trace file or a seed. `--mode` and `--steps` apply to a seed. `--shrink` minimizes a
 failing trace and writes the result next to the original.
@@ -7,14 +9,14 @@ failing trace and writes the result next to the original.
 import argparse
 from pathlib import Path
 
-from sim.bugs import seeded_by_name
-from sim.modes import MODES
-from sim.runs import STEPS, Result, read_trace, run_seed, run_trace
-from sim.shrink import shrink
+from simulation.replicas.bugs import seeded_by_name
+from simulation.replicas.modes import MODES
+from simulation.replicas.runs import STEPS, Result, read_trace, run_seed, run_trace
+from simulation.replicas.shrink import shrink
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="sim.reproduce", description=__doc__)
+    parser = argparse.ArgumentParser(prog="simulation.replicas.reproduce", description=__doc__)
     parser.add_argument("source")
     parser.add_argument("--mode", default=MODES[0], choices=MODES)
     parser.add_argument("--steps", type=int, default=STEPS)

@@ -20,21 +20,21 @@ from ledger.blocks import parse_entry
 from ledger.codec import encode
 from ledger.store_keys import entry_key
 from node.replication.replica.rollback_guard import ReplicaStatus
-from sim.accountability import (
+from simulation.replicas.accountability import (
     check_accountability,
     check_no_accusations,
     has_conflicting_certificates,
 )
-from sim.byzantine import ByzantineNodes
-from sim.clients import Clients
-from sim.faults import Faults
-from sim.governance import Governance
-from sim.hostile import HostileMember
-from sim.keys import consortium
-from sim.ledger_checks import check_ledgers, has_diverged
-from sim.options import TICK_MS, Options
-from sim.randomness import RandomSource, Trace, parse_trace
-from sim.world import CLOCK_MS, World
+from simulation.replicas.byzantine import ByzantineNodes
+from simulation.replicas.clients import Clients
+from simulation.replicas.faults import Faults
+from simulation.replicas.governance import Governance
+from simulation.replicas.hostile import HostileMember
+from simulation.replicas.keys import consortium
+from simulation.replicas.ledger_checks import check_ledgers, has_diverged
+from simulation.replicas.options import TICK_MS, Options
+from simulation.replicas.randomness import RandomSource, Trace, parse_trace
+from simulation.replicas.world import CLOCK_MS, World
 
 STEPS = 2_000
 LEADER_TIMEOUTS = 10
@@ -155,7 +155,7 @@ def run_byzantine(rng: RandomSource, *, steps: int, profile: str = "") -> Result
 
 
 def run_hostile(rng: RandomSource, *, steps: int, profile: str = "") -> Result:
-    """Run with one hostile member (`sim.hostile`) and check that the others make progress.
+    """Run with one hostile member (`hostile`) and check that the others make progress.
 
     A hostile learner attacks until the end, and all invariants of an honest cluster must hold. A
     hostile voter may become leader and claim that uncommitted entries are committed

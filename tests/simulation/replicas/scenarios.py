@@ -1,9 +1,9 @@
 """Scripted scenarios for seeded bugs that random seeds rarely trigger.
 
 The seed determines message and write latencies; the script injects the faults. Scenarios rely on
-the general invariants (`sim.invariants`) and on liveness: a connected majority elects a leader in
-time. If a seed does not reach the intended state, the scenario returns early and checks nothing
-more.
+the general invariants (`invariants`) and on liveness: a connected majority
+elects a leader in time. If a seed does not reach the intended state, the scenario returns early and
+checks nothing more.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,11 +24,11 @@ from node.replication.replica.messages import (
 )
 from node.replication.replica.rollback_guard import ReplicaStatus
 from node.replication.replica.settings import ReplicaSettings
-from sim.accountability import check_accountability, check_no_accusations
-from sim.byzantine import ByzantineNodes
-from sim.clients import dataset_record
-from sim.keys import DEPARTMENTS
-from sim.world import CLOCK_MS, Options, World
+from simulation.replicas.accountability import check_accountability, check_no_accusations
+from simulation.replicas.byzantine import ByzantineNodes
+from simulation.replicas.clients import dataset_record
+from simulation.replicas.keys import DEPARTMENTS
+from simulation.replicas.world import CLOCK_MS, Options, World
 
 LEADER_TIMEOUTS = 10
 WAIT_MS_MAX = 30_000

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 
 from support.paths import PROJECT
 
-from sim.byzantine import TAMPERINGS
-from sim.governance import PROPOSAL_KINDS
-from sim.hostile import ATTACKS
-from sim.keyring import ROTATIONS
-from sim.options import KINDS, Options
-from sim.randomness import RandomSource, Trace
-from sim.runs import STEPS, Result, run_simulation
+from simulation.replicas.byzantine import TAMPERINGS
+from simulation.replicas.governance import PROPOSAL_KINDS
+from simulation.replicas.hostile import ATTACKS
+from simulation.replicas.keyring import ROTATIONS
+from simulation.replicas.options import KINDS, Options
+from simulation.replicas.randomness import RandomSource, Trace
+from simulation.replicas.runs import STEPS, Result, run_simulation
 
 TRACE_DIR = PROJECT / ".simulator"
 """Directory for the traces of failing seeds."""
@@ -42,7 +42,7 @@ EVENTS = (
     "idle-tick",
     "busy",
 )
-"""Counters of message, write, input, log and version events (`sim.world`, `sim.network`)."""
+"""Counters of message, write, input, log and version events (`world`, `network`)."""
 
 RUN_PROPERTIES = tuple(Options().run_properties)
 """Properties that are counted once per run."""
@@ -54,7 +54,7 @@ MEMBERS = (
     "node-retired",
     "non-member-started",
 )
-"""Outcomes of membership changes (`sim.governance`)."""
+"""Outcomes of membership changes (`governance`)."""
 
 
 BYZANTINE_OUTCOMES = (
@@ -122,7 +122,10 @@ def try_seed(seed: int, *, mode: str, steps: int = STEPS) -> Result | str:
     except Exception as error:  # noqa: BLE001 - any failure fails the seed
         message = f"{type(error).__name__}: {error}".splitlines()[0]
         path = save_trace(rng, seed, mode=mode, steps=steps, message=message)
-        print(f"{message}\nreproduce: PYTHONPATH=tests .venv/bin/python -m sim.reproduce {path}")
+        print(
+            f"{message}\nreproduce: PYTHONPATH=tests .venv/bin/python "
+            f"-m simulation.replicas.reproduce {path}"
+        )
         return message
 
 

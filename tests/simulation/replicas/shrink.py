@@ -6,8 +6,8 @@ are then set to 0.
 
 from collections.abc import Callable
 
-from sim.randomness import Trace
-from sim.runs import run_trace
+from simulation.replicas.randomness import Trace
+from simulation.replicas.runs import run_trace
 
 TRIES_MAX = 2_000
 

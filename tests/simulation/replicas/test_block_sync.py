@@ -20,11 +20,11 @@ from node.replication.replica.messages import (
 )
 from node.replication.replica.replica import Replica
 from node.replication.replica.rollback_guard import ReplicaStatus
-from sim.clusters import leader, settled
-from sim.faults import Faults
-from sim.lagging_node import cluster_with_lagging_node, log_start, write_records
-from sim.ledger_checks import check_acknowledged, check_ledgers
-from sim.world import Options, World
+from simulation.replicas.clusters import leader, settled
+from simulation.replicas.faults import Faults
+from simulation.replicas.lagging_node import cluster_with_lagging_node, log_start, write_records
+from simulation.replicas.ledger_checks import check_acknowledged, check_ledgers
+from simulation.replicas.world import Options, World
 
 
 def test_node_behind_compacted_log_catches_up_and_votes_again() -> None:

@@ -9,8 +9,8 @@ from node.replication.replica.block_sync import (
     BlockSync,
 )
 from node.replication.replica.messages import MESSAGE_BYTES_MAX, BlocksRequest
-from sim.lagging_node import cluster_with_lagging_node
-from sim.world import Options
+from simulation.replicas.lagging_node import cluster_with_lagging_node
+from simulation.replicas.world import Options
 
 MEGABIT_BYTES_PER_TICK = 6_250
 

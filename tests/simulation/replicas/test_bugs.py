@@ -5,9 +5,9 @@ Each bug runs with its stored seed first. Other seeds are tried in case the prod
 
 import pytest
 
-from sim.bug_search import failure_of_seed, first_catch, load_results
-from sim.bugs import BUGS, UNCAUGHT, Bug, seeded
-from sim.runs import run_seed
+from simulation.replicas.bug_search import failure_of_seed, first_catch, load_results
+from simulation.replicas.bugs import BUGS, UNCAUGHT, Bug, seeded
+from simulation.replicas.runs import run_seed
 
 SEEDS_MAX = 100
 BROKEN_PATCH = ("AttributeError", "NameError", "TypeError")

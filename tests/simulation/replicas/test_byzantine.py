@@ -7,13 +7,13 @@ from contracts.governance import Ballot, Propose
 from contracts.membership import ChangeSetting, ChangeVoters
 from ledger.genesis import Genesis
 from ledger.types import Height
-from sim.accountability import accused, check_accountability
-from sim.clients import SHORT_LIVED_EVERY, dataset_record
-from sim.keys import record_signer
-from sim.runs import run_seed
-from sim.scenarios import split_by_twins
-from sim.seeds import run_range
-from sim.world import World
+from simulation.replicas.accountability import accused, check_accountability
+from simulation.replicas.clients import SHORT_LIVED_EVERY, dataset_record
+from simulation.replicas.keys import record_signer
+from simulation.replicas.runs import run_seed
+from simulation.replicas.scenarios import split_by_twins
+from simulation.replicas.seeds import run_range
+from simulation.replicas.world import World
 
 BATCH_SIZE = 10
 STEPS = 1_000

@@ -12,8 +12,8 @@ from node.replication.replica.messages import (
 )
 from node.replication.replica.ports import Send
 from node.replication.replica.replica import CERTIFICATE_REQUEST_TICKS, EAGER_TICKS, Replica
-from sim.clusters import cluster, settled, until
-from sim.options import TICK_MS
+from simulation.replicas.clusters import cluster, settled, until
+from simulation.replicas.options import TICK_MS
 
 
 def test_only_node_with_waiting_clients_certifies_every_block(

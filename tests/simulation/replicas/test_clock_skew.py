@@ -14,12 +14,12 @@ from ledger.codec import encode
 from node.replication.replica import raft
 from node.replication.replica.chain import LedgerClock
 from node.replication.replica.ports import Clock
-from sim.clients import dataset_record
-from sim.keyring import record_signer
-from sim.keys import DEPARTMENTS
-from sim.ledger_checks import check_acknowledged, check_agreement
-from sim.options import Options
-from sim.world import CLOCK_MS, World
+from simulation.replicas.clients import dataset_record
+from simulation.replicas.keyring import record_signer
+from simulation.replicas.keys import DEPARTMENTS
+from simulation.replicas.ledger_checks import check_acknowledged, check_agreement
+from simulation.replicas.options import Options
+from simulation.replicas.world import CLOCK_MS, World
 
 HOUR_MS = 3_600_000
 TABLE = encode(

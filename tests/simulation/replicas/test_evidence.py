@@ -12,11 +12,11 @@ from ledger.codec import encode
 from ledger.evidence import Evidence, ProposedTwice, parse_evidence
 from ledger.statements import entry_hash, proposal_statement
 from node.replication.replica.replica import Replica
-from sim.accountability import accused
-from sim.bugs.patching import Bug, bug, seeded
-from sim.keys import proposal_keys
-from sim.options import Options
-from sim.world import Disk, World, fast_sign
+from simulation.replicas.accountability import accused
+from simulation.replicas.bugs.patching import Bug, bug, seeded
+from simulation.replicas.keys import proposal_keys
+from simulation.replicas.options import Options
+from simulation.replicas.world import Disk, World, fast_sign
 
 BUGS = (
     bug(

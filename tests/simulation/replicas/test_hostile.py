@@ -1,4 +1,4 @@
-"""The cluster withstands one member with valid keys and modified software (`sim.hostile`)."""
+"""The cluster withstands one member with valid keys and modified software (`hostile`)."""
 
 import gc
 from types import FunctionType, ModuleType
@@ -15,14 +15,14 @@ from node.replication.replica.messages import (
     ServedBlock,
 )
 from node.replication.replica.replica import Replica
-from sim.clients import dataset_record
-from sim.clusters import settled
-from sim.disk import Disk
-from sim.forging import KINDS, Forger
-from sim.lagging_node import cluster_with_lagging_node
-from sim.runs import run_seed
-from sim.seeds import run_range
-from sim.world import Options, World
+from simulation.replicas.clients import dataset_record
+from simulation.replicas.clusters import settled
+from simulation.replicas.disk import Disk
+from simulation.replicas.forging import KINDS, Forger
+from simulation.replicas.lagging_node import cluster_with_lagging_node
+from simulation.replicas.runs import run_seed
+from simulation.replicas.seeds import run_range
+from simulation.replicas.world import Options, World
 
 BATCH_SIZE = 2
 STEPS = 1_000

@@ -4,10 +4,10 @@ import pytest
 
 from node.replication.replica.mempool import PendingRecords
 from node.replication.replica.messages import Forward
-from sim.clients import dataset_record
-from sim.clusters import leader
-from sim.lagging_node import write_records
-from sim.world import Options, World
+from simulation.replicas.clients import dataset_record
+from simulation.replicas.clusters import leader
+from simulation.replicas.lagging_node import write_records
+from simulation.replicas.world import Options, World
 
 
 @pytest.mark.parametrize("is_graceful", [False, True])

@@ -2,10 +2,10 @@
 
 import pytest
 
-from sim.clusters import leader
-from sim.options import Options
-from sim.world import World
-from sim.writes import settled, write_and_wait
+from simulation.replicas.clusters import leader
+from simulation.replicas.options import Options
+from simulation.replicas.world import World
+from simulation.replicas.writes import settled, write_and_wait
 
 VOTERS = 5
 

@@ -29,21 +29,21 @@ from node.replication.replica.messages import (
 from node.replication.replica.ports import Send
 from node.replication.replica.replica import LEARNERS_SIGN_TICKS
 from node.replication.replica.rollback_guard import ReplicaStatus
-from sim.accountability import accused
-from sim.clients import SHORT_LIVED_EVERY, dataset_record
-from sim.clusters import SHORT_LOG, leader
-from sim.faults import Faults, start_transfer
-from sim.ledger_checks import check_acknowledged, check_agreement
-from sim.membership_changes import (
+from simulation.replicas.accountability import accused
+from simulation.replicas.clients import SHORT_LIVED_EVERY, dataset_record
+from simulation.replicas.clusters import SHORT_LOG, leader
+from simulation.replicas.faults import Faults, start_transfer
+from simulation.replicas.ledger_checks import check_acknowledged, check_agreement
+from simulation.replicas.membership_changes import (
     alive,
     decide,
     settled,
     start_cluster,
     submit_and_wait,
 )
-from sim.options import TICK_MS
-from sim.runs import run_seed
-from sim.world import CLOCK_MS, Disk, Options, World, fast_sign
+from simulation.replicas.options import TICK_MS
+from simulation.replicas.runs import run_seed
+from simulation.replicas.world import CLOCK_MS, Disk, Options, World, fast_sign
 
 
 def knows(world: World, node: bytes, other: bytes) -> bool:

@@ -10,7 +10,7 @@ from node.gateway.exchange.provider.release_gate import (
     ReleaseGate,
 )
 from node.replication.peers.rpc import RpcError
-from sim.race import WINDOW_MS, run_races
+from simulation.replicas.race import WINDOW_MS, run_races
 
 
 def check_races(runs: range) -> None:

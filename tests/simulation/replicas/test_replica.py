@@ -1,11 +1,11 @@
-"""The production replica under faults, on virtual time. `python -m sim` runs other seeds."""
+"""The production replica under faults, on virtual time. `make test-sim` runs other seeds."""
 
 import pytest
 
-from sim.fault_descriptions import DESCRIPTIONS
-from sim.modes import MODES
-from sim.runs import STEPS, run_seed
-from sim.seeds import Stats, kinds_of, missing_kinds, run_range
+from simulation.replicas.fault_descriptions import DESCRIPTIONS
+from simulation.replicas.modes import MODES
+from simulation.replicas.runs import STEPS, run_seed
+from simulation.replicas.seeds import Stats, kinds_of, missing_kinds, run_range
 
 BATCH_SIZE = 8
 

@@ -29,12 +29,12 @@ from ledger.statements import proposal_statement
 from node.replication.replica.messages import CertificateAnnouncement, Cosignatures, PromiseResponse
 from node.replication.replica.replica import Replica, ports
 from node.replication.replica.rollback_guard import ReplicaStatus
-from sim.clients import dataset_record
-from sim.clusters import leader
-from sim.keys import proposal_keys
-from sim.ledger_checks import check_acknowledged, check_agreement
-from sim.world import Disk, Options, World, fast_sign
-from sim.writes import write_and_wait
+from simulation.replicas.clients import dataset_record
+from simulation.replicas.clusters import leader
+from simulation.replicas.keys import proposal_keys
+from simulation.replicas.ledger_checks import check_acknowledged, check_agreement
+from simulation.replicas.world import Disk, Options, World, fast_sign
+from simulation.replicas.writes import write_and_wait
 
 
 def start_cluster(nodes: int = 3, seed: int = 1) -> World:

@@ -7,13 +7,13 @@ from contracts.consortium import NodeSupports, get_setting
 from contracts.governance import Ballot, Propose
 from contracts.membership import Action, ChangeSetting, UpgradeRules
 from node.replication.replica.rollback_guard import ReplicaStatus
-from sim.clients import dataset_record
-from sim.clusters import leader
-from sim.keys import consortium, record_signer
-from sim.ledger_checks import check_acknowledged, check_agreement
-from sim.options import Options
-from sim.world import World
-from sim.writes import settled
+from simulation.replicas.clients import dataset_record
+from simulation.replicas.clusters import leader
+from simulation.replicas.keys import consortium, record_signer
+from simulation.replicas.ledger_checks import check_acknowledged, check_agreement
+from simulation.replicas.options import Options
+from simulation.replicas.world import World
+from simulation.replicas.writes import settled
 
 VOTERS, MEMBERS = 5, 7
 

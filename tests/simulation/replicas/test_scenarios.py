@@ -2,12 +2,12 @@
 
 import pytest
 
-from sim.clients import Clients, build_record
-from sim.clusters import cluster, leader, settled, until
-from sim.ledger_checks import check_ledgers
-from sim.options import Options
-from sim.processes import Process
-from sim.world import CLOCK_MS, World
+from simulation.replicas.clients import Clients, build_record
+from simulation.replicas.clusters import cluster, leader, settled, until
+from simulation.replicas.ledger_checks import check_ledgers
+from simulation.replicas.options import Options
+from simulation.replicas.processes import Process
+from simulation.replicas.world import CLOCK_MS, World
 
 
 def test_node_restored_from_backup_never_participates_again() -> None:

@@ -21,11 +21,11 @@ from node.replication.replica.state_sync import (
     verify_offer,
 )
 from node.replication.replica.write_buffer import WriteBuffer
-from sim.clients import SHORT_LIVED_EVERY, dataset_record
-from sim.clusters import leader
-from sim.ledger_checks import check_acknowledged, check_ledgers
-from sim.membership_changes import alive, decide, settled, start_cluster
-from sim.world import Disk, World
+from simulation.replicas.clients import SHORT_LIVED_EVERY, dataset_record
+from simulation.replicas.clusters import leader
+from simulation.replicas.ledger_checks import check_acknowledged, check_ledgers
+from simulation.replicas.membership_changes import alive, decide, settled, start_cluster
+from simulation.replicas.world import Disk, World
 
 replace = msgspec.structs.replace
 

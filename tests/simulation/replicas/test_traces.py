@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from sim.bugs import BUGS, seeded_by_name
-from sim.randomness import RandomSource, Trace, parse_trace
-from sim.runs import read_trace, run_seed, run_simulation, run_trace
-from sim.shrink import failure_of, shrink
+from simulation.replicas.bugs import BUGS, seeded_by_name
+from simulation.replicas.randomness import RandomSource, Trace, parse_trace
+from simulation.replicas.runs import read_trace, run_seed, run_simulation, run_trace
+from simulation.replicas.shrink import failure_of, shrink
 
 TRACES = sorted((Path(__file__).parent / "traces").glob("*.trace"))
 

@@ -16,7 +16,7 @@ from ledger.checkpoints import signatures_needed
 from node.replication.replica.replica import Replica
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from simulation.replicas.world import World
 
 VoterSet = tuple[bytes, ...]
 

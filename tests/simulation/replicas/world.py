@@ -1,12 +1,13 @@
 """A discrete-event simulation of a cluster of production replicas.
 
 `World` plays the role of `node.replication.runtime`: it owns the clocks and processes, feeds inputs
-to the replicas and runs their effects. `sim.network` carries messages, `sim.faults` and
-`sim.governance` disturb the cluster, and `sim.invariants` checks it after every input.
+to the replicas and runs their effects. `network` carries messages,
+`faults` and `governance` disturb the cluster, and
+`invariants` checks it after every input.
 
 An *address* identifies a process. Its first 32 bytes are the node id; a suffix distinguishes the
-twin of a Byzantine node (`sim.byzantine`). A *step* is a delivered message, a fault or a client
-operation.
+twin of a Byzantine node (`byzantine`). A *step* is a delivered message, a fault
+or a client operation.
 """
 
 import heapq
@@ -33,21 +34,21 @@ from node.replication.replica.rollback_guard import ReplicaStatus
 from node.replication.replica.settings import ReplicaSettings
 from node.replication.runtime.signature_pool import check_all
 from node.replication.storage.watermark import check_not_behind
-from sim.bounds import check_bounds, check_mempool
-from sim.disk import Disk
-from sim.history import History
-from sim.invariants import InvariantChecker
-from sim.keyring import Keyring
-from sim.keys import consortium, fast_check, fast_sign, proposal_keys
-from sim.network import Network
-from sim.options import TICK_MS, Options
-from sim.processes import Process, open_process, settings_of
-from sim.randomness import RandomSource
-from sim.voter_tracker import VoterTracker, is_listed_as_retired
+from simulation.replicas.bounds import check_bounds, check_mempool
+from simulation.replicas.disk import Disk
+from simulation.replicas.history import History
+from simulation.replicas.invariants import InvariantChecker
+from simulation.replicas.keyring import Keyring
+from simulation.replicas.keys import consortium, fast_check, fast_sign, proposal_keys
+from simulation.replicas.network import Network
+from simulation.replicas.options import TICK_MS, Options
+from simulation.replicas.processes import Process, open_process, settings_of
+from simulation.replicas.randomness import RandomSource
+from simulation.replicas.voter_tracker import VoterTracker, is_listed_as_retired
 
 if TYPE_CHECKING:
-    from sim.byzantine import ByzantineNodes
-    from sim.hostile import HostileMember
+    from simulation.replicas.byzantine import ByzantineNodes
+    from simulation.replicas.hostile import HostileMember
 
 CLOCK_MS = START_MS + 10_000
 """The time on an accurate clock at the start of a run."""

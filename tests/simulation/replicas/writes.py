@@ -1,7 +1,7 @@
 """Writes records to a simulated cluster, and waits for the replicas that still participate."""
 
-from sim.clients import dataset_record
-from sim.world import World
+from simulation.replicas.clients import dataset_record
+from simulation.replicas.world import World
 
 
 def write(world: World, node: bytes, number: int) -> bytes:

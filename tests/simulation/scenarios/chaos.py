@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from random import Random
 
 from consensus import Configuration, NodeId, ProposalRefused, Role, Settings
-from scenarios.cluster import Cluster
+from simulation.scenarios.cluster import Cluster
 
 RETAINED_ENTRIES = 50
 """Number of applied entries that a node retains in its log."""

@@ -9,8 +9,8 @@ from typing import Any
 from consensus import Configuration, LogEntry, NodeId, Settings, SnapshotRequest
 from consensus.messages import AnyMessage
 from consensus.ready import Evidence, ReadState
-from scenarios.driver import Driver, Output
-from scenarios.invariants import Invariants
+from simulation.scenarios.driver import Driver, Output
+from simulation.scenarios.invariants import Invariants
 
 ROUNDS_MAX = 1_000
 """Maximum number of delivery rounds. A cluster that is still busy then counts as livelocked."""

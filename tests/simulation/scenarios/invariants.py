@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from consensus import HashedEntry, NodeId, Role
 from consensus.messages import VoteReply, VoteRequest
-from scenarios.driver import Driver, Output
+from simulation.scenarios.driver import Driver, Output
 
 
 class InvariantViolation(AssertionError):

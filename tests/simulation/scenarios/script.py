@@ -30,9 +30,9 @@ from dataclasses import replace
 
 import consensus.messages as m
 from consensus import Configuration, LogEntry, NodeId, ProposalRefused, Role, Settings
-from scenarios import words
-from scenarios.cluster import Cluster, Envelope
-from scenarios.driver import ENTER, LEAVE
+from simulation.scenarios import words
+from simulation.scenarios.cluster import Cluster, Envelope
+from simulation.scenarios.driver import ENTER, LEAVE
 
 SEPARATOR = "----"
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import consensus
-from scenarios import adapter
+from simulation.scenarios import adapter
 
 FILES = sorted((Path(__file__).parent / "commands").glob("*.txt"))
 

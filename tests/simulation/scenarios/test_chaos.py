@@ -3,7 +3,7 @@
 import pytest
 
 from consensus import Role
-from scenarios.chaos import ChaosRun, EventRates
+from simulation.scenarios.chaos import ChaosRun, EventRates
 
 STEPS = 8_000
 CONVERGENCE_ROUNDS_MAX = 100

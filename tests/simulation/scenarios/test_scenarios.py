@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from scenarios.script import SEPARATOR, replay
+from simulation.scenarios.script import SEPARATOR, replay
 
 FILES = sorted(Path(__file__).parent.glob("*.txt"))
 

@@ -11,7 +11,7 @@ from consensus import LogEntry, Role
 from consensus import messages as m
 from consensus.leader import PeerProgress
 from consensus.ready import Equivocation, Evidence, ReplacementRefused
-from scenarios.driver import Driver
+from simulation.scenarios.driver import Driver
 
 SHOWN_ENTRIES_MAX = 12
 """Only this many entries at the end of a log are shown."""

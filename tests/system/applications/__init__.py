@@ -1,1 +1,1 @@
-"""Tests of the Python client, the browser verifier and the example applications."""
+"""The Python client, the command line and the example applications against running nodes."""

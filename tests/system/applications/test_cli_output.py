@@ -11,11 +11,11 @@ from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, Result
-from faults.load import wait_for
 from support.descriptions import NEWER_PERSONS, PATHS, PERSONS, openapi
 from support.dev_consortium import PURPOSE, DevConsortium
 from support.mirrors import create_mirror
 from support.services import Reply, registry_service
+from support.write_load import wait_for
 
 from cli.main import main
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 import pytest
 from click.testing import CliRunner
 from concordat_client import Client, GrantRequest, Problem
-from faults.load import wait_for
 from support.cluster import DemoFailed, build_command, run
 from support.dev_consortium import PURPOSE, DevConsortium
+from support.write_load import wait_for
 
 from cli.main import main
 

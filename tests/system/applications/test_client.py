@@ -28,6 +28,7 @@ from concordat_client import (
 )
 from concordat_client.checkpoint_store import CheckpointStore
 from concordat_client.trust import Checkpoint
+from conformance.verifiers.differential import VerifierComparison, flip_bits
 from support.dev_consortium import (
     ADA,
     PURPOSE,
@@ -40,7 +41,6 @@ from support.dev_consortium import (
 )
 from support.mutations import find_misleading_mutations
 
-from apps.differential import VerifierComparison, flip_bits
 from cli.main import main
 from contracts.catalogue import QueryRefused
 from ledger.genesis import parse_genesis_file
@@ -337,7 +337,7 @@ def test_client_requests_no_data_if_it_cannot_verify_receipt(
     kind: str, remedy: str, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(synchronous, "LAG_DELAY_S", 0)
-    genesis = (project / "tests" / "vectors" / "proofs" / "genesis.json").read_bytes()
+    genesis = (project / "tests/conformance/vectors" / "proofs" / "genesis.json").read_bytes()
     methods = set()
 
     def answer(request: httpx2.Request) -> httpx2.Response:
@@ -360,7 +360,7 @@ def test_client_requests_no_data_if_it_cannot_verify_receipt(
 def test_node_with_different_genesis_is_rejected(
     node: DevConsortium, tmp_path: Path, project: Path
 ) -> None:
-    genesis = project / "tests" / "vectors" / "proofs" / "genesis.json"
+    genesis = project / "tests/conformance/vectors" / "proofs" / "genesis.json"
     checkpoint_file = tmp_path / "seen"
     with (
         Client(node.url, node.token, genesis=genesis, checkpoint_file=checkpoint_file) as client,
@@ -455,7 +455,7 @@ def test_replayed_response_is_rejected(node: DevConsortium, tmp_path: Path) -> N
 def test_wrong_genesis_file_is_reported_instead_of_invalid_proof(
     damage: str, project: Path, tmp_path: Path
 ) -> None:
-    proofs = project / "tests" / "vectors" / "proofs"
+    proofs = project / "tests/conformance/vectors" / "proofs"
     wrong = tmp_path / "wrong.json"
     genesis = json.loads((proofs / "genesis.json").read_text())
     content = {"a": 1} if damage == "another file" else genesis | {"fingerprint": "1"}

@@ -24,9 +24,9 @@ from concordat_client import (
 )
 from concordat_client.downloads import FILE_CHUNK_BYTES, Download
 from concordat_client.hashing import merkle_root
-from faults.load import wait_for
 from support.dev_consortium import PURPOSE, DevConsortium, TamperingTransport, TruncatingTransport
 from support.export_grants import APP_TOKEN, connect_provider, create_grant
+from support.write_load import wait_for
 
 from cli.main import main
 

@@ -213,7 +213,7 @@ def test_class_of_an_error_decides_the_retries(fake: FakeNode, code: str) -> Non
 def test_retries_after_replication_lag_do_not_multiply_other_retries(
     fake: FakeNode, project: Path, stated_class: str | None
 ) -> None:
-    genesis = (project / "tests" / "vectors" / "proofs" / "genesis.json").read_bytes()
+    genesis = (project / "tests/conformance/vectors" / "proofs" / "genesis.json").read_bytes()
 
     def reply(kind: str) -> httpx2.Response:
         response = build_problem_response(problems.Problem(kind, "failed", retry_after_ms=10_000))

@@ -9,7 +9,7 @@ from city.town.members import DEPARTMENTS_MIN
 from support.dev_consortium import DevConsortium, run_dev_consortium
 from support.town import run_town
 
-from browser.helpers import chromium, needs_browser
+from system.browser.helpers import chromium, needs_browser
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser

@@ -12,15 +12,15 @@ from support.cluster import Cluster, build_command, run
 from support.demo_scenes import PURPOSES, play_opening_scenes, read_demo_source
 from support.in_process_cluster import bootstrap_cluster
 
-from browser.helpers import confirm, open_session
-from browser.portal import (
+from node.privacy.access_logs import access_log, portal_grants
+from system.browser.helpers import confirm, open_session
+from system.browser.portal import (
     FREQUENT_INDEXING,
     register_issuer,
     run_issuer,
     sign_in_until_complete,
     wait_until_indexed,
 )
-from node.privacy.access_logs import access_log, portal_grants
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

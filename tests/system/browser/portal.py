@@ -6,14 +6,14 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from city.town.issuer import write_certificate
-from faults.load import wait_for
 from support.cluster import Cluster
 from support.demo_scenes import DATASETS, generate_people
 from support.ports import free_ports
 from support.proposals import pass_proposal
+from support.write_load import wait_for
 
-from browser.openid_server import CLIENT_ID, SECRET, ProviderUser, openid_provider
 from ledger.genesis import Setting
+from system.browser.openid_server import CLIENT_ID, SECRET, ProviderUser, openid_provider
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page

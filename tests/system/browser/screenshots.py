@@ -1,11 +1,11 @@
 """Takes screenshots of a running city. `make screenshots` updates those in `docs/images`.
 
-    python -m browser.screenshots [console] [town] [--minutes N] [--output DIRECTORY]
+    python -m system.browser.screenshots [console] [town] [--minutes N] [--output DIRECTORY]
 
 `console` captures the five departments of the demo, and `town` the example city after a simulated
 day. To capture every page state at each screen size for review:
 
-    python -m browser.screenshots review --output DIRECTORY
+    python -m system.browser.screenshots review --output DIRECTORY
 """
 
 import asyncio
@@ -25,11 +25,11 @@ from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
 from support.paths import PROJECT
 
-from browser.helpers import chromium
-from browser.page_states import MAIN_PAGES, OTHER_STATES, PageState, RunningCity, run_city
-from browser.palette import quantize
-from browser.portal import sign_in_until_complete
 from node.web.console.i18n import LANGUAGES
+from system.browser.helpers import chromium
+from system.browser.page_states import MAIN_PAGES, OTHER_STATES, PageState, RunningCity, run_city
+from system.browser.palette import quantize
+from system.browser.portal import sign_in_until_complete
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

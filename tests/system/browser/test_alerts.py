@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 import httpx2
 import pytest
 from concordat_client import Client
-from faults.load import wait_for
 from support.dev_consortium import ADA, PURPOSE, DevConsortium
+from support.write_load import wait_for
 
 from audit.reports.anomalies import BASELINE_EXCHANGES_MIN
-from browser.helpers import expect, find_accessibility_violations
-from browser.sessions import open_signed_in
+from system.browser.helpers import expect, find_accessibility_violations
+from system.browser.sessions import open_signed_in
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 import pytest
 from support.dev_consortium import DevConsortium
 
-from browser.helpers import expect
+from system.browser.helpers import expect
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Route

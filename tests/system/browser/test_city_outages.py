@@ -16,11 +16,16 @@ from city.town.bootstrap import START_TIMEOUT_S, VISITOR, Town, run_command
 from city.town.incident import stage_incident
 from city.town.members import PORTAL
 from city.town.registers import days_ago
-from faults.load import wait_for
 from support.town import run_town
+from support.write_load import wait_for
 
-from browser.helpers import expect, find_accessibility_violations, needs_browser, open_session
-from browser.portal import reload_until
+from system.browser.helpers import (
+    expect,
+    find_accessibility_violations,
+    needs_browser,
+    open_session,
+)
+from system.browser.portal import reload_until
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -12,8 +12,8 @@ import pytest
 from city.town.bootstrap import DESK_PASSWORD, Town
 from city.town.members import PORTAL
 
-from browser.helpers import confirm, expect, find_accessibility_violations
-from browser.portal import reload_until
+from system.browser.helpers import confirm, expect, find_accessibility_violations
+from system.browser.portal import reload_until
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -9,7 +9,7 @@ from city.town.bootstrap import ROLES, VISITOR, Town
 from city.town.members import HOSTED_DEPARTMENTS, NODES, PORTAL, REGISTERS
 from concordat_client import Client, ConsentRequired
 
-from browser.helpers import (
+from system.browser.helpers import (
     confirm,
     expect,
     find_accessibility_violations,

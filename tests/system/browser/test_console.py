@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 import httpx2
 import pytest
-from faults.load import wait_for
 from support.cluster import build_command
 from support.demo_scenes import build_offer
 from support.dev_consortium import run_dev_consortium
+from support.write_load import wait_for
 
-from browser.helpers import (
+from node.web.console.i18n import Translator
+from system.browser.helpers import (
     PAGE_BYTES_MAX,
     chromium,
     confirm,
@@ -24,7 +25,6 @@ from browser.helpers import (
     find_accessibility_violations,
     open_session,
 )
-from node.web.console.i18n import Translator
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

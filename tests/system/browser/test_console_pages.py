@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 import pytest
 from support.dev_consortium import DevConsortium
 
-from browser.helpers import confirm, expect
-from browser.sessions import open_signed_in
+from system.browser.helpers import confirm, expect
+from system.browser.sessions import open_signed_in
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser

@@ -10,8 +10,8 @@ from support.council_ledger import make_council_ledger
 from support.mirrors import mirror_branch
 from support.requirements import needs_tool
 
-from browser.helpers import find_accessibility_violations, find_untranslated
 from cli.main import main
+from system.browser.helpers import find_accessibility_violations, find_untranslated
 
 pytestmark = pytest.mark.slow
 

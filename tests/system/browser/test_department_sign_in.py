@@ -11,8 +11,8 @@ from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.ports import free_ports
 
-from browser.helpers import chromium
-from browser.openid_server import CLIENT_ID, SECRET, ProviderUser, openid_provider
+from system.browser.helpers import chromium
+from system.browser.openid_server import CLIENT_ID, SECRET, ProviderUser, openid_provider
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

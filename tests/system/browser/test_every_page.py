@@ -5,14 +5,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from browser.helpers import (
+from node.web.console.i18n import LANGUAGES
+from system.browser.helpers import (
     PAGE_BYTES_MAX,
     expect,
     find_accessibility_violations,
     find_phone_problems,
     find_untranslated,
 )
-from browser.page_states import (
+from system.browser.page_states import (
     MAIN_PAGES,
     NO_QUORUM_PAGES,
     OTHER_STATES,
@@ -21,7 +22,6 @@ from browser.page_states import (
     RunningCity,
     run_city,
 )
-from node.web.console.i18n import LANGUAGES
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser

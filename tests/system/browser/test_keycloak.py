@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 import httpx2
 import pytest
 from city.town.issuer import write_certificate
-from faults.load import wait_for
 from joserfc import jws
 from joserfc.jwk import ECKey, RSAKey
 from support.cluster import Cluster
@@ -26,9 +25,10 @@ from support.requirements import needs_file, needs_tool
 from support.reverse_proxy import Proxy, write_config
 from support.runbook_commands import code_blocks, page_section
 from support.terminal import Terminal
+from support.write_load import wait_for
 
-from browser.helpers import chromium, expect
 from node.gateway.sources.base import SourceUnavailable
+from system.browser.helpers import chromium, expect
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from bench.city import LargeCity, large_city
 
-from browser.helpers import expect, find_accessibility_violations, needs_browser
-from browser.page_states import PageState, RunningCity
+from benchmarks.city import LargeCity, large_city
+from system.browser.helpers import expect, find_accessibility_violations, needs_browser
+from system.browser.page_states import PageState, RunningCity
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -18,15 +18,15 @@ from support.demo_scenes import (
 )
 from support.in_process_cluster import bootstrap_cluster
 
-from browser.helpers import (
+from system.browser.helpers import (
     chromium,
     expect,
     find_accessibility_violations,
     find_phone_problems,
     open_session,
 )
-from browser.openid_server import ProviderUser
-from browser.portal import (
+from system.browser.openid_server import ProviderUser
+from system.browser.portal import (
     FREQUENT_INDEXING,
     PERSON,
     PORTAL,

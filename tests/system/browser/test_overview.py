@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 from concordat_client import Client, Problem
-from faults.load import wait_for
 from support.dev_consortium import ADA, PURPOSE, DevConsortium
+from support.write_load import wait_for
 
-from browser.helpers import expect
-from browser.sessions import open_signed_in
+from system.browser.helpers import expect
+from system.browser.sessions import open_signed_in
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -5,14 +5,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 from concordat_client import Client
+from conformance.vectors.anchors import build_attack
 from support.dev_consortium import ADA, PURPOSE, DevConsortium
 from support.export_grants import APP_TOKEN, create_grant
 from support.mailed_files import MAILINGS
-from vectors.anchors import build_attack
 
 from audit.proofs.build import Prover
-from browser.helpers import expect, find_accessibility_violations
-from browser.sessions import open_anonymous, open_signed_in
+from system.browser.helpers import expect, find_accessibility_violations
+from system.browser.sessions import open_anonymous, open_signed_in
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,6 @@ from unittest.mock import AsyncMock, Mock
 
 import httpx2
 import pytest
-from faults.load import wait_for
 from support import id_tokens
 from support.consents import BY_CONSENT
 from support.mirrors import create_mirror
@@ -20,13 +19,13 @@ from support.pair_servers import bearer, serve_node
 from support.residents import ADA, BEN
 from support.subject_portal import enable_portal, fetch_access_log, get_portal_grant
 from support.usage_indexes import EVERY_SECOND, get_index
+from support.write_load import wait_for
 
 from audit.mirror import Mirror
 from audit.reports.anomalies import DENIED_MIN
 from audit.reports.council.content import fetch_totals
 from audit.reports.metrics import compute_figures
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES
-from browser.helpers import chromium, expect, needs_browser, open_session
 from contracts.exchanges import Denial
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
@@ -34,6 +33,7 @@ from node.gateway.exchange.provider import denials
 from node.gateway.exchange.provider.query_adapter import QueryAdapter
 from node.gateway.sources.base import SourceNotReached
 from node.privacy.oidc import issuer_keys
+from system.browser.helpers import chromium, expect, needs_browser, open_session
 
 pytestmark = pytest.mark.slow
 

@@ -14,10 +14,10 @@ from city.store import Statistics
 from city.town.bootstrap import Town
 from city.town.members import BOOKING_SYSTEMS, PORTAL
 
-from apps.audited_city import HOUSING_LOOKUPS, AuditedCity
 from audit.reports.metrics import Totals
 from node.web.statistics.reader import Selection, UsageStatsReader
 from node.web.statistics.updater import DATABASE_FILE
+from system.example_city.audited_city import HOUSING_LOOKUPS, AuditedCity
 
 WAIT_S = 120
 

@@ -49,7 +49,7 @@ UNREACHABLE = {
     "/my-data/history.json": "needs a usage index too",
     "/my-data/access-log/{number}": "needs a usage index, which appears every five minutes",
 }
-"""Routes that the tour need not reach. The tests in `tests/browser` cover them."""
+"""Routes that the tour need not reach. The tests in `tests/system/browser` cover them."""
 
 _PORTAL_ROUTES = [route for route in portal_app.routes if isinstance(route, APIRoute)]
 

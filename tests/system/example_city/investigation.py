@@ -8,7 +8,7 @@ from pathlib import Path
 from city.town.bootstrap import VISITOR
 from support.runbook_commands import code_blocks, page_section
 
-from apps.audited_city import AuditedCity, Auditor
+from system.example_city.audited_city import AuditedCity, Auditor
 
 
 @dataclass(frozen=True)

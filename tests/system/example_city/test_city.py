@@ -36,8 +36,9 @@ from support.paths import PROJECT
 from support.ports import free_ports
 from support.runbook_commands import code_blocks, page_section
 
-from apps import city_tour
-from apps.audited_city import (
+from audit.reports.metrics import Totals
+from system.example_city import city_tour
+from system.example_city.audited_city import (
     HEALTH_LAW,
     HOUSING_LOOKUPS,
     RESIDENTS,
@@ -45,15 +46,19 @@ from apps.audited_city import (
     Auditor,
     live_one_day,
 )
-from apps.city_figures import (
+from system.example_city.city_figures import (
     count_requests,
     open_console,
     read_portal_statistics,
     read_totals,
     wait_for,
 )
-from apps.investigation import Investigation, investigate, list_documented_words, list_words
-from audit.reports.metrics import Totals
+from system.example_city.investigation import (
+    Investigation,
+    investigate,
+    list_documented_words,
+    list_words,
+)
 
 APP = PROJECT / "examples" / "city"
 

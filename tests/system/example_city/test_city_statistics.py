@@ -13,7 +13,7 @@ from city.store import Statistics, Store
 from city.town.simulation import list_seen
 from fastapi.testclient import TestClient
 
-from apps.city_figures import read_portal_statistics
+from system.example_city.city_figures import read_portal_statistics
 
 TENANT, OWNER, UNKNOWN = "SYN-000001", "SYN-000002", "SYN-000003"
 DESK = "desk"

@@ -16,11 +16,11 @@ import pytest
 from city.town.bootstrap import VISITOR, Town
 from city.town.members import DEPARTMENTS_MIN, NODES
 from concordat_client import Client, ConcordatError
-from faults.load import wait_for
 from support.paths import PROJECT
 from support.ports import free_ports
 from support.requirements import needs_tool
 from support.town import run_town
+from support.write_load import wait_for
 
 from node.web.health.checks import BACKUP_FILE
 

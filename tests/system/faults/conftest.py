@@ -6,7 +6,7 @@ import pytest
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
-from faults.network import Network, assign_hosts, temporary_network
+from system.faults.network import Network, assign_hosts, temporary_network
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 

@@ -1,7 +1,7 @@
 """Debian containers booted by systemd, used as stand-ins for separate machines.
 
 Each has its own processes, mounts, host name and cgroups, and uses the network namespace of a host
-in `faults.network`. All machines resolve `<name>.example` to that host's address.
+in `system.faults.network`. All machines resolve `<name>.example` to that host's address.
 """
 
 import platform
@@ -13,9 +13,9 @@ from os import environ
 from pathlib import Path
 
 from support.requirements import needs_file, needs_root, needs_tool
+from support.write_load import wait_for
 
-from faults.load import wait_for
-from faults.network import Network, temporary_network
+from system.faults.network import Network, temporary_network
 
 PACKAGES = "age,ca-certificates,dbus,git,make,python3-venv,sudo,systemd-sysv"
 HOST_CONFIG_FILES = ("/etc/resolv.conf", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")

@@ -17,7 +17,7 @@ from typing import Any
 from support.cluster import Cluster
 from support.requirements import needs_device, needs_root, needs_tool
 
-from faults.switch import mac_address
+from system.faults.switch import mac_address
 
 Fault = dict[str, Any]
 CUT: Fault = {"cut": True}

@@ -1,13 +1,13 @@
-"""Lookups, service calls, writes and My data under one fault at a time (`faults.availability`)."""
+"""Lookups, service calls, writes and My data under one fault at a time (`availability`)."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from faults.availability.deployment import Deployment, deploy
-from faults.availability.invariants import find_gaps_in_my_data
-from faults.availability.scenarios import SCENARIOS, play, warm_up
-from faults.availability.traffic import Applications, Sample, count_errors
+from system.faults.availability.deployment import Deployment, deploy
+from system.faults.availability.invariants import find_gaps_in_my_data
+from system.faults.availability.scenarios import SCENARIOS, play, warm_up
+from system.faults.availability.traffic import Applications, Sample, count_errors
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
 

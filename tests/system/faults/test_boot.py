@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.paths import PROJECT
 
-from faults.machines import Site, temporary_site
+from system.faults.machines import Site, temporary_site
 
 pytestmark = [pytest.mark.faults, pytest.mark.extended, pytest.mark.timeout(900)]
 

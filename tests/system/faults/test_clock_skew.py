@@ -8,9 +8,9 @@ import pytest
 from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_file
+from support.write_load import WriteLoad, assert_consistent, offer, wait_for
 
 from cli.output import CommandError
-from faults.load import WriteLoad, assert_consistent, offer, wait_for
 
 pytestmark = pytest.mark.faults
 

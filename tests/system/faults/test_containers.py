@@ -25,8 +25,8 @@ from support.interop_tools import TOOLS
 from support.paths import PROJECT
 from support.ports import free_ports
 from support.requirements import needs_file, needs_root, needs_tool
+from support.write_load import offer, wait_for
 
-from faults.load import offer, wait_for
 from node.admin.dev import DEPARTMENTS, dev_token
 
 pytestmark = [pytest.mark.faults, pytest.mark.interop, pytest.mark.timeout(1800)]

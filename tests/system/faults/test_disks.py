@@ -10,10 +10,10 @@ import pytest
 from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_root, needs_tool
+from support.write_load import WriteLoad, assert_consistent, offer, record_ids, verify, wait_for
 
 from cli.output import CommandError
-from faults.injection import inject_fault, kill_traced, start_traced
-from faults.load import WriteLoad, assert_consistent, offer, record_ids, verify, wait_for
+from system.faults.injection import inject_fault, kill_traced, start_traced
 
 pytestmark = pytest.mark.faults
 

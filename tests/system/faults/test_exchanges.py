@@ -24,10 +24,10 @@ import pytest
 from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster
 from support.mirrors import create_mirror
+from support.write_load import wait_for
 
 from audit.mirror import Mirror
 from audit.monitor import list_findings
-from faults.load import wait_for
 from ledger.genesis import Setting
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(120)]

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
+from support.write_load import offer, wait_for
 
-from faults.load import offer, wait_for
-from faults.network import Network, assign_hosts
 from node.replication.credentials.identity import load_identity
+from system.faults.network import Network, assign_hosts
 
 pytestmark = pytest.mark.faults
 

@@ -9,8 +9,7 @@ from random import Random
 import pytest
 from support.cluster import Cluster, DemoFailed, Department
 from support.in_process_cluster import bootstrap_cluster
-
-from faults.load import WriteLoad, assert_consistent, wait_for
+from support.write_load import WriteLoad, assert_consistent, wait_for
 
 pytestmark = pytest.mark.faults
 

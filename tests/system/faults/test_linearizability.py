@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from histories.recording import record_run, verdict
 from support.cluster import TITLES, Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_tool
 
-from faults.network import Network, assign_hosts, temporary_network
+from system.faults.network import Network, assign_hosts, temporary_network
+from system.histories.recording import record_run, verdict
 
 UNKNOWN_PERCENT_MAX = 10
 

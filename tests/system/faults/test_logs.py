@@ -9,8 +9,7 @@ import pytest
 from support.cluster import Cluster, Department, build_command
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_root, needs_tool
-
-from faults.load import offer, wait_for
+from support.write_load import offer, wait_for
 
 pytestmark = pytest.mark.faults
 

@@ -12,9 +12,9 @@ from collections.abc import Iterator
 import pytest
 from support.paths import PROJECT
 from support.runbook_commands import page_line, page_section
+from support.write_load import wait_for
 
-from faults.load import wait_for
-from faults.machines import Machine, Site, temporary_site
+from system.faults.machines import Machine, Site, temporary_site
 
 pytestmark = [pytest.mark.faults, pytest.mark.interop, pytest.mark.timeout(1800)]
 

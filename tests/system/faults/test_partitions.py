@@ -6,13 +6,13 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from histories.operations import Operation
-from histories.registers import broken_registers
 from support.cluster import Cluster, Department
+from support.write_load import WriteLoad, assert_consistent, offer, wait_for
 
 from cli.output import CommandError
-from faults.load import WriteLoad, assert_consistent, offer, wait_for
-from faults.network import Network
+from system.faults.network import Network
+from system.histories.operations import Operation
+from system.histories.registers import broken_registers
 
 pytestmark = pytest.mark.faults
 

@@ -16,8 +16,7 @@ from random import Random
 import pytest
 from support.cluster import Cluster
 from support.requirements import needs_root, needs_tool
-
-from faults.load import WriteLoad, assert_consistent
+from support.write_load import WriteLoad, assert_consistent
 
 pytestmark = pytest.mark.faults
 

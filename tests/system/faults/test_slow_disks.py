@@ -11,11 +11,11 @@ import pytest
 from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_tool
+from support.write_load import WriteLoad, offer, wait_for
 
-from faults.injection import inject_fault
-from faults.load import WriteLoad, offer, wait_for
 from node.admin.doctor import run_checks
 from node.admin.doctor.output import format_report
+from system.faults.injection import inject_fault
 
 pytestmark = pytest.mark.faults
 

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 from support.cluster import Cluster, Department
+from support.write_load import assert_consistent, is_retryable, offer, wait_for
 
 from cli.output import CommandError
-from faults.load import assert_consistent, is_retryable, offer, wait_for
-from faults.network import Network
+from system.faults.network import Network
 
 pytestmark = pytest.mark.faults
 

@@ -12,7 +12,7 @@ with what the clients observed:
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 
-from histories.operations import Operation
+from system.histories.operations import Operation
 
 
 def find_list_violations(history: Iterable[Operation], final: Sequence[str]) -> list[str]:

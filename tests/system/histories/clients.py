@@ -14,7 +14,7 @@ from typing import Any
 import httpx2
 from support.cluster import Cluster, Department
 
-from histories.operations import Operation, Recorder
+from system.histories.operations import Operation, Recorder
 
 RETRY_DEADLINE_S = 40.0
 """How long a client keeps retrying an operation."""

@@ -12,10 +12,11 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from random import Random
 
 import httpx2
-from faults.injection import inject_fault
-from faults.load import wait_for
-from faults.network import Network
 from support.cluster import Cluster, Department
+from support.write_load import wait_for
+
+from system.faults.injection import inject_fault
+from system.faults.network import Network
 
 FAULT_DURATION_S = (1.5, 3.5)
 """Range of a fault's duration."""

@@ -9,15 +9,15 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from faults.load import assert_consistent, has_converged, wait_for
-from faults.network import Network
 from support.cluster import Cluster
+from support.write_load import assert_consistent, has_converged, wait_for
 
-from histories.appends import find_list_violations
-from histories.clients import HistoryClient, Registers, appended
-from histories.nemesis import Nemesis
-from histories.operations import Operation, Recorder, read_history
-from histories.registers import broken_registers
+from system.faults.network import Network
+from system.histories.appends import find_list_violations
+from system.histories.clients import HistoryClient, Registers, appended
+from system.histories.nemesis import Nemesis
+from system.histories.operations import Operation, Recorder, read_history
+from system.histories.registers import broken_registers
 
 CLIENTS = 15
 

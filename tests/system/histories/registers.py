@@ -16,7 +16,7 @@ linearizability" (2017).
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from histories.operations import Operation
+from system.histories.operations import Operation
 
 STATES_MAX = 2_000_000
 """Maximum number of memoized states per register. A history that needs more is undecided."""

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from histories.appends import find_list_violations
-from histories.operations import Operation
-from histories.registers import broken_registers, is_linearizable
+from system.histories.appends import find_list_violations
+from system.histories.operations import Operation
+from system.histories.registers import broken_registers, is_linearizable
 
 UNKNOWN = {"unknown": "timeout"}
 

@@ -17,10 +17,10 @@ from typing import Any
 
 import httpx2
 import pytest
-from faults.load import wait_for
 from support.paths import PROJECT
 from support.ports import free_ports
 from support.requirements import needs_tool
+from support.write_load import wait_for
 
 VERSION = tomllib.loads((PROJECT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
 CHART_VERSION = VERSION.replace(".dev", "-dev.")

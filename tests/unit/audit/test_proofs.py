@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from click.testing import CliRunner
+from conformance.vectors.proof_files import proof_to_json
 from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import (
@@ -19,7 +20,6 @@ from support.leveldb_ledger import (
     receipts,
 )
 from support.paths import VECTORS
-from vectors.proof_files import proof_to_json
 
 from audit.evidence.format import VerifiedEvidence
 from audit.proofs.build import Prover, Unprovable

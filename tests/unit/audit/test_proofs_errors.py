@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 
 import msgspec
 import pytest
+from conformance.vectors.proof_files import EXCHANGE, golden_branch, proof_to_json
 from support.factories import START_MS
 from support.forged_ledgers import cosign
 from support.leveldb_ledger import grant_request, receipts
-from vectors.proof_files import EXCHANGE, golden_branch, proof_to_json
 
 from audit.proofs.build import Prover
 from audit.proofs.format import (

@@ -11,11 +11,11 @@ from typing import Any
 
 import msgpack
 import pytest
+from conformance.vectors.decoders import REENCODERS
+from conformance.vectors.generate import GOLDEN, golden_text
+from conformance.vectors.plain import from_json
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from support import reference_vrf
-from vectors.decoders import REENCODERS
-from vectors.generate import GOLDEN, golden_text
-from vectors.plain import from_json
 
 from ledger.attachments import attachment_error
 from ledger.checkpoints import certificate_from_note, check_certificate, parse_certificate
@@ -117,7 +117,7 @@ def test_generator_reproduces_golden_file() -> None:
 def test_generator_script_is_independent_of_hash_seed(project: Path) -> None:
     for seed in ("1", "2"):
         done = subprocess.run(
-            [sys.executable, "tests/vectors/generate.py", "--check"],
+            [sys.executable, "tests/conformance/vectors/generate.py", "--check"],
             cwd=project,
             env={"PYTHONHASHSEED": seed},
             capture_output=True,

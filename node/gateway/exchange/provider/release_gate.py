@@ -2,7 +2,7 @@
 
 The gate is what makes a revocation or a withdrawal of consent take effect during a transfer
 (promise P2 of the threat model). No other code makes this decision. It does no I/O and reads no
-clock, so the simulator runs it unchanged (`tests/sim/race.py`).
+clock, so the simulator runs it unchanged (`tests/simulation/replicas/race.py`).
 
     submitted ── receipt certified ──> open ── every chunk passes ──> complete
         │                               └─ a chunk is refused ─> stopped; the receipt is voided

@@ -8,14 +8,14 @@ bug references its pitfall in docs/internals/pitfalls.md.
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from sim.bugs.accountability import ACCOUNTABILITY
-from sim.bugs.clients import CLIENTS
-from sim.bugs.elections import ELECTIONS
-from sim.bugs.members import MEMBERS
-from sim.bugs.membership import MEMBERSHIP
-from sim.bugs.patching import Bug, Patch, seeded
-from sim.bugs.replication import REPLICATION
-from sim.bugs.storage import STORAGE
+from simulation.replicas.bugs.accountability import ACCOUNTABILITY
+from simulation.replicas.bugs.clients import CLIENTS
+from simulation.replicas.bugs.elections import ELECTIONS
+from simulation.replicas.bugs.members import MEMBERS
+from simulation.replicas.bugs.membership import MEMBERSHIP
+from simulation.replicas.bugs.patching import Bug, Patch, seeded
+from simulation.replicas.bugs.replication import REPLICATION
+from simulation.replicas.bugs.storage import STORAGE
 
 BUGS = (*ELECTIONS, *REPLICATION, *MEMBERSHIP, *STORAGE, *CLIENTS, *ACCOUNTABILITY, *MEMBERS)
 

@@ -1,6 +1,6 @@
 """Seeded bugs in certificates and evidence (A1 to A12)."""
 
-from sim.bugs.patching import bug
+from simulation.replicas.bugs.patching import bug
 
 ACCOUNTABILITY = (
     bug(
@@ -25,7 +25,7 @@ ACCOUNTABILITY = (
         "a store rollback is not detected",
         "A7",
         (
-            "sim.world:World.key_disabled_status",
+            "simulation.replicas.world:World.key_disabled_status",
             "self.disabled_keys[address] = ReplicaStatus.ROLLED_BACK",
             "return None",
         ),

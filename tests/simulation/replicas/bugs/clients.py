@@ -1,6 +1,6 @@
 """Seeded bugs in reads, record submission (R48 to R53), clocks and queue limits."""
 
-from sim.bugs.patching import bug
+from simulation.replicas.bugs.patching import bug
 
 CLIENTS = (
     bug(

@@ -1,6 +1,6 @@
 """Seeded bugs in elections and terms (R1 to R14)."""
 
-from sim.bugs.patching import bug
+from simulation.replicas.bugs.patching import bug
 
 ELECTIONS = (
     bug(

@@ -1,6 +1,6 @@
-"""Seeded bugs that only a hostile member can exploit (`sim.hostile`)."""
+"""Seeded bugs that only a hostile member can exploit (`hostile`)."""
 
-from sim.bugs.patching import bug
+from simulation.replicas.bugs.patching import bug
 
 MEMBERS = (
     bug(

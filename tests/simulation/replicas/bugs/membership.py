@@ -1,6 +1,6 @@
 """Seeded bugs in membership changes (R28 to R36, A11)."""
 
-from sim.bugs.patching import bug
+from simulation.replicas.bugs.patching import bug
 
 PROFILE = "changing members"
 
@@ -104,7 +104,7 @@ MEMBERSHIP = (
         "a wiped node rejoins under its old identity",
         "R36",
         (
-            "sim.disk:Disk.roll_back",
+            "simulation.replicas.disk:Disk.roll_back",
             "self.lost = self.copy()",
             "self.lost = self.copy()\n"
             "        self.watermark = self.watermark_before = EMPTY_WATERMARK",

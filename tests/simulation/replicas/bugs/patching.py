@@ -25,9 +25,11 @@ class Bug:
 
     Attributes:
         pitfall: Its number in pitfalls.md, or a keyword if it has none.
-        mode: The run mode that catches it (`sim.modes`).
-        profile: The profile that triggers it most often (`sim.options`), or "" for any.
-        scenario: The script to run instead of random seeds (`sim.scenarios`), or "".
+        mode: The run mode that catches it (`modes`).
+        profile: The profile that triggers it most often (`options`), or "" for
+            any.
+        scenario: The script to run instead of random seeds (`scenarios`), or
+            "".
     """
 
     name: str

@@ -1,6 +1,6 @@
 """Seeded bugs in log replication (R15 to R27)."""
 
-from sim.bugs.patching import bug
+from simulation.replicas.bugs.patching import bug
 
 NO_HASH_CHECK = (
     "consensus.leader:Leader._handle_append_reply",

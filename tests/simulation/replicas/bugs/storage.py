@@ -1,6 +1,6 @@
 """Seeded bugs in storage, restarts and block sync (R37 to R47)."""
 
-from sim.bugs.patching import bug
+from simulation.replicas.bugs.patching import bug
 
 STORAGE = (
     bug(
@@ -26,7 +26,7 @@ STORAGE = (
         "a failed write is treated as durable",
         "R42",
         (
-            "sim.world:World._write_failed",
+            "simulation.replicas.world:World._write_failed",
             "self.crash(address)\n        self.restart_later(address)",
             "self.apply_input(address, process.replica.on_persisted, batch.number)",
         ),
@@ -35,7 +35,7 @@ STORAGE = (
         "a torn write is partially applied",
         "R43",
         (
-            "sim.disk:Disk.recover",
+            "simulation.replicas.disk:Disk.recover",
             "self.torn = None",
             "torn, self.torn = self.torn, None\n"
             "        if torn is not None:\n"
@@ -48,7 +48,7 @@ STORAGE = (
         "a corrupt store is silently truncated",
         "R43",
         (
-            "sim.disk:Disk.recover",
+            "simulation.replicas.disk:Disk.recover",
             "self.torn = None",
             "self.torn = None\n"
             "        for key in sorted(self.corrupt):\n"
@@ -68,7 +68,7 @@ STORAGE = (
         "the watermark is lost with its directory entry",
         "R44",
         (
-            "sim.disk:Disk.roll_back",
+            "simulation.replicas.disk:Disk.roll_back",
             "self.lost = self.copy()",
             "self.lost = self.copy()\n"
             "        self.watermark = self.watermark_before = EMPTY_WATERMARK",
@@ -93,7 +93,11 @@ STORAGE = (
     bug(
         "a leader with a stalled disk does not step down",
         "R47",
-        ("sim.world:disk_stalls", "return process.writing is not None and", "return False and"),
+        (
+            "simulation.replicas.world:disk_stalls",
+            "return process.writing is not None and",
+            "return False and",
+        ),
         profile="slow disks",
     ),
     bug(

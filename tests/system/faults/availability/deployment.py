@@ -31,12 +31,12 @@ from support.json_api import Call, JsonApi, Reply, json_api
 from support.private_ca import issue_certificates
 from support.proposals import admit_department, pass_proposal
 from support.requirements import needs_file, needs_tool
+from support.write_load import wait_for
 
-from faults.load import wait_for
-from faults.network import Network, assign_hosts, temporary_network
 from ledger.genesis import Setting, parse_genesis_file
 from node.admin.init import init_node
 from node.replication.credentials.tokens import TokenStore
+from system.faults.network import Network, assign_hosts, temporary_network
 
 PROVIDER_NODES = FIRST_NODE, SECOND_NODE = ("registry", "registry-2")
 PROVIDER, CONSUMER = "registry", "desk"

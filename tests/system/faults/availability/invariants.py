@@ -12,15 +12,15 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from support.cluster import Department
+from support.write_load import is_retryable
 
 from audit.ledger_reader import read_item
 from cli.output import CommandError
 from contracts.exchanges import Receipt
-from faults.availability.deployment import BYSTANDERS, PROVIDER_NODES, Deployment
-from faults.availability.traffic import Applications, Sample, select
-from faults.load import is_retryable
 from ledger.attachments import parse_items
 from ledger.codec import Decoder
+from system.faults.availability.deployment import BYSTANDERS, PROVIDER_NODES, Deployment
+from system.faults.availability.traffic import Applications, Sample, select
 
 AccessId = tuple[str, int]
 """A record id, and the index of a receipt in that record."""

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
-from faults.availability.traffic import (
+from system.faults.availability.traffic import (
     Applications,
     Kind,
     OpenLoop,

@@ -8,9 +8,9 @@ from tempfile import TemporaryDirectory
 from support.ports import free_ports
 from support.reverse_proxy import Proxy, run_haproxy
 
-from faults.availability.deployment import CONSUMER_NODES, NODES, PEOPLE
-from faults.availability.outcome import BEYOND_DEADLINE_S, Outcome, run_fault
-from faults.availability.traffic import Applications, Kind
+from system.faults.availability.deployment import CONSUMER_NODES, NODES, PEOPLE
+from system.faults.availability.outcome import BEYOND_DEADLINE_S, Outcome, run_fault
+from system.faults.availability.traffic import Applications, Kind
 
 BALANCER_DETECTION_S = 8.0
 """Time within which the balancer must leave a node that is frozen or cut off."""

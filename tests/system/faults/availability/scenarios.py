@@ -15,10 +15,11 @@ from secrets import token_hex
 from urllib.request import ProxyHandler, build_opener
 
 from support.cluster import DemoFailed, Department
+from support.write_load import offer, wait_for
 
 from cli.output import CommandError
-from faults.availability import own_nodes, sick_nodes
-from faults.availability.deployment import (
+from system.faults.availability import own_nodes, sick_nodes
+from system.faults.availability.deployment import (
     ARCHIVE,
     ARCHIVE_BYTES,
     BYSTANDERS,
@@ -33,15 +34,15 @@ from faults.availability.deployment import (
     VOTERS,
     Deployment,
 )
-from faults.availability.invariants import find_violations
-from faults.availability.outcome import (
+from system.faults.availability.invariants import find_violations
+from system.faults.availability.outcome import (
     CONTROL_S,
     DETECTION_S,
     Outcome,
     get_ordinary_rates,
     run_fault,
 )
-from faults.availability.traffic import (
+from system.faults.availability.traffic import (
     Applications,
     OpenLoop,
     Sample,
@@ -49,7 +50,6 @@ from faults.availability.traffic import (
     get_median_s,
     run_load,
 )
-from faults.load import offer, wait_for
 
 SYNC_TIMEOUT_S = 240.0
 FIREWALL_IDLE_S = 60

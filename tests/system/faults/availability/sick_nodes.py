@@ -6,8 +6,9 @@ from contextlib import AbstractContextManager
 from functools import partial
 
 from support.json_api import Reply
+from support.write_load import wait_for
 
-from faults.availability.deployment import (
+from system.faults.availability.deployment import (
     API_TABLE,
     CONSUMER,
     FILE_NAME,
@@ -19,14 +20,14 @@ from faults.availability.deployment import (
     Deployment,
     changed_file,
 )
-from faults.availability.outcome import (
+from system.faults.availability.outcome import (
     BEYOND_DEADLINE_S,
     CONTROL_S,
     Outcome,
     measure_recovery_s,
     run_fault,
 )
-from faults.availability.traffic import (
+from system.faults.availability.traffic import (
     Applications,
     OpenLoop,
     Sample,
@@ -34,7 +35,6 @@ from faults.availability.traffic import (
     get_median_s,
     run_load,
 )
-from faults.load import wait_for
 
 EJECTION_S = 10
 ERRORS_BEFORE_EJECTION = 3

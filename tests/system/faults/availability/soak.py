@@ -21,11 +21,11 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from faults.availability.deployment import NODES, PROVIDER_NODES, Deployment, deploy
-from faults.availability.invariants import find_gaps_in_my_data
-from faults.availability.outcome import Outcome
-from faults.availability.scenarios import SCENARIOS, play, warm_up
-from faults.availability.traffic import Applications, count_errors, select
+from system.faults.availability.deployment import NODES, PROVIDER_NODES, Deployment, deploy
+from system.faults.availability.invariants import find_gaps_in_my_data
+from system.faults.availability.outcome import Outcome
+from system.faults.availability.scenarios import SCENARIOS, play, warm_up
+from system.faults.availability.traffic import Applications, count_errors, select
 
 SUCCESS_RATIO_MIN = 0.999
 FAULT_DURATIONS_S = (10, 25)

@@ -16,7 +16,7 @@ from typing import Any, Literal, NamedTuple, Self
 from support import id_tokens
 from support.reverse_proxy import TLS, Proxy
 
-from faults.availability.deployment import (
+from system.faults.availability.deployment import (
     CONSUMER,
     PEOPLE,
     PROVIDER,

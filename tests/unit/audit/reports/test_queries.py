@@ -9,8 +9,9 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
-from attacks.target_ledger import TargetLedger, make_target_ledger
 from click.testing import CliRunner, Result
+from conformance.vectors.proof_files import golden_branch, omission_proof
+from integration.attacks.target_ledger import TargetLedger, make_target_ledger
 from support.audit_tables import build_tables, query_results
 from support.exchange_ledger import ExchangeLedger
 from support.forged_ledgers import write_store
@@ -18,7 +19,6 @@ from support.ledger_checks import iter_blocks
 from support.leveldb_ledger import grant_request
 from support.mirrors import mirror_branch
 from support.sample_ledger import SampleLedger, make_sample_ledger
-from vectors.proof_files import golden_branch, omission_proof
 
 from audit.mirror import sync_mirror
 from audit.reports.database import Database, QueryError

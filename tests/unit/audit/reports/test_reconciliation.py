@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from attacks.target_ledger import TargetLedger, force_block
+from integration.attacks.target_ledger import TargetLedger, force_block
 from support.exchange_ledger import HOUR_MS, ExchangeLedger, number, request_grant
 from support.factories import START_MS
 from support.forged_ledgers import Branch

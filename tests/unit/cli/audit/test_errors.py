@@ -14,8 +14,8 @@ from pathlib import Path
 from threading import Thread
 
 import pytest
-from attacks.target_ledger import TargetLedger, make_target_ledger
 from click.testing import CliRunner, Result
+from integration.attacks.target_ledger import TargetLedger, make_target_ledger
 from support.factories import InMemoryConsortium
 from support.forged_ledgers import write_store
 from support.mirrors import create_mirror, write_export

@@ -19,10 +19,10 @@ import pyrage
 import pytest
 from click.testing import CliRunner, Result
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
-from faults.load import wait_for
 from support.forensics import list_exchanges
 from support.in_process_cluster import bootstrap_single_node, get_recovery_key
 from support.requirements import needs_root, needs_tool
+from support.write_load import wait_for
 
 from node.admin import backup
 from node.admin.age import HEADER_BYTES_MAX, MAGIC, decrypt_stream, encrypt_stream
@@ -404,8 +404,10 @@ def test_backup_fails_if_config_references_file_in_key_directory(node_dir: Path)
 
 
 def test_example_backup_is_readable(project: Path, tmp_path: Path) -> None:
-    with (project / "tests" / "vectors" / "housing.backup").open("rb") as file:
-        key = RecoveryKey.parse((project / "tests" / "vectors" / "housing.identity").read_text())
+    with (project / "tests/conformance/vectors" / "housing.backup").open("rb") as file:
+        key = RecoveryKey.parse(
+            (project / "tests/conformance/vectors" / "housing.identity").read_text()
+        )
         contents = backup.read_backup(file, key)
         spool = tmp_path / "spool"
         backup._extract_vault(AuthenticatedFile(file, key), spool)

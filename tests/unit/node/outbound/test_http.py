@@ -9,10 +9,10 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from browser.openid_server import openid_provider
 from city.town.issuer import write_certificate
 from support.forward_proxy import forward_proxy
 from support.ports import free_ports
+from system.browser.openid_server import openid_provider
 
 from node.config import OutgoingSection, load_config, load_hosted_config
 from node.errors import ConfigInvalid

@@ -15,10 +15,10 @@ import duckdb
 import psycopg
 import pytest
 import sqlalchemy
-from bench.delayed_link import DelayedLink
 from support import databases
 from support.incremental_exports import export_warning
 
+from benchmarks.delayed_link import DelayedLink
 from contracts.catalogue import Condition, Query, SourceField
 from node.admin.server.source_monitor import find_source_errors
 from node.errors import ConfigInvalid

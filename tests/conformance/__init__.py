@@ -1,0 +1,1 @@
+"""Comparisons with a reference: papers, recorded bytes, other implementations and tools."""

@@ -1,0 +1,1 @@
+"""Parsers accept or refuse arbitrary bytes as documented."""

@@ -1,0 +1,1 @@
+"""Third-party tools read what a node publishes."""

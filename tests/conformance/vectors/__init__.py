@@ -1,0 +1,1 @@
+"""The test vectors of the formats, and the code that records them."""

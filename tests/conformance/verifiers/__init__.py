@@ -1,0 +1,1 @@
+"""The auditor's, the client's and the browser's verifiers agree on every proof."""

@@ -1,0 +1,1 @@
+"""Production code on virtual time, under scripted, random or all possible schedules."""

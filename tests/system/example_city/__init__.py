@@ -1,0 +1,1 @@
+"""Runs the example city, and audits what it did."""
