@@ -361,7 +361,7 @@ def test_inaccessible_working_directory_falls_back_to_installed_config(
         ("admin.doctor.sources.load_sources", "sources"),
         ("admin.doctor.sources.find_source_errors", "sources"),
         ("admin.doctor.running_node.load_genesis", "node"),
-        ("health.checks.load_identity", "keys"),
+        ("web.health.checks.load_identity", "keys"),
     ],
 )
 def test_crashing_check_is_reported_as_failed(
