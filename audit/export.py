@@ -14,7 +14,7 @@ tiles are computed from the leaves, and the export fails unless they hash to the
 from collections.abc import Iterator
 
 from audit.evidence.forks import KeyValueReader, iter_all_leaves
-from audit.ledger_reader import read_attachment
+from contracts.ledger_reader import read_attachment
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.checkpoints import Certificate, parse_certificate

@@ -5,7 +5,6 @@ from typing import Any
 
 import click
 
-from audit.id_prefix import normalize_id
 from cli.client import Client, ReasonOption, connect, node_options
 from cli.lazy_group import LazyCommands
 from cli.output import (
@@ -23,6 +22,7 @@ from cli.output import (
 from cli.terms import resolve_exchange_purpose
 from cli.write_options import DryRunOption, exit_with_dry_run
 from common.click_help import SectionedGroup
+from common.id_prefix import normalize_id
 from contracts.catalogue import INTEGER
 from contracts.refusals import format_count
 from contracts.row_filters import NULL_KEYWORDS

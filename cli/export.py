@@ -17,7 +17,6 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
-from audit.id_prefix import normalize_id
 from cli.client import connect, node_options
 from cli.output import (
     Output,
@@ -30,6 +29,7 @@ from cli.python_client import connect_python_client
 from cli.terms import resolve_exchange_purpose
 from common.click_types import ExistingFile
 from common.client import concordat_client
+from common.id_prefix import normalize_id
 from contracts.catalogue import INTEGER
 from contracts.refusals import format_count
 

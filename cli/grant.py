@@ -10,7 +10,6 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from audit.id_prefix import normalize_id
 from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.file_options import add_options
 from cli.grant_amendment import amendment_options, build_amendment
@@ -39,6 +38,7 @@ from cli.prompts import confirm_on_terminal
 from cli.terms import resolve_term
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
+from common.id_prefix import normalize_id
 from contracts.access_modes import TABLE_MODES
 from contracts.calendars import DAY_MS
 from contracts.row_filters import InvalidRowFilter, parse_row_condition

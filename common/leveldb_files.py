@@ -24,7 +24,7 @@ from pathlib import Path
 import cramjam
 import google_crc32c
 
-from audit.sources.safe_open import UnsafeFile, read_regular_file
+from common.safe_open import UnsafeFile, read_regular_file
 
 FILE_BYTES_MAX = 1024**3
 """Maximum file size. LevelDB starts a new file long before reaching it."""

@@ -41,10 +41,10 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from audit.ledger_reader import read_item
 from contracts.catalogue import normalize_identifier
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, TagGroup, list_tags, subjects_root
 from contracts.grants import Grant, get_grant, get_subject_tag_key
+from contracts.ledger_reader import read_item
 from contracts.limits import round_up_count
 from contracts.periods import GrantPeriod, Period, get_grant_period
 from contracts.registry import CONTRACTS

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple, get_args
 import pytest
 from support import runbook_commands
 
-from audit import cedar
-from audit.reports.request_counter import INTERRUPTIONS
+from common import cedar
 from common.error_codes import EXCHANGE_ERRORS, REPORT_REFUSALS
+from common.statistics.request_counter import INTERRUPTIONS
 from contracts.consortium import SETTINGS
 from contracts.membership import ACTIONS
 from contracts.refusals import REFUSALS

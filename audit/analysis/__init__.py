@@ -1,1 +1,1 @@
-"""Reports on a verified ledger: SQL queries, reconciliation, lineage and usage statistics."""
+"""Analyses of a verified ledger: reconciliation, lineage, policy replay and recounts."""

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 
 import networkx as nx
 
-from audit.reports.lineage import Lineage
+from audit.analysis.lineage import Lineage
 
 DATASET_COLUMNS = ("title", "classification", "sharing", "status", "fields")
 GRANT_COLUMNS = ("purpose", "legal_basis", "status", "onward", "exchanges")
-"""Columns of `audit.reports.tables` that become attributes of nodes and edges."""
+"""Columns of `audit.sql.tables` that become attributes of nodes and edges."""
 
 
 def build_sharing_graph(lineage: Lineage) -> "nx.MultiDiGraph":

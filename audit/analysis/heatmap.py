@@ -4,7 +4,7 @@ It is a heatmap because, unlike a diagram with hundreds of crossing arrows, that
 page.
 """
 
-from audit.reports.lineage import Lineage
+from audit.analysis.lineage import Lineage
 from common.charts import Cell, render_heatmap
 from contracts.vocabularies import term_title
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Literal
 
-from audit.reports.tables import Tables
+from audit.sql.tables import Tables
 
 DatasetField = tuple[str, str]
 """A dataset ("publisher/name") and one of its fields."""

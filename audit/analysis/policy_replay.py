@@ -1,6 +1,6 @@
 """Re-evaluates every automatic decision in a ledger against the policy that it cites.
 
-At each `grant.permit` and `grant.forbid` record, the cited document is evaluated (`audit.cedar`)
+At each `grant.permit` and `grant.forbid` record, the cited document is evaluated (`common.cedar`)
 with the pending request and the dataset as they were at that point. The installed policy engine is
 used, even if another version made the decision. The ledger must have been verified.
 """
@@ -8,9 +8,9 @@ used, even if another version made the decision. The ledger must have been verif
 from dataclasses import dataclass
 from hashlib import sha256
 
-from audit.cedar import PolicyResult, evaluate_policy
-from audit.ledger_reader import GrantTracker
+from common.cedar import PolicyResult, evaluate_policy
 from contracts.catalogue import Dataset, parse_description
+from contracts.ledger_reader import GrantTracker
 from contracts.registry import decode_body
 from ledger.records import Record
 

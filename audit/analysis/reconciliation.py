@@ -23,7 +23,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from audit.ledger_reader import ITEM_TYPES, GrantTracker, ItemLocation, get_lines
 from contracts.error_classes import Explanation
 from contracts.exchanges import (
     Acknowledgement,
@@ -34,6 +33,7 @@ from contracts.exchanges import (
     build_acknowledgement,
     parse_item,
 )
+from contracts.ledger_reader import ITEM_TYPES, GrantTracker, ItemLocation, get_lines
 from contracts.limits import Limits, round_up_count
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
@@ -331,7 +331,7 @@ def _find_subject_discrepancy(receipt: Receipt, limits: Limits) -> str | None:
     """Check a receipt against the data subject limits. Return a discrepancy code or None.
 
     Only one receipt is checked: counting distinct subjects across exchanges needs the provider's
-    tags (`audit.reports.subject_counts`).
+    tags (`audit.analysis.subject_counts`).
     """
     if limits.subjects_max and receipt.subjects > round_up_count(limits.subjects_max):
         return "too-many-subjects"

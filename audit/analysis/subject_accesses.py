@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from audit.mirror import Mirror
-from audit.usage_index import (
+from contracts.access_lists import (
     ACCESS_LOG,
     GrantProgress,
     SubjectAccesses,

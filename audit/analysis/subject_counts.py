@@ -14,19 +14,10 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from audit.evidence.forks import KeyValueReader
-from audit.ledger_reader import (
-    GrantTracker,
-    ItemLocation,
-    get_lines,
-    read_attachment,
-    read_header,
-    read_item,
-    read_items_by_line,
-)
 from audit.openings import Opening, RequestOpening
-from audit.reports.database import Database
-from audit.reports.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
-from audit.reports.requested_fields import Selection
+from audit.sql.database import Database
+from audit.sql.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
+from audit.sql.requested_fields import Selection
 from contracts.access_modes import (
     accessed_fields,
     classify_query,
@@ -46,6 +37,15 @@ from contracts.error_classes import Explanation
 from contracts.exchanges import Receipt, ReceiptLine, Void, commitment, list_tags
 from contracts.external_exchanges import classify_report, list_subjects, parse_report
 from contracts.grants import GrantRequest
+from contracts.ledger_reader import (
+    GrantTracker,
+    ItemLocation,
+    get_lines,
+    read_attachment,
+    read_header,
+    read_item,
+    read_items_by_line,
+)
 from contracts.limits import round_up_count
 from contracts.registry import decode_body
 from contracts.services import parse_call

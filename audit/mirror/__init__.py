@@ -3,7 +3,7 @@
     mirror.json      the newest verified block, and the generation N of the store
     genesis.json     the genesis file
     ledger-N/        LevelDB: leaves, attachments, certificates and all that derives from them
-    tables.duckdb    the tables of `audit.reports.tables`; tables.json says what they cover
+    tables.duckdb    the tables of `audit.sql.tables`; tables.json says what they cover
     evidence/        what invalid or forked sources have served
 
 A sync verifies new blocks into a copy of the store that shares its immutable files, and commits by

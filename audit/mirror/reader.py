@@ -6,8 +6,6 @@ from functools import cached_property
 from pathlib import Path
 
 from audit.mirror.tables import open_tables
-from audit.reports.database import Database, QueryError
-from audit.reports.requested_fields import REQUESTED_FIELDS_FILE
 from audit.sources.mirror_source import (
     MirrorDamaged,
     MirrorError,
@@ -16,6 +14,8 @@ from audit.sources.mirror_source import (
     lock_mirror,
     read_status,
 )
+from audit.sql.database import Database, QueryError
+from audit.sql.requested_fields import REQUESTED_FIELDS_FILE
 from audit.verify.verifier import LedgerSource
 from ledger.errors import LedgerError, OlderFormatVersion
 from ledger.genesis import GenesisFile, parse_genesis_file

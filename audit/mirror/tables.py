@@ -15,14 +15,14 @@ import duckdb
 import msgspec
 
 from audit.evidence.forks import KeyValueReader
-from audit.ledger_reader import read_header
-from audit.reports.database import Database, QueryError
-from audit.reports.derived_tables import UPDATE_STATEMENTS
-from audit.reports.tables import BUFFERED_ROWS_MAX, SCHEMA, STATE_PREFIXES, Tables, TableWriter
 from audit.sources.mirror_source import MirrorSource, MirrorStatus, ProgressCallback
+from audit.sql.database import Database, QueryError
+from audit.sql.derived_tables import UPDATE_STATEMENTS
+from audit.sql.tables import BUFFERED_ROWS_MAX, SCHEMA, STATE_PREFIXES, Tables, TableWriter
 from audit.verify.segment_reader import verify_segments, with_attachment
 from audit.verify.segments import parse_verified_leaves, verify_inline
 from common.files import replace_file
+from contracts.ledger_reader import read_header
 from ledger import store_keys
 from ledger.blocks import BlockHeader
 from ledger.records import Record, parse_leaf

@@ -1,4 +1,4 @@
-"""Evaluates the alert rules (`audit.reports.anomalies`) for the grants that new blocks concern.
+"""Evaluates the alert rules (`common.statistics.anomalies`) for the grants that new blocks concern.
 
 Reconciliation replaces the rule `unconfirmed`, and `new-field` needs a provider's openings.
 """
@@ -6,9 +6,8 @@ Reconciliation replaces the rule `unconfirmed`, and `new-field` needs a provider
 import sqlite3
 from collections.abc import Iterator
 
-from audit.ledger_reader import GrantTracker
 from audit.monitor.store import MonitorFinding, derive_id
-from audit.reports.anomalies import (
+from common.statistics.anomalies import (
     BASELINE_WEEKS,
     DAY_HOURS,
     HOUR_MS,
@@ -18,9 +17,10 @@ from audit.reports.anomalies import (
     GrantActivity,
     detect_alerts,
 )
-from audit.reports.usage_stats import GrantNames, Usage, UsageCounter
+from common.statistics.usage_stats import GrantNames, Usage, UsageCounter
 from contracts.calendars import MINUTE_MS, WorkingDays
 from contracts.catalogue import ACCESS_LOG_DATASET
+from contracts.ledger_reader import GrantTracker
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS usage (

@@ -9,21 +9,21 @@ from typing import NamedTuple
 
 import msgspec
 
-from audit.ledger_reader import TRACKED_KINDS, GrantTracker, read_attachment
-from audit.mirror import Mirror
-from audit.monitor import alerts
-from audit.monitor.store import FindingStore, MonitorFinding, derive_id
-from audit.reports import reconciliation
-from audit.reports.clock_skew import SKEW_TOLERANCE_MS, ClockSample, iter_clock_samples
-from audit.reports.policy_replay import (
+from audit.analysis import reconciliation
+from audit.analysis.clock_skew import SKEW_TOLERANCE_MS, ClockSample, iter_clock_samples
+from audit.analysis.policy_replay import (
     DECISION_KINDS,
     DEFINITION_KINDS,
     PolicyReplayer,
     ReplayedDecision,
 )
-from audit.reports.reconciliation import DISCREPANCIES, GRACE_MS, Discrepancy, Reconciler
+from audit.analysis.reconciliation import DISCREPANCIES, GRACE_MS, Discrepancy, Reconciler
+from audit.mirror import Mirror
+from audit.monitor import alerts
+from audit.monitor.store import FindingStore, MonitorFinding, derive_id
 from contracts.calendars import DAY_MS, get_working_days
 from contracts.consortium import get_node
+from contracts.ledger_reader import TRACKED_KINDS, GrantTracker, read_attachment
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import Record, parse_leaf

@@ -17,7 +17,7 @@ from typing import Any
 from audit.proofs.access_log_periods import AccessLogPeriods
 from audit.proofs.certified_view import CertifiedView, Description, format_term
 from audit.proofs.format import AccessLogStatement, InvalidProof
-from audit.usage_index import ACCESS_LOG, IndexedAccess, VerifiableAccessLog
+from contracts.access_lists import ACCESS_LOG, IndexedAccess, VerifiableAccessLog
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, get_grant

@@ -15,7 +15,6 @@ from typing import Concatenate, ParamSpec
 import msgspec
 
 from audit.evidence.forks import KeyValueReader, compute_roots
-from audit.ledger_reader import read_item, read_items_by_line
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
     AccessLogStatement,
@@ -49,9 +48,9 @@ from audit.proofs.format import (
 )
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof, receipt_lines
-from audit.usage_index import AccessListProof, OmittedAccess, OpenedTags, VerifiableAccessLog
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import with_attachment
+from contracts.access_lists import AccessListProof, OmittedAccess, OpenedTags, VerifiableAccessLog
 from contracts.consents import ConsentTerms, parse_consent
 from contracts.exchanges import (
     Acknowledgement,
@@ -62,6 +61,7 @@ from contracts.exchanges import (
     parse_item,
 )
 from contracts.grants import Grant, get_grant
+from contracts.ledger_reader import read_item, read_items_by_line
 from contracts.periods import get_provider_periods
 from contracts.registry import decode_body
 from contracts.state import (

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import Any
 
-from audit.ledger_reader import ITEM_TYPES, get_lines
 from audit.proofs.format import BlockPart, InvalidProof, ItemPart, RecordPart, StatePart
 from audit.proofs.trust import verify_state_value
 from contracts.exchanges import parse_item
 from contracts.grants import Grant, parse_grant
+from contracts.ledger_reader import ITEM_TYPES, get_lines
 from contracts.state import grant_key
 from contracts.vocabularies import term_title
 from ledger.blocks import BlockHeader, parse_block_header

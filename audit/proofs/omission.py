@@ -19,7 +19,7 @@ from audit.proofs.format import (
     ReceiptStatement,
     UsageIndexEntries,
 )
-from audit.usage_index import AccessListProof, get_line_terms
+from contracts.access_lists import AccessListProof, get_line_terms
 from contracts.exchanges import Receipt, ReceiptLine, subject_blinding, subject_leaf
 from contracts.grants import Grant
 from contracts.usage_index import (

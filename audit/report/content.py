@@ -1,6 +1,6 @@
 """What the report reads from the mirror.
 
-Rows come from the named queries of `audit.reports.queries`, so each figure has one definition. A
+Rows come from the named queries of `audit.sql.queries`, so each figure has one definition. A
 row's attributes are columns of its query. Lists of fields, modes and departments are
 comma-separated, as they are there.
 """
@@ -12,8 +12,8 @@ from typing import ClassVar, TypeVar
 
 from audit.mirror import Mirror
 from audit.monitor import MonitorFinding, list_findings
-from audit.reports.metrics import Totals
-from audit.reports.queries import NAMED_QUERIES
+from audit.sql.queries import NAMED_QUERIES
+from common.statistics.metrics import Totals
 
 SERIOUS_KINDS = ("fork", "invalid-ledger")
 """Findings that qualify the verdict, and are listed first."""

@@ -4,8 +4,8 @@ from collections import defaultdict
 from datetime import datetime, tzinfo
 
 from audit.mirror import Mirror
-from audit.reports.council.content import BULK_LOOKUP_ROWS, Access, Emergency
-from audit.reports.time_zones import to_local
+from audit.report.content import BULK_LOOKUP_ROWS, Access, Emergency
+from audit.sql.time_zones import to_local
 from common.error_codes import ERROR_CODES
 from common.i18n import N_, Language
 from contracts.refusals import escape_control_characters

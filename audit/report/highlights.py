@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import zip_longest
 
-from audit.reports.council.content import Access, Content, Emergency
+from audit.report.content import Access, Content, Emergency
 
 HIGHLIGHTS_MAX = 7
 """Rows on the first page. Later sections have the others."""

@@ -8,16 +8,16 @@ from babel.dates import format_skeleton
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from audit.mirror import Mirror
-from audit.reports.council.content import SERIOUS_KINDS, fetch_content
-from audit.reports.council.formatter import Formatter
-from audit.reports.council.highlights import select_highlights
-from audit.reports.council.sections import MARKS, SECTIONS
-from audit.reports.council.sheets import tabulate_sections
-from audit.reports.metrics import compute_figures
-from audit.reports.queries import NAMED_QUERIES
-from audit.reports.time_zones import is_day_start, to_local
+from audit.report.content import SERIOUS_KINDS, fetch_content
+from audit.report.formatter import Formatter
+from audit.report.highlights import select_highlights
+from audit.report.sections import MARKS, SECTIONS
+from audit.report.sheets import tabulate_sections
+from audit.sql.queries import NAMED_QUERIES
+from audit.sql.time_zones import is_day_start, to_local
 from common.charts import Cell, render_heatmap, render_time_series
 from common.i18n import LOCALES, N_, Language, load_translations
+from common.statistics.metrics import compute_figures
 from common.workbook import Sheet, Value, render_workbook
 from contracts.refusals import escape_control_characters
 from ledger.timestamps import format_rfc3339, to_datetime

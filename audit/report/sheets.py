@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from audit.monitor import MonitorFinding
-from audit.reports.council.content import (
+from audit.report.content import (
     Access,
     Content,
     Emergency,
@@ -15,7 +15,7 @@ from audit.reports.council.content import (
     UnusedGrant,
     Volume,
 )
-from audit.reports.council.formatter import Formatter
+from audit.report.formatter import Formatter
 from common.i18n import N_
 from common.workbook import Value
 

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from audit.sources.leveldb_files import delete_unreferenced_tables, find_corruptions
 from audit.verify.verifier import SourceUnreadable
 from common import leveldb
+from common.leveldb_files import delete_unreferenced_tables, find_corruptions
 
 
 class DirectorySource:

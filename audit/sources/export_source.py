@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from pathlib import Path
 
-from audit.sources.safe_open import read_regular_file
 from audit.verify.verifier import SourceUnreadable
+from common.safe_open import read_regular_file
 from ledger import store_keys
 from ledger.checkpoints import from_note
 from ledger.errors import Malformed

@@ -1,4 +1,4 @@
-"""The DuckDB database that runs SQL over `audit.reports.tables`.
+"""The DuckDB database that runs SQL over `audit.sql.tables`.
 
 The database loads no extensions and downloads nothing.
 """
@@ -12,10 +12,10 @@ from typing import Any
 
 import duckdb
 
-from audit.reports.derived_tables import CREATE_STATEMENTS, UPDATE_STATEMENTS
-from audit.reports.queries import ACTOR_HINT, ALL_TIME, NamedQuery
-from audit.reports.tables import SCHEMA, Row, Tables
-from audit.reports.time_zones import list_intervals, parse_time_zone
+from audit.sql.derived_tables import CREATE_STATEMENTS, UPDATE_STATEMENTS
+from audit.sql.queries import ACTOR_HINT, ALL_TIME, NamedQuery
+from audit.sql.tables import SCHEMA, Row, Tables
+from audit.sql.time_zones import list_intervals, parse_time_zone
 
 NO_LIMITS: Mapping[str, str] = {}
 
@@ -192,7 +192,7 @@ class Database:
                     parameters[name] = rows[0][0]
 
     def attach_requested_fields(self, path: Path, *, read_only: bool = True) -> None:
-        """Use the file of `audit.reports.requested_fields` as `openings`. Raises QueryError.
+        """Use the file of `audit.sql.requested_fields` as `openings`. Raises QueryError.
 
         Unless `read_only`, the file and its tables are created if necessary.
         """

@@ -1,13 +1,13 @@
-"""Named audit queries: SQL over `audit.reports.tables`, which `audit.reports.database` runs."""
+"""Named audit queries: SQL over `audit.sql.tables`, which `audit.sql.database` runs."""
 
 # ruff: noqa: S608 (only constants are interpolated into SQL)
 
 from dataclasses import dataclass
 
-from audit.reports.derived_tables import IN_PERIOD, NEAR_PERIOD, PERIOD_OUTCOMES
-from audit.reports.request_counter import INTERRUPTIONS
-from audit.reports.usage_stats import NUMBER_MAX
+from audit.sql.derived_tables import IN_PERIOD, NEAR_PERIOD, PERIOD_OUTCOMES
 from common.error_codes import ERROR_CODES, is_failure
+from common.statistics.request_counter import INTERRUPTIONS
+from common.statistics.usage_stats import NUMBER_MAX
 from contracts.limits import ROWS_MIN
 
 

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from audit.openings import Opening
-from audit.reports.database import Database, QueryError
-from audit.reports.derived_tables import IN_PERIOD
+from audit.sql.database import Database, QueryError
+from audit.sql.derived_tables import IN_PERIOD
 
 REQUESTED_FIELDS_FILE = Path("openings", "requested_fields.duckdb")
 """The table's path within a mirror."""

@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 
-from audit.ledger_reader import ITEM_TYPES, read_item
 from contracts.admin_events import AdminEvent
 from contracts.calendars import get_calendar
 from contracts.catalogue import Dataset, parse_dataset
@@ -36,6 +35,7 @@ from contracts.grants import (
     parse_grant,
     serves_my_data,
 )
+from contracts.ledger_reader import ITEM_TYPES, read_item
 from contracts.periods import get_next_cutoff_ms, get_provider_periods
 from contracts.registry import decode_body
 from contracts.row_filters import format_row_filter

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from support.aged_history import APPLICATION, CONSUMER, PROVIDER, History, Plan
 
-from audit.reports.metrics import TOTAL_NAMES
-from audit.reports.usage_stats import COUNTER_NAMES
+from common.statistics.metrics import TOTAL_NAMES
+from common.statistics.usage_stats import COUNTER_NAMES
 from contracts.calendars import DAY_MS, MINUTE_MS
 from node.replication.credentials.identity import load_genesis
 from node.web.statistics import database

@@ -8,7 +8,7 @@ import click
 
 from audit.export import export_ledger
 from audit.mirror import Mirror
-from audit.reports.tables import SCHEMA
+from audit.sql.tables import SCHEMA
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.output import Output, console, format_option, progress_bar
 from cli.proof_files import check_path_is_free

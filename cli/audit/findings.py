@@ -6,14 +6,14 @@ from pathlib import Path
 
 import click
 
-from audit.id_prefix import normalize_id
+from audit.analysis.clock_skew import SKEW_TOLERANCE_MS
+from audit.analysis.reconciliation import GRACE_MS
 from audit.mirror import MirrorStatus
 from audit.monitor.checks import LedgerChecker
 from audit.monitor.store import FindingStore, MonitorFinding
-from audit.reports.clock_skew import SKEW_TOLERANCE_MS
-from audit.reports.reconciliation import GRACE_MS
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.output import CommandError, ExitCode, Output, output_options, print_summary
+from common.id_prefix import normalize_id
 from ledger.timestamps import format_time
 
 

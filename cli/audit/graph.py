@@ -9,12 +9,12 @@ from typing import Any
 import click
 import networkx as nx
 
+from audit.analysis import graph as graphs
+from audit.analysis.heatmap import render_sharing_graph
+from audit.analysis.lineage import ExposedData, Exposure, Lineage
 from audit.mirror import Mirror
-from audit.reports import graph as graphs
-from audit.reports.database import QueryResult
-from audit.reports.heatmap import render_sharing_graph
-from audit.reports.lineage import ExposedData, Exposure, Lineage
-from audit.reports.tables import Tables
+from audit.sql.database import QueryResult
+from audit.sql.tables import Tables
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.audit.query import print_result
 from cli.output import CommandError, Output, console, output_options

@@ -8,22 +8,22 @@ from typing import IO, Any
 
 import click
 
-from audit.mirror import Mirror
-from audit.openings import OPENING_BYTES_MAX, Opening, parse_openings
-from audit.reports.database import QueryError
-from audit.reports.requested_fields import (
-    REQUESTED_FIELDS_FILE,
-    ImportSummary,
-    Selection,
-    import_openings,
-)
-from audit.reports.subject_counts import (
+from audit.analysis.subject_counts import (
     SUBJECT_VIOLATIONS,
     SubjectViolation,
     recount,
     select_records,
 )
+from audit.mirror import Mirror
+from audit.openings import OPENING_BYTES_MAX, Opening, parse_openings
 from audit.sources.loader import is_live
+from audit.sql.database import QueryError
+from audit.sql.requested_fields import (
+    REQUESTED_FIELDS_FILE,
+    ImportSummary,
+    Selection,
+    import_openings,
+)
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.audit.query import resolve_names
 from cli.client import ReasonOption, connect, target_options

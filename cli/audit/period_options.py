@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from audit.reports.time_zones import parse_time_zone
+from audit.sql.time_zones import parse_time_zone
 from cli.output import TimestampType
 
 Bound = int | datetime

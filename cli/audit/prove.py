@@ -9,7 +9,6 @@ from typing import Any, NoReturn
 import click
 
 from audit.evidence.forks import KeyValueReader
-from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from audit.mirror.reader import read_mirror_genesis
 from audit.proofs.build import Prover
 from audit.proofs.format import BundleOpenings, BundleStatement, parse_proof
@@ -28,6 +27,7 @@ from cli.output import CommandError, ExitCode, Output, console, format_option
 from cli.proof_files import check_path_is_free, read_genesis, write_new_file
 from common.click_help import CommandWithLists
 from common.click_types import ExistingFile
+from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
 from ledger.signatures import self_test

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from audit.reports.council.report import CouncilReport
+from audit.report.render import CouncilReport
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.audit.period_options import Bound, BoundType, resolve_bound, time_zone_option
 from cli.files import open_output_file

@@ -8,9 +8,8 @@ from pathlib import Path
 import click
 import msgspec
 
+from audit.analysis.subject_accesses import Access, Coverage, SubjectAudit, list_retained_periods
 from audit.mirror import Mirror
-from audit.reports.subject_accesses import Access, Coverage, SubjectAudit, list_retained_periods
-from audit.usage_index import SubjectAccesses
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.client import Client, connect, target_options
 from cli.output import (
@@ -20,6 +19,7 @@ from cli.output import (
     collapse_whitespace,
     output_options,
 )
+from contracts.access_lists import SubjectAccesses
 from ledger.timestamps import format_time
 
 COMPLETE = "The list is complete for these periods."

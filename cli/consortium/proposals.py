@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from audit.id_prefix import PREFIX_LENGTH_MIN, normalize_id
 from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.consortium.genesis import describe_fault_tolerance
 from cli.output import (
@@ -26,6 +25,7 @@ from cli.write_options import Writer, governance_command, write_command
 from common.click_help import SectionedGroup
 from common.click_types import ExistingFile
 from common.i18n import Language
+from common.id_prefix import PREFIX_LENGTH_MIN, normalize_id
 from common.terms.proposals import list_action_rows
 from common.text_files import read_text_file
 from contracts.issuers import issuer_from_json

@@ -12,7 +12,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-from audit.reports.usage_stats import GrantNames, Usage
+from common.statistics.usage_stats import GrantNames, Usage
 from contracts.calendars import WorkingDays
 
 HOUR_MS = 3_600_000

@@ -1,7 +1,7 @@
 """The definitions of the key figures, which the console and the auditor's report share.
 
 Each figure is a function of `Totals`. A node aggregates the totals from certified blocks
-(`audit.reports.request_counter`), and an auditor recomputes them with the query `totals`.
+(`common.statistics.request_counter`), and an auditor recomputes them with the query `totals`.
 
 There is no success rate or latency: only providers record failures, and one that is down records
 nothing. The consumer's node measures both (`node.replication.runtime.metrics`).

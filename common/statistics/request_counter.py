@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
-from audit.reports.metrics import Totals
-from audit.reports.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
 from common.error_codes import is_failure, is_provider_fault
+from common.statistics.metrics import Totals
+from common.statistics.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
 from contracts.calendars import MINUTE_MS
 from contracts.exchanges import Acknowledgement, Denial, Item, Receipt, ReceiptLine, Void
 from contracts.writes import WriteOutcome

@@ -13,7 +13,7 @@
 | `acknowledged`, `voided`          | `outcomes`      | number of rows                           |
 | `violations`                      | `outcomes`      | sum of `count` of the denials, by `code` |
 
-`served`, `denied` and `failed` come from `audit.reports.request_counter`, like the key figures.
+`served`, `denied` and `failed` come from `common.statistics.request_counter`, like the key figures.
 `settled` counts the same exchanges as `acknowledged` and `voided`, but at their receipt's time.
 
 A person who appears in two receipts is counted twice, because the ledger does not identify people.
@@ -27,7 +27,6 @@ from typing import Any, NamedTuple
 
 from cachetools import LRUCache
 
-from audit.ledger_reader import read_item
 from common.error_codes import CONSENT_REQUIRED, is_failure
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.exchanges import (
@@ -43,6 +42,7 @@ from contracts.exchanges import (
     Void,
     Voids,
 )
+from contracts.ledger_reader import read_item
 from contracts.registry import CONTRACTS
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
@@ -72,7 +72,7 @@ class Usage:
         people_max: The most data subjects in a single exchange.
         fields: The number of granted fields, summed over all exchanges.
         settled: Receipts from this period that have since been acknowledged or voided.
-        served, denied, failed: Requests by outcome, as in `audit.reports.metrics.Totals`.
+        served, denied, failed: Requests by outcome, as in `common.statistics.metrics.Totals`.
     """
 
     exchanges: int = 0

@@ -407,10 +407,10 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.consents:ConsentSet",
         "node.gateway.exchange.messages",
         "node.gateway.exchange.subject_tags",
-        "audit.usage_index:OpenedTags",
+        "contracts.access_lists:OpenedTags",
         "node.privacy.access_logs.access_log:AccessDetailsRequest AccessDetails AccessLogResponse",
         "node.privacy.access_logs.recent_accesses:RecentAccesses RecentAccess",
-        "audit.usage_index:VerifiableAccessLog SubjectAccessProof AccessListProof",
+        "contracts.access_lists:VerifiableAccessLog SubjectAccessProof AccessListProof",
     ),
     "frames": partial(docstring_table, "node.replication.peers.frames"),
     "peer formats": partial(

@@ -21,13 +21,13 @@ from support.openapi import APP
 
 import cli.main
 import node.admin.commands
-from audit.reports.anomalies import RULES
-from audit.reports.metrics import METRICS
-from audit.reports.reconciliation import DISCREPANCIES
-from audit.reports.subject_counts import SUBJECT_VIOLATIONS
+from audit.analysis.reconciliation import DISCREPANCIES
+from audit.analysis.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
 from common.click_help import CommandWithLists
 from common.error_codes import EXCHANGE_ERRORS, REPORT_REFUSALS
+from common.statistics.anomalies import RULES
+from common.statistics.metrics import METRICS
 from contracts.error_classes import ErrorCode, Explanation
 from contracts.refusals import REFUSALS
 from docs.generate import formats, python_client, settings

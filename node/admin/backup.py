@@ -39,8 +39,8 @@ from typing import IO, Annotated, BinaryIO, cast
 import msgspec
 from msgspec import Meta
 
-from audit.sources.leveldb_files import delete_unreferenced_tables, read_live_files
 from common.files import copy_owner
+from common.leveldb_files import delete_unreferenced_tables, read_live_files
 from contracts.consortium import genesis_state
 from ledger.genesis import EnrolmentFile, GenesisFile
 from ledger.timestamps import LATEST_MS, format_time

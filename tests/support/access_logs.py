@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from audit.proofs.build import Prover
-from audit.usage_index import (
+from contracts.access_lists import (
     OpenedTags,
     VerifiableAccessLog,
     finalize_index,

@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from audit.usage_index import get_line_terms
 from contracts import exchanges
+from contracts.access_lists import get_line_terms
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, Field
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw

@@ -4,7 +4,7 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
-from audit import usage_index
+from contracts import access_lists
 from contracts.periods import Period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from node.gateway.exchange.vault import ProviderEntry, Vault
@@ -61,18 +61,18 @@ def _extend_index(
     until_ms: int,
 ) -> tuple[bytes, int]:
     view = LedgerView(ledger)
-    for batch in usage_index.iter_pending_batches(
+    for batch in access_lists.iter_pending_batches(
         ledger.get, view, store.get, provider=name, period=period, until_ms=until_ms
     ):
         openings = [_open_tags(vault, each.receipt.exchange_id) for each in batch.receipts]
-        store.write(usage_index.stage_batch(store.get, batch, openings))
-    while usage_index.has_staged(store.get):
-        store.write(*usage_index.merge_staged(store.get, store.scan))
-    store.write(usage_index.finalize_index(ledger.get, view, store.get, name, period.number))
-    return usage_index.get_index_summary(store.get)
+        store.write(access_lists.stage_batch(store.get, batch, openings))
+    while access_lists.has_staged(store.get):
+        store.write(*access_lists.merge_staged(store.get, store.scan))
+    store.write(access_lists.finalize_index(ledger.get, view, store.get, name, period.number))
+    return access_lists.get_index_summary(store.get)
 
 
-def _open_tags(vault: Vault, exchange_id: bytes) -> usage_index.OpenedTags:
+def _open_tags(vault: Vault, exchange_id: bytes) -> access_lists.OpenedTags:
     entry = vault.get(exchange_id)
     assert isinstance(entry, ProviderEntry)
-    return usage_index.OpenedTags(entry.subjects_blinding, entry.subjects)
+    return access_lists.OpenedTags(entry.subjects_blinding, entry.subjects)

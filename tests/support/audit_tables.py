@@ -5,9 +5,9 @@ from datetime import UTC
 from typing import Any
 
 from audit.evidence.forks import KeyValueReader
-from audit.reports.database import Database
-from audit.reports.queries import ALL_TIME, NAMED_QUERIES
-from audit.reports.tables import STATE_PREFIXES, Tables, TableWriter
+from audit.sql.database import Database
+from audit.sql.queries import ALL_TIME, NAMED_QUERIES
+from audit.sql.tables import STATE_PREFIXES, Tables, TableWriter
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import read_leaves
 from ledger.genesis import GenesisFile

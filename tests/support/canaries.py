@@ -11,8 +11,8 @@ from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
 
-from audit.sources.leveldb_files import log_records
 from common import leveldb
+from common.leveldb_files import log_records
 from support.forensics import table_blocks
 
 

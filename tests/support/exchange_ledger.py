@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from audit.reports.reconciliation import Discrepancy
+from audit.analysis.reconciliation import Discrepancy
 from contracts import exchanges as forms
 from contracts.grants import GrantApprove, GrantRequest
 from contracts.limits import Hours, Limits

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from audit.sources.leveldb_files import (
+from common.leveldb_files import (
     FOOTER_BYTES,
     _read_block,
     _read_block_values,

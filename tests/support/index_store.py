@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from audit.usage_index import OpenedTags, ReceiptBatch, has_staged, merge_staged, stage_batch
+from contracts.access_lists import OpenedTags, ReceiptBatch, has_staged, merge_staged, stage_batch
 
 Store = dict[bytes, bytes]
 

@@ -6,12 +6,12 @@ from contextlib import closing
 
 import msgspec
 
+from audit.analysis.policy_replay import DECISION_KINDS, PolicyReplayer, ReplayedDecision
+from audit.analysis.reconciliation import GRACE_MS, SCHEMA, Discrepancy, Reconciler
+from audit.analysis.subject_counts import Recount, recount
 from audit.evidence.forks import KeyValueReader, iter_all_leaves, read_ledger_id
-from audit.ledger_reader import GrantTracker, read_attachment
 from audit.openings import Opening
-from audit.reports.policy_replay import DECISION_KINDS, PolicyReplayer, ReplayedDecision
-from audit.reports.reconciliation import GRACE_MS, SCHEMA, Discrepancy, Reconciler
-from audit.reports.subject_counts import Recount, recount
+from contracts.ledger_reader import GrantTracker, read_attachment
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import Record, parse_leaf
 

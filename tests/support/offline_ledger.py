@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from audit.sources.leveldb_files import delete_unreferenced_tables
+from common.leveldb_files import delete_unreferenced_tables
 from consensus import HardState, LogPosition
 from consensus.ready import PendingWrite
 from contracts.state_machine import Candidate

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from audit.usage_index import OpenedTags
+from contracts.access_lists import OpenedTags
 from contracts.admin_events import AdminEvent
 from contracts.exchanges import Receipt
 from contracts.periods import get_provider_periods

@@ -8,7 +8,6 @@ import json
 from collections.abc import Iterator
 from contextlib import suppress
 
-from audit.ledger_reader import iter_grant_receipts
 from audit.openings import OpenedGroup, Opening, RequestOpening
 from audit.proofs.format import BundleOpenings, OpenedRequest, OpenedResponse, OpenedText
 from contracts.access_modes import named_subjects
@@ -24,6 +23,7 @@ from contracts.consortium import get_setting
 from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE
 from contracts.external_exchanges import list_subjects, parse_report
 from contracts.grants import Grant, get_grant, get_subject_tag_key, parse_grant
+from contracts.ledger_reader import iter_grant_receipts
 from contracts.periods import period_end_ms
 from contracts.services import CALL_MEDIA_TYPE, parse_call
 from contracts.state import View, grant_key

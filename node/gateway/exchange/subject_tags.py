@@ -23,7 +23,7 @@ from hashlib import sha256
 import structlog
 from cachetools import LRUCache
 
-from audit.usage_index import iter_period_grants
+from contracts.access_lists import iter_period_grants
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import period_of
 from contracts.subjects import SubjectsKey, is_key_due, verify_tag_proof

@@ -50,7 +50,7 @@ from typing import Literal, NamedTuple
 import msgspec
 from cachetools import LRUCache
 
-from audit.usage_index import OpenedTags
+from contracts.access_lists import OpenedTags
 from contracts.exchanges import TagGroup
 from contracts.limits import Counts
 from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 import structlog
 from msgspec.structs import replace
 
-from audit.cedar import ENGINE, evaluate_policy
+from common.cedar import ENGINE, evaluate_policy
 from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits

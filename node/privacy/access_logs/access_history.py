@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
-from audit.usage_index import (
+from contracts.access_lists import (
     SubjectAccesses,
     UnindexedAccess,
     count_unopened,

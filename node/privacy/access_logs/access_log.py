@@ -23,7 +23,7 @@ from typing import Annotated, Any, cast
 
 from msgspec import Meta
 
-from audit.usage_index import (
+from contracts.access_lists import (
     ACCESS_LOG_BYTES_MAX,
     SubjectAccessProof,
     VerifiableAccessLog,

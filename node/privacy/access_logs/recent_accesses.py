@@ -12,7 +12,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta
 
-from audit.usage_index import get_progress, iter_period_grants
+from contracts.access_lists import get_progress, iter_period_grants
 from contracts.catalogue import normalize_identifier
 from contracts.grants import Grant, serves_my_data
 from contracts.periods import GrantPeriod, Period, get_period

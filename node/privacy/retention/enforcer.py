@@ -9,7 +9,7 @@ A restored vault stays locked until a sweep has seen the current ledger.
 import asyncio
 from collections.abc import Callable, Sequence
 
-from audit.usage_index import iter_providers
+from contracts.access_lists import iter_providers
 from contracts.consortium import get_setting, is_retired
 from contracts.retention import (
     Custodian,

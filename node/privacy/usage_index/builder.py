@@ -1,8 +1,8 @@
 """Extends a usage index in a background thread, with the tags from all of its provider's nodes.
 
-Providers and recounters build an index in the same way (`audit.usage_index`). The work is divided
-into time slices, so that rebuilding an old period does not delay the current one. It is also
-throttled, so that it does not slow down exchanges.
+Providers and recounters build an index in the same way (`contracts.access_lists`). The work is
+divided into time slices, so that rebuilding an old period does not delay the current one. It is
+also throttled, so that it does not slow down exchanges.
 
 A provider's node keeps a copy of the tags that it fetches from the department's other nodes. They
 therefore survive the loss or the restore of the node that served the exchange. The copy says which
@@ -18,7 +18,7 @@ from functools import cache, partial
 from threading import Event
 from typing import Any, TypeVar
 
-from audit.usage_index import (
+from contracts.access_lists import (
     RECEIPTS_MAX,
     OpenedTags,
     PendingReceipt,

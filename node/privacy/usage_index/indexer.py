@@ -17,7 +17,7 @@ from pathlib import Path
 import structlog
 
 from audit.proofs.build import Unprovable
-from audit.usage_index import read_for_peer
+from contracts.access_lists import read_for_peer
 from contracts.consortium import get_node, get_serving_department
 from contracts.grants import get_grant
 from contracts.periods import get_cutoff_ms, get_grant_period

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
-from audit.usage_index import get_index_summary, has_staged, iter_period_grants
+from contracts.access_lists import get_index_summary, has_staged, iter_period_grants
 from contracts.consortium import is_retired
 from contracts.periods import Period, get_period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, get_index, get_latest_index, needs_new_recount

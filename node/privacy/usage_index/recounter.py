@@ -12,7 +12,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from audit.usage_index import (
+from contracts.access_lists import (
     OmittedAccess,
     find_omitted_access,
     iter_providers,

@@ -33,7 +33,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from audit.usage_index import (
+from contracts.access_lists import (
     RECEIPTS_MAX,
     SUBJECTS_MAX,
     GrantProgress,

@@ -16,13 +16,13 @@ from functools import cached_property
 from itertools import islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from audit.ledger_reader import ITEM_TYPES, read_item
 from contracts import exchanges
 from contracts.catalogue import Dataset, Description, parse_dataset, parse_description
 from contracts.consortium import Member, parse_member
 from contracts.emergencies import EmergencyStart
 from contracts.governance import Proposal, parse_proposal
 from contracts.grants import Grant, GrantRequest, parse_grant
+from contracts.ledger_reader import ITEM_TYPES, read_item
 from contracts.registry import decode_body, list_grant_ids
 from contracts.state import grant_key, proposal_key
 from contracts.state_machine import Tip, parse_tip

@@ -19,7 +19,8 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from audit.sources.leveldb_files import (
+from common.files import sync_directory
+from common.leveldb_files import (
     BLOCK_BYTES,
     FIRST,
     FULL,
@@ -31,7 +32,6 @@ from audit.sources.leveldb_files import (
     manifest_path,
     read_live_files,
 )
-from common.files import sync_directory
 from node.errors import StoreInUse
 from node.replication.replica.errors import StoreCorrupt
 

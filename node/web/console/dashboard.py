@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Literal
 
-from audit.reports.anomalies import HOUR_MS
-from audit.reports.metrics import METRICS, Figure, Totals, compute_figures
+from common.statistics.anomalies import HOUR_MS
+from common.statistics.metrics import METRICS, Figure, Totals, compute_figures
 from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
 from contracts.consortium import (
     get_active_departments,

@@ -8,10 +8,10 @@ from babel.messages.catalog import Catalog
 from babel.messages.extract import extract_from_file
 from babel.messages.pofile import write_po
 
-from audit.reports.anomalies import RULES
 from common.connection_faults import ConnectionFault
 from common.error_codes import ERROR_CODES
 from common.i18n import LOCALE_DIR, load_catalogue
+from common.statistics.anomalies import RULES
 from contracts.consortium import SETTINGS
 from contracts.row_filters import ROW_FILTER_ERRORS
 from contracts.vocabularies import DEFAULT_TERMS, term_title

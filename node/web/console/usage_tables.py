@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from functools import partial
 
-from audit.reports.usage_stats import Purpose
+from common.statistics.usage_stats import Purpose
 from contracts.grants import Grant, get_grant
 from node.web.console.cells import CellBuilder, total_cell
 from node.web.console.dashboard import (

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from babel.numbers import format_compact_decimal
 from markupsafe import Markup
 
-from audit.reports.anomalies import HOUR_MS
-from audit.reports.metrics import METRICS, Figure, Metric
 from common.charts import render_sparkline, render_time_series
 from common.i18n import N_
+from common.statistics.anomalies import HOUR_MS
+from common.statistics.metrics import METRICS, Figure, Metric
 from contracts.calendars import DAY_MS, MINUTE_MS
 from node.web.console.cells import total_cell
 from node.web.console.dashboard import Period, Series, round_period

@@ -1,9 +1,15 @@
-"""Finds the recent anomalies in the usage statistics (`audit.reports.anomalies`)."""
+"""Finds the recent anomalies in the usage statistics (`common.statistics.anomalies`)."""
 
 from dataclasses import replace
 
-from audit.reports.anomalies import Alert, NewField, detect_alerts, find_new_fields, list_off_hours
-from audit.reports.usage_stats import GrantNames
+from common.statistics.anomalies import (
+    Alert,
+    NewField,
+    detect_alerts,
+    find_new_fields,
+    list_off_hours,
+)
+from common.statistics.usage_stats import GrantNames
 from contracts.calendars import DAY_MS, get_working_days
 from contracts.state import consumer_grants_list
 from node.errors import StatsNotReady

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from audit.reports.anomalies import Alert
+from common.statistics.anomalies import Alert
 from node.config import Config
 from node.gateway.exchange.consumer.client import Consumer
 from node.gateway.exchange.consumer.export_jobs import ExportJobs

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import NamedTuple
 
-from audit.reports.reconciliation import was_sent_in_full
-from audit.reports.request_counter import classify_unserved
+from audit.analysis.reconciliation import was_sent_in_full
+from common.statistics.request_counter import classify_unserved
 from contracts.exchanges import Denial, Receipt, build_acknowledgement
 from contracts.external_exchanges import REPORTED_ID_SUFFIX
 from contracts.grants import Grant, get_grant

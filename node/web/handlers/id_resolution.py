@@ -2,7 +2,7 @@
 
 import re
 
-from audit.id_prefix import find_ids
+from common.id_prefix import find_ids
 from contracts.consortium import get_member
 from contracts.state import View
 from node.replication.credentials.tokens import Token

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
 
-from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
+from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from contracts.consortium import get_node
 from contracts.registry import CONTRACTS
 from node.errors import LocalizedText

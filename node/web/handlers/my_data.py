@@ -15,7 +15,8 @@ from audit.proofs.access_log import list_noticed_grants
 from audit.proofs.access_log_periods import AccessLogPeriods
 from audit.proofs.build import Unprovable
 from audit.proofs.format import PROOF_BYTES_MAX
-from audit.usage_index import (
+from common.error_codes import get_error_code, is_failure
+from contracts.access_lists import (
     ACCESS_LOG_BYTES_MAX,
     IndexedAccess,
     VerifiableAccessLog,
@@ -23,7 +24,6 @@ from audit.usage_index import (
     iter_providers,
     read_access,
 )
-from common.error_codes import get_error_code, is_failure
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member, get_setting

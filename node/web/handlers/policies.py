@@ -1,6 +1,6 @@
 """Publishes and simulates policies. `node.gateway.policies` applies them to new grant requests."""
 
-from audit.cedar import evaluate_policy, find_policy_errors
+from common.cedar import evaluate_policy, find_policy_errors
 from contracts import policies as contract
 from contracts.catalogue import get_dataset
 from contracts.grants import get_grant

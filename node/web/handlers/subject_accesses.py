@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from audit.usage_index import SubjectAccesses
+from contracts.access_lists import SubjectAccesses
 from node.gateway.sources.base import SourceUnavailable
 from node.privacy.access_logs.access_history import FoundAccesses
 from node.replication.credentials.tokens import Token

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from audit.usage_index import iter_providers
+from contracts.access_lists import iter_providers
 from contracts.consortium import get_setting, is_retired
 from contracts.periods import (
     Period,

@@ -7,7 +7,7 @@ import json
 import sqlite3
 from dataclasses import asdict, dataclass
 
-from audit.reports.anomalies import HOUR_MS
+from common.statistics.anomalies import HOUR_MS
 from node.web.statistics.buckets import BucketCalendar
 from node.web.statistics.database import ROLLUPS, SPAN_MS
 

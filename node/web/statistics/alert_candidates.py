@@ -1,4 +1,4 @@
-"""Reads the usage on which the alert rules (`audit.reports.anomalies`) are evaluated."""
+"""Reads the usage on which the alert rules (`common.statistics.anomalies`) are evaluated."""
 
 # ruff: noqa: S608 (only constant column lists are interpolated into SQL)
 
@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Sequence
 from operator import itemgetter
 
-from audit.reports.anomalies import (
+from common.statistics.anomalies import (
     BASELINE_WEEKS,
     DAY_HOURS,
     DENIED_MIN,
@@ -17,7 +17,7 @@ from audit.reports.anomalies import (
     WEEK_HOURS,
     GrantActivity,
 )
-from audit.reports.usage_stats import COUNTER_NAMES, GrantNames, Usage
+from common.statistics.usage_stats import COUNTER_NAMES, GrantNames, Usage
 from ledger.quotas import select_fairly
 from node.web.statistics.database import COUNTER_SUMS, DAYS, HOURS, NO_USAGE
 

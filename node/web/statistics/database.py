@@ -20,9 +20,9 @@ that the source could not be reached.
 import sqlite3
 from pathlib import Path
 
-from audit.reports.anomalies import HOUR_MS
-from audit.reports.metrics import TOTAL_NAMES
-from audit.reports.usage_stats import (
+from common.statistics.anomalies import HOUR_MS
+from common.statistics.metrics import TOTAL_NAMES
+from common.statistics.usage_stats import (
     COUNTER_NAMES,
     Usage,
 )

@@ -21,10 +21,10 @@ from typing import Literal, NamedTuple
 
 from starlette.requests import ClientDisconnect
 
-from audit.reports.anomalies import GrantActivity
-from audit.reports.metrics import TOTAL_NAMES, Totals
-from audit.reports.request_counter import UNKNOWN_APPLICATION
-from audit.reports.usage_stats import (
+from common.statistics.anomalies import GrantActivity
+from common.statistics.metrics import TOTAL_NAMES, Totals
+from common.statistics.request_counter import UNKNOWN_APPLICATION
+from common.statistics.usage_stats import (
     GrantExports,
     GrantNames,
     GrantUsage,

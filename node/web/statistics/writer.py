@@ -1,7 +1,7 @@
 """Aggregates certified blocks into the usage statistics (`node.web.statistics.database`).
 
-The counting rules are in `audit.reports.usage_stats` for amounts, and in
-`audit.reports.request_counter` for outcomes.
+The counting rules are in `common.statistics.usage_stats` for amounts, and in
+`common.statistics.request_counter` for outcomes.
 
 A step processes about `STEP_LEAVES` leaves, ending on a block boundary. It commits its counts and
 its position in one transaction, so a restart resumes at the right block.
@@ -15,16 +15,16 @@ from pathlib import Path
 
 from cachetools import LRUCache
 
-from audit.ledger_reader import GrantTracker
-from audit.reports.anomalies import (
+from audit.verify.segment_reader import with_attachment
+from common.statistics.anomalies import (
     HOUR_MS,
 )
-from audit.reports.request_counter import (
+from common.statistics.request_counter import (
     ReceiptCache,
     RequestCounter,
     RequestCounts,
 )
-from audit.reports.usage_stats import (
+from common.statistics.usage_stats import (
     COUNTED_KINDS,
     COUNTER_NAMES,
     OTHER_CODE,
@@ -34,10 +34,10 @@ from audit.reports.usage_stats import (
     UsageCounter,
     day_of,
 )
-from audit.verify.segment_reader import with_attachment
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.catalogue import get_dataset
 from contracts.grants import Grant, get_grant, serves_my_data
+from contracts.ledger_reader import GrantTracker
 from contracts.state import grant_events_list
 from ledger.blocks import BlockHeader, find_block_time, parse_block_header, reread_leaf
 from ledger.records import Record, parse_leaf, record_of_leaf

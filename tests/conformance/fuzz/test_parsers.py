@@ -15,10 +15,10 @@ from support.factories import InMemoryConsortium
 from support.leveldb_ledger import dataset, grant_request
 
 from audit.openings import OpenedGroup, Opening, RequestOpening, parse_opening
-from audit.sources import leveldb_files
-from audit.usage_index import AccessListProof, VerifiableAccessLog
+from common import leveldb_files
 from consensus import messages as raft
 from contracts import exchanges
+from contracts.access_lists import AccessListProof, VerifiableAccessLog
 from contracts.catalogue import Description, Field, QueryRefused, parse_description, parse_query
 from contracts.catalogue import SourceField as SourceField
 from contracts.grants import parse_grant

@@ -116,7 +116,7 @@ def verify_omission(statement: Any) -> str:
 def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> None:
     from support.index_store import index_batch
 
-    from audit.usage_index import (
+    from contracts.access_lists import (
         OpenedTags,
         PendingReceipt,
         ReceiptBatch,

@@ -20,7 +20,7 @@ from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
 from audit.proofs.verify import VerifiedProof, check_proof
-from audit.usage_index import (
+from contracts.access_lists import (
     OpenedTags,
     find_omitted_access,
     get_index_summary,

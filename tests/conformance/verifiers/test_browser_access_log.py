@@ -31,8 +31,8 @@ from support.requirements import needs_tool
 
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import check_proof
-from audit.usage_index import VerifiableAccessLog
 from cli.main import main
+from contracts.access_lists import VerifiableAccessLog
 from contracts.calendars import DAY_MS
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.row_filters import RowCondition

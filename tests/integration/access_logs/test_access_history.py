@@ -18,7 +18,7 @@ from support.cluster import Cluster
 from support.grants import request_grant
 from support.in_process_cluster import bootstrap_cluster
 
-from audit.usage_index import iter_state_list, read_receipt
+from contracts.access_lists import iter_state_list, read_receipt
 from contracts.calendars import DAY_MS
 from contracts.external_exchanges import Report
 from contracts.grants import GrantApprove

@@ -22,7 +22,7 @@ from support.terminal import Terminal
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
-from audit.usage_index import VerifiableAccessLog
+from contracts.access_lists import VerifiableAccessLog
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, GrantDecision, get_grant
 from contracts.membership import AddIssuer, RetireDepartment

@@ -16,7 +16,7 @@ from support.service_pair import run_with_service
 from support.services import JSON, RegistryService, Reply
 
 from audit.openings import OpenedGroup, Opening, parse_opening
-from audit.usage_index import OpenedTags, verify_opened_tags
+from contracts.access_lists import OpenedTags, verify_opened_tags
 from contracts.catalogue import DatasetOffer
 from contracts.services import Operation, Service, SubjectLocator
 from ledger.codec import encode

@@ -24,7 +24,7 @@ from support.usage_indexes import (
 )
 
 from audit.proofs.verify import check_proof
-from audit.usage_index import (
+from contracts.access_lists import (
     OpenedTags,
     ReceiptBatch,
     get_index_entry,

@@ -8,8 +8,8 @@ from support.audit_tables import query_ledger
 from support.grant_harness import ONE, TWO, Harness, Row, run
 from support.ledger_checks import recount_all
 
+from audit.analysis.subject_counts import Recount
 from audit.openings import Opening, parse_openings
-from audit.reports.subject_counts import Recount
 from contracts.grants import GrantAmend, GrantApprove, get_grant, get_subject_tag_key
 from contracts.limits import Limits
 from integration.auditing.auditor_client import get_as_auditor

@@ -9,8 +9,8 @@ from support.factories import InMemoryConsortium
 from support.leveldb_ledger import build_populated_store
 
 from audit.sources.directory import DirectorySource
-from audit.sources.leveldb_files import live_logs, read_live_files
 from audit.verify.verifier import Report, SourceUnreadable, Verifier
+from common.leveldb_files import live_logs, read_live_files
 
 POSITIONS = 200
 

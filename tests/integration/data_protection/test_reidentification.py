@@ -31,7 +31,7 @@ from support.usage_indexes import (
     publish_index,
 )
 
-from audit.usage_index import OpenedTags
+from contracts.access_lists import OpenedTags
 from contracts.exchanges import Role, commitment
 from contracts.grants import get_subject_tag_key
 from contracts.subjects import verify_tag_proof

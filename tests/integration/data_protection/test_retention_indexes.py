@@ -10,7 +10,7 @@ from support.node_pair import Pair, run
 from support.residents import ADA, EVE
 from support.usage_indexes import exchange_about, get_index
 
-from audit.usage_index import parse_tag_keys, prove_access_list
+from contracts.access_lists import parse_tag_keys, prove_access_list
 from contracts.catalogue import DatasetOffer
 from contracts.grants import Grant, GrantDecision
 from contracts.periods import get_provider_periods

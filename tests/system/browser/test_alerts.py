@@ -9,7 +9,7 @@ from concordat_client import Client
 from support.dev_consortium import ADA, PURPOSE, DevConsortium
 from support.write_load import wait_for
 
-from audit.reports.anomalies import BASELINE_EXCHANGES_MIN
+from common.statistics.anomalies import BASELINE_EXCHANGES_MIN
 from system.browser.helpers import expect, find_accessibility_violations
 from system.browser.sessions import open_signed_in
 

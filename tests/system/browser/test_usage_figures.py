@@ -22,10 +22,10 @@ from support.usage_indexes import EVERY_SECOND, get_index
 from support.write_load import wait_for
 
 from audit.mirror import Mirror
-from audit.reports.anomalies import DENIED_MIN
-from audit.reports.council.content import fetch_totals
-from audit.reports.metrics import compute_figures
-from audit.reports.queries import ALL_TIME, NAMED_QUERIES
+from audit.report.content import fetch_totals
+from audit.sql.queries import ALL_TIME, NAMED_QUERIES
+from common.statistics.anomalies import DENIED_MIN
+from common.statistics.metrics import compute_figures
 from contracts.exchanges import Denial
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused

@@ -14,7 +14,7 @@ from city.store import Statistics
 from city.town.bootstrap import Town
 from city.town.members import BOOKING_SYSTEMS, PORTAL
 
-from audit.reports.metrics import Totals
+from common.statistics.metrics import Totals
 from node.web.statistics.reader import Selection, UsageStatsReader
 from node.web.statistics.updater import DATABASE_FILE
 from system.example_city.audited_city import HOUSING_LOOKUPS, AuditedCity

@@ -36,7 +36,7 @@ from support.paths import PROJECT
 from support.ports import free_ports
 from support.runbook_commands import code_blocks, page_section
 
-from audit.reports.metrics import Totals
+from common.statistics.metrics import Totals
 from system.example_city import city_tour
 from system.example_city.audited_city import (
     HEALTH_LAW,

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from audit.sources.directory import DirectorySource
-from audit.sources.leveldb_files import read_live_files
 from common import leveldb
+from common.leveldb_files import read_live_files
 
 
 def test_table_written_after_manifest_is_never_overwritten(tmp_path: Path) -> None:

@@ -3,8 +3,8 @@
 import pytest
 from support.failover import A, B, C, FakeBalancer, send
 
-from audit.reports.request_counter import classify_unserved
 from common.error_codes import ERROR_CODES
+from common.statistics.request_counter import classify_unserved
 from contracts.error_classes import Denied, Failure, InvalidRequest
 from contracts.exchanges import Denial
 from node.gateway.exchange.errors import ExchangeRefused

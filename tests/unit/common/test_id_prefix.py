@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from audit.id_prefix import KEY_PREFIXES, find_ids
+from common.id_prefix import KEY_PREFIXES, find_ids
 
 IDS = ["0a" * 32, "0a0b" + "00" * 30, "0a0b" + "ff" * 30, "ff" * 32]
 

@@ -1,9 +1,9 @@
-"""`audit.sources.leveldb_files`: decompression of table blocks."""
+"""`common.leveldb_files`: decompression of table blocks."""
 
 import cramjam
 import pytest
 
-from audit.sources import leveldb_files
+from common import leveldb_files
 
 
 def test_block_with_highest_compression_ratio_is_accepted() -> None:

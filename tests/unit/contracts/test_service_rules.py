@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 from support.service_operations import FIND, GET, MOVE, PERSONS, describe, varied
 
-from audit.cedar import evaluate_policy
+from common.cedar import evaluate_policy
 from contracts.access_modes import TABLE_MODES, default_modes
 from contracts.catalogue import Dataset, Description, Field, get_dataset
 from contracts.external_exchanges import Report, classify_report

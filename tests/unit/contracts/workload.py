@@ -15,7 +15,7 @@ from support.factories import InMemoryConsortium
 
 import contracts.emergencies as emergencies
 import contracts.policies as policies
-from audit.cedar import ENGINE, evaluate_policy
+from common.cedar import ENGINE, evaluate_policy
 from contracts.catalogue import DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.exchanges import (
     Acknowledgement,

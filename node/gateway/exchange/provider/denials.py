@@ -2,8 +2,8 @@
 
 import msgspec
 
-from audit.reports.request_counter import INTERRUPTIONS
 from common.error_codes import is_failure
+from common.statistics.request_counter import INTERRUPTIONS
 from contracts.exchanges import (
     Denial,
     ExchangeRequest,

@@ -3,7 +3,8 @@
 from collections import Counter
 from typing import Any, NamedTuple
 
-from audit.reports.anomalies import (
+from common.i18n import N_
+from common.statistics.anomalies import (
     HOUR_MS,
     OFFICE_END,
     OFFICE_START,
@@ -12,7 +13,6 @@ from audit.reports.anomalies import (
     AlertGroup,
     group_alerts,
 )
-from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS, WorkingDays, get_working_days
 from contracts.consortium import get_active_departments, get_member
 from ledger.quotas import select_fairly
@@ -54,7 +54,7 @@ class AlertRow(NamedTuple):
 
 
 class AlertGroupRow(NamedTuple):
-    """The alerts about one department. See `audit.reports.anomalies` for `main`, `others`, `days`.
+    """The alerts about one department. See `AlertGroup` for `main`, `others`, `days`.
 
     Attributes:
         hidden: Number of further alerts that are not shown.

@@ -2,11 +2,11 @@
 
 from pydantic import BaseModel
 
-from audit.reports.anomalies import Topic
+from common.statistics.anomalies import Topic
 
 
 class AlertView(BaseModel):
-    """An anomaly in the last seven days, by the rules in `audit/reports/anomalies.py`.
+    """An anomaly in the last seven days, by the rules in `common/statistics/anomalies.py`.
 
     Attributes:
         responsible: The department that can explain it.

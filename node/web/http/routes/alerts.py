@@ -2,7 +2,7 @@
 
 from fastapi import APIRouter
 
-from audit.reports.anomalies import Alert
+from common.statistics.anomalies import Alert
 from node.web.handlers.alerts import find_alerts
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.schemas.alerts import AlertView

@@ -5,7 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from starlette.responses import PlainTextResponse
 
-from audit.cedar import SCHEMA
+from common.cedar import SCHEMA
 from contracts import policies as contract
 from node.web.handlers import policies
 from node.web.handlers.problems import Problem

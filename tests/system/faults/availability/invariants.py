@@ -14,9 +14,9 @@ from collections.abc import Iterable, Sequence
 from support.cluster import Department
 from support.write_load import is_retryable
 
-from audit.ledger_reader import read_item
 from cli.output import CommandError
 from contracts.exchanges import Receipt
+from contracts.ledger_reader import read_item
 from ledger.attachments import parse_items
 from ledger.codec import Decoder
 from system.faults.availability.deployment import BYSTANDERS, PROVIDER_NODES, Deployment

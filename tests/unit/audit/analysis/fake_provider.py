@@ -9,12 +9,12 @@ from support.exchange_ledger import TAG_KEY, ExchangeLedger, number, request_gra
 from support.ledger_checks import recount_all
 from support.leveldb_ledger import GRANT_TERMS
 
+from audit.analysis.subject_counts import Recount
 from audit.openings import (
     OpenedGroup,
     Opening,
     RequestOpening,
 )
-from audit.reports.subject_counts import Recount
 from contracts import exchanges as forms
 from contracts.catalogue import ReceiptMode
 from contracts.exchanges import TagGroup, commitment, subjects_root

@@ -8,7 +8,7 @@ from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
 from support.mirrors import create_mirror
 
-from audit.reports.clock_skew import iter_clock_samples
+from audit.analysis.clock_skew import iter_clock_samples
 from cli.main import main
 from ledger import store_keys
 from ledger.checkpoints import Certificate, Cosignature, cosignature_message

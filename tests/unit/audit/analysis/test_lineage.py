@@ -13,11 +13,11 @@ from support.audit_tables import build_tables
 from support.mirrors import mirror_branch
 from support.sample_ledger import SampleLedger, make_sample_ledger
 
+from audit.analysis.graph import build_sharing_graph, to_graphml
+from audit.analysis.heatmap import render_sharing_graph
+from audit.analysis.lineage import Lineage
 from audit.evidence.forks import iter_contiguous_leaves
-from audit.reports.graph import build_sharing_graph, to_graphml
-from audit.reports.heatmap import render_sharing_graph
-from audit.reports.lineage import Lineage
-from audit.reports.tables import Tables
+from audit.sql.tables import Tables
 from cli.main import main
 from common.charts import _format_count
 from contracts.grants import GrantAmend, GrantApprove
@@ -232,7 +232,7 @@ def test_graph_contains_each_grant_once_in_every_format(sharing: Lineage, tmp_pa
 def test_heatmap_counts_exchanges_between_departments(
     sharing: Lineage, rows_max: int, row: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("audit.reports.heatmap.DATASETS_MAX", rows_max)
+    monkeypatch.setattr("audit.analysis.heatmap.DATASETS_MAX", rows_max)
     picture = render_sharing_graph(sharing, title="<Sharing> & more", note="of a test")
     assert picture == render_sharing_graph(sharing, title="<Sharing> & more", note="of a test")
     root = ElementTree.fromstring(picture)

@@ -11,7 +11,7 @@ from support.ledger_checks import replay_decisions
 from support.leveldb_ledger import dataset, grant_request
 
 import contracts.policies as forms
-from audit.cedar import ENGINE, PolicyResult, evaluate_policy, find_policy_errors
+from common.cedar import ENGINE, PolicyResult, evaluate_policy, find_policy_errors
 from contracts.catalogue import Dataset, DatasetOffer
 from contracts.grants import GrantRequest
 from contracts.limits import Limits

@@ -11,13 +11,13 @@ from support.forged_ledgers import Branch
 from support.ledger_checks import reconcile
 from support.leveldb_ledger import GRANT_TERMS
 
-from audit.ledger_reader import GrantTracker
-from audit.reports.reconciliation import Discrepancy
+from audit.analysis.reconciliation import Discrepancy
 from audit.verify.segment_reader import read_leaves
 from audit.verify.verifier import Verifier
 from contracts import exchanges as forms
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantAmend, GrantApprove
+from contracts.ledger_reader import GrantTracker
 from contracts.limits import Hours, Limits
 from ledger import store_keys
 from ledger.attachments import items_root

@@ -19,7 +19,7 @@ from contracts.exchanges import ReceiptLine, Receipts
 from contracts.grants import GrantApprove
 from ledger.attachments import items_root
 from ledger.codec import encode
-from unit.audit.reports.fake_provider import Provider, people
+from unit.audit.analysis.fake_provider import Provider, people
 
 
 @pytest.fixture(autouse=True)

@@ -1,4 +1,4 @@
-"""`audit.reports.subject_accesses`: what the mirror accepts from a provider, and what it adds."""
+"""`audit.analysis.subject_accesses`: what the mirror accepts from a provider, and what it adds."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,9 +15,9 @@ from support.access_logs import (
 from support.aged_history import quarter_of
 from support.forged_ledgers import Branch, write_store
 
+from audit.analysis.subject_accesses import Coverage, SubjectAudit
 from audit.mirror import Mirror, sync_mirror
-from audit.reports.subject_accesses import Coverage, SubjectAudit
-from audit.usage_index import SubjectAccesses, UnindexedAccess, VerifiableAccessLog
+from contracts.access_lists import SubjectAccesses, UnindexedAccess, VerifiableAccessLog
 from contracts.calendars import DAY_MS
 from ledger.codec import encode
 
@@ -137,7 +137,7 @@ def test_index_that_omits_a_grant_is_a_finding(tmp_path: Path) -> None:
     grant_id = register.add_grant()
     register.exchange(grant_id, {"ADA": ("name",)})
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("audit.usage_index.iter_period_grants", lambda *_: ())
+        patch.setattr("contracts.access_lists.iter_period_grants", lambda *_: ())
         register.publish_index()
     with open_branch_mirror(register.branch, tmp_path / "omitted") as mirror:
         [coverage] = audit_ada(mirror, respond(register.build_log("ada"))).list_coverage()

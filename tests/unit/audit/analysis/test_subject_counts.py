@@ -14,12 +14,12 @@ from support.mirrors import mirror_branch
 from support.mutations import find_misleading_mutations
 from support.service_operations import FIND, GET, MOVE, describe
 
+from audit.analysis.subject_counts import Recount
 from audit.openings import (
     OPENING_BYTES_MAX,
     parse_opening,
     parse_openings,
 )
-from audit.reports.subject_counts import Recount
 from cli.main import main
 from contracts.catalogue import RETENTION_DEFAULT_MS, ReceiptMode
 from contracts.periods import period_end_ms, period_of
@@ -30,7 +30,7 @@ from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import LeafIndex
-from unit.audit.reports.fake_provider import Provider, people
+from unit.audit.analysis.fake_provider import Provider, people
 from unit.contracts.harness import offer
 
 

@@ -19,9 +19,9 @@ from support.sample_ledger import make_sample_ledger
 from audit.mirror import Mirror, MirrorError, SyncResult, sync_mirror
 from audit.mirror import sync as sync_module
 from audit.proofs.build import Prover
-from audit.reports.database import Database
-from audit.reports.tables import SCHEMA
 from audit.sources.spill_store import LevelDbScratchStore
+from audit.sql.database import Database
+from audit.sql.tables import SCHEMA
 from audit.verify.verifier import Verifier
 from cli.main import main
 from ledger import store_keys

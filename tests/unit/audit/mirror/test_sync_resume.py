@@ -13,8 +13,8 @@ from support.forged_ledgers import Branch, write_store
 from support.mirrors import serve_branch, write_export
 
 from audit.mirror import Mirror, SyncResult, sync_mirror
-from audit.reports.tables import TableWriter
 from audit.sources.spill_store import LevelDbScratchStore
+from audit.sql.tables import TableWriter
 from cli.main import main
 from ledger import store_keys
 from ledger.types import LeafIndex
@@ -125,7 +125,7 @@ def test_killed_table_update_resumes(
     branch: Branch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path, added, add_record = tmp_path / "mirror", [], TableWriter.add_record
-    kill_sync(branch, path, "audit.reports.database:Database", "insert")
+    kill_sync(branch, path, "audit.sql.database:Database", "insert")
 
     def count(writer: TableWriter, header: Any, index: int, record: Any) -> None:
         added.append(record.header.kind)

@@ -14,7 +14,7 @@ from support.forged_ledgers import write_store
 from support.leveldb_ledger import GRANT_TERMS
 from support.mirrors import create_mirror
 
-from audit.reports.reconciliation import Reconciler
+from audit.analysis.reconciliation import Reconciler
 from cli.main import main
 from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field

@@ -13,9 +13,9 @@ from support.factories import START_MS
 from support.mirrors import mirror_branch
 
 from audit.mirror import Mirror
-from audit.reports.database import Database
-from audit.reports.derived_tables import PERIOD_OUTCOMES
-from audit.reports.queries import NAMED_QUERIES
+from audit.sql.database import Database
+from audit.sql.derived_tables import PERIOD_OUTCOMES
+from audit.sql.queries import NAMED_QUERIES
 
 ALL_OUTCOMES = "(SELECT o.*, leaf_index FROM outcomes o JOIN records USING (record_id))"
 

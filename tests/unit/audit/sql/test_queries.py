@@ -21,10 +21,10 @@ from support.mirrors import mirror_branch
 from support.sample_ledger import SampleLedger, make_sample_ledger
 
 from audit.mirror import sync_mirror
-from audit.reports.database import Database, QueryError
-from audit.reports.queries import NAMED_QUERIES
-from audit.reports.tables import SCHEMA, Tables, TableWriter
 from audit.sources.directory import DirectorySource
+from audit.sql.database import Database, QueryError
+from audit.sql.queries import NAMED_QUERIES
+from audit.sql.tables import SCHEMA, Tables, TableWriter
 from audit.verify.verifier import Verifier
 from cli.audit.query import previous_month
 from cli.main import main

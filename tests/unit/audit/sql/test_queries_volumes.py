@@ -6,9 +6,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from audit.reports.database import Database
-from audit.reports.queries import NAMED_QUERIES
-from audit.reports.time_zones import list_intervals
+from audit.sql.database import Database
+from audit.sql.queries import NAMED_QUERIES
+from audit.sql.time_zones import list_intervals
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS

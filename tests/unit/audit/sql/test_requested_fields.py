@@ -11,12 +11,12 @@ from click.testing import CliRunner, Result
 from support.mirrors import mirror_branch
 
 from audit.openings import OpenedGroup, Opening
-from audit.reports.requested_fields import REQUESTED_FIELDS_FILE
+from audit.sql.requested_fields import REQUESTED_FIELDS_FILE
 from cli.main import main
 from cli.output import CommandError
 from contracts.external_exchanges import Report, encode_report
 from node.gateway.exchange.openings import requested_fields
-from unit.audit.reports.fake_provider import Provider, people
+from unit.audit.analysis.fake_provider import Provider, people
 
 
 class Auditor:

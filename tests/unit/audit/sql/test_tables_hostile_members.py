@@ -9,8 +9,8 @@ from support.ledger_checks import reconcile, recount_all
 from support.leveldb_ledger import GRANT_TERMS
 from support.sample_ledger import SampleLedger
 
-from audit.reports.database import Database
-from audit.reports.queries import ALL_TIME, NAMED_QUERIES
+from audit.sql.database import Database
+from audit.sql.queries import ALL_TIME, NAMED_QUERIES
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import (
     Acknowledgement,

@@ -377,7 +377,7 @@ LONG = "SELECT sum(a.range * b.range) FROM range(1000000) a, range(1000000) b"
 INTERRUPTED = """
 import os, signal, sys
 from threading import Timer
-from audit.reports.database import Database
+from audit.sql.database import Database
 from cli.main import main
 
 query = Database.query

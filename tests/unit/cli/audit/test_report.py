@@ -15,7 +15,7 @@ from support.mirrors import mirror_branch
 from support.sample_ledger import make_sample_ledger
 
 from audit.monitor import MonitorFinding
-from audit.reports.council.sections import SECTIONS
+from audit.report.sections import SECTIONS
 from cli.main import main
 from contracts.exchanges import Denial, DenialLine, Denials
 from ledger.attachments import items_root
@@ -107,7 +107,7 @@ def test_ledger_text_is_inert(mirror: Path, tmp_path: Path) -> None:
 def test_workbook_has_the_rows_that_the_page_omits(
     mirror: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("audit.reports.council.report.PRINTED_ROWS_MAX", 2)
+    monkeypatch.setattr("audit.report.render.PRINTED_ROWS_MAX", 2)
     page = read_page(mirror, tmp_path / "report.html")
     assert len(read_rows(page, "readers")) == 2
     assert "The first 2 of 7 rows" in page.text_content()
@@ -153,7 +153,7 @@ def test_open_fork_qualifies_the_verdict(
     mirror: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fork = MonitorFinding("0" * 16, "fork", START_MS, ("health",), "Two histories.", "Compare.")
-    monkeypatch.setattr("audit.reports.council.content.list_findings", lambda _: [fork])
+    monkeypatch.setattr("audit.report.content.list_findings", lambda _: [fork])
     page = read_page(mirror, tmp_path / "report.html")
     assert "conflicting or invalid ledger" in page.find(".//header").text_content()
     assert read_rows(page, "findings")[0][1:] == ["Health Commission", f"Two histories. {fork.id}"]

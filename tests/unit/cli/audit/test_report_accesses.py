@@ -170,7 +170,7 @@ def test_export_is_not_hidden_under_the_name_of_an_access_log(tmp_path: Path) ->
 def test_first_page_is_bounded_and_keeps_each_kind(
     mirror: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("audit.reports.council.highlights.HIGHLIGHTS_MAX", 3)
+    monkeypatch.setattr("audit.report.highlights.HIGHLIGHTS_MAX", 3)
     page = write_report(mirror, tmp_path, *AUTUMN)
     kinds = [row[0].split()[0] for row in read_rows(page, "highlights")]
     assert kinds == ["Export", "Emergency", "Search"]

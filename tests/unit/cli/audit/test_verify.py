@@ -21,12 +21,12 @@ from support.mirrors import serve_branch, write_export
 from audit.sources import live_source
 from audit.sources.directory import DirectorySource
 from audit.sources.export_source import ExportSource
-from audit.sources.leveldb_files import find_corruptions
 from audit.sources.live_source import LiveSource
 from audit.verify.findings import FINDINGS
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import STEP_BY_CODE, SourceUnreadable
 from cli.main import main
+from common.leveldb_files import find_corruptions
 from ledger import store_keys
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets

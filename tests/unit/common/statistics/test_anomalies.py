@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from audit.reports.anomalies import (
+from common.statistics.anomalies import (
     BASELINE_EXCHANGES_MIN,
     BASELINE_WEEKS,
     DENIED_MIN,
@@ -23,7 +23,7 @@ from audit.reports.anomalies import (
     find_new_fields,
     group_alerts,
 )
-from audit.reports.usage_stats import GrantNames, Usage
+from common.statistics.usage_stats import GrantNames, Usage
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, Calendar, WorkingDays
 
 LINE = GrantNames("ab" * 32, "housing", "registry", "registry/residents")

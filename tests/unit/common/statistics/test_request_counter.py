@@ -1,4 +1,4 @@
-"""`audit.reports.request_counter`: a write counts once, by its outcome."""
+"""`common.statistics.request_counter`: a write counts once, by its outcome."""
 
 from functools import reduce
 from unittest.mock import Mock
@@ -6,9 +6,9 @@ from unittest.mock import Mock
 import pytest
 from support.factories import START_MS, InMemoryConsortium
 
-from audit.reports.metrics import Totals, compute_figures
-from audit.reports.request_counter import RequestCounter
-from audit.reports.usage_stats import GrantNames
+from common.statistics.metrics import Totals, compute_figures
+from common.statistics.request_counter import RequestCounter
+from common.statistics.usage_stats import GrantNames
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,

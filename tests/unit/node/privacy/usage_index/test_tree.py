@@ -12,10 +12,10 @@ from support.factories import START_MS, InMemoryConsortium
 from support.index_store import Store, index_batch, merge_step
 from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset, grant_request
 
-from audit import usage_index
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.verify import check_proof
-from audit.usage_index import (
+from contracts import access_lists, exchanges
+from contracts.access_lists import (
     OmittedAccess,
     OpenedTags,
     ReceiptBatch,
@@ -36,7 +36,6 @@ from audit.usage_index import (
     stage_batch,
     verify_opened_tags,
 )
-from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantApprove, GrantDefer
 from contracts.periods import get_period
@@ -273,7 +272,7 @@ def test_false_claim_of_unavailable_tags_is_exposed_by_later_check(
 def test_long_list_is_fetched_in_few_requests(
     registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_index, "RESPONSE_ITEMS_MAX", 100)
+    monkeypatch.setattr(access_lists, "RESPONSE_ITEMS_MAX", 100)
     grant_id = registry.grant()
     registry.answer(grant_id, range(450), people=1)
     store = registry.index({}, without=bytes(32))
@@ -387,7 +386,7 @@ def test_receipts_with_many_subjects_are_indexed_in_batches(
     grant_id = registry.grant()
     registry.answer(grant_id, range(25), people=7)
     whole = get_index_summary(registry.index({}).get)
-    monkeypatch.setattr(usage_index, "SUBJECTS_MAX", 40)
+    monkeypatch.setattr(access_lists, "SUBJECTS_MAX", 40)
     store: Store = {}
     parts = [len(line.receipts) for line in registry.due(store)]
     assert parts == [4, 4, 4, 4, 4, 4, 1]
@@ -608,8 +607,8 @@ def test_staging_during_an_unfinished_merge_gives_the_same_store(
 ) -> None:
     registry.answer(registry.grant(), range(300), people=40)
     expected = registry.index({})
-    monkeypatch.setattr(usage_index, "RECEIPTS_MAX", 50)
-    monkeypatch.setattr(usage_index, "MERGE_ITEMS_MAX", 7)
+    monkeypatch.setattr(access_lists, "RECEIPTS_MAX", 50)
+    monkeypatch.setattr(access_lists, "MERGE_ITEMS_MAX", 7)
     store: Store = {}
     for batch in registry.due(store):
         store.update(stage_batch(store.get, batch, registry.open_tags(batch)))

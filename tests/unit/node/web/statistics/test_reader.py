@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from audit.reports.metrics import Totals
-from audit.reports.request_counter import RequestCounts, RequestKey
-from audit.reports.usage_stats import COUNTER_NAMES, GrantNames, PendingCounts, Usage
+from common.statistics.metrics import Totals
+from common.statistics.request_counter import RequestCounts, RequestKey
+from common.statistics.usage_stats import COUNTER_NAMES, GrantNames, PendingCounts, Usage
 from contracts.calendars import DAY_MS, MINUTE_MS
 from node.web.statistics.reader import Selection, UsageStatsReader
 from node.web.statistics.writer import UsageStatsWriter

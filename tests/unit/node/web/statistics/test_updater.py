@@ -13,11 +13,11 @@ from support.factories import START_MS
 from support.leveldb_ledger import GRANT_TERMS, dataset
 from support.usage_ledger import UsageLedger
 
-from audit.reports.anomalies import MISSING_MIN, detect_alerts
-from audit.reports.database import Database
-from audit.reports.metrics import Totals
-from audit.reports.queries import NAMED_QUERIES
-from audit.reports.usage_stats import GrantNames, Usage
+from audit.sql.database import Database
+from audit.sql.queries import NAMED_QUERIES
+from common.statistics.anomalies import MISSING_MIN, detect_alerts
+from common.statistics.metrics import Totals
+from common.statistics.usage_stats import GrantNames, Usage
 from contracts import exchanges
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, WorkingDays
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from audit.reports.usage_stats import GrantNames, GrantUsage, Usage
+from common.statistics.usage_stats import GrantNames, GrantUsage, Usage
 from node.web.console.views import access_log
 
 

@@ -6,8 +6,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from audit.reports.anomalies import HOUR_MS, RULES, Alert, Topic
-from audit.reports.usage_stats import GrantNames
+from common.statistics.anomalies import HOUR_MS, RULES, Alert, Topic
+from common.statistics.usage_stats import GrantNames
 from node.web.console.views.alerts import build_alert_url
 from node.web.console.views.exchange_list import PARAMETERS
 

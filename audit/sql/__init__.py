@@ -1,0 +1,1 @@
+"""A ledger as DuckDB tables, and the named queries over them. Start with `tables`."""
