@@ -13,7 +13,7 @@ tiles are computed from the leaves, and the export fails unless they hash to the
 
 from collections.abc import Iterator
 
-from audit.evidence.forks import KeyValueReader, iter_all_leaves
+from audit.leaves import iter_all_leaves
 from contracts.ledger_reader import read_attachment
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
@@ -21,6 +21,7 @@ from ledger.checkpoints import Certificate, parse_certificate
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
+from ledger.store_keys import KeyValueReader
 from ledger.tree import (
     LEVELS_MAX,
     TILE_WIDTH,

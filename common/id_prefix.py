@@ -3,12 +3,12 @@
 import re
 from itertools import islice
 
-from audit.evidence.forks import KeyValueReader
 from contracts.exchanges import EXCHANGE_ID
 from contracts.state import grant_key, proposal_key, record_key_key
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.errors import Malformed
+from ledger.store_keys import KeyValueReader
 
 PREFIX_LENGTH_MIN = 8
 """Minimum length of an id prefix, in hexadecimal digits."""

@@ -16,7 +16,9 @@ LevelDB ignores files that the manifest does not reference (`LOG`, `LOG.old`, `L
 tables and logs), so changes to them have no effect.
 """
 
+import os
 import re
+import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -377,3 +379,22 @@ def _read_varint(data: bytes, position: int) -> tuple[int, int]:
 def _masked_crc32c(content: bytes) -> int:
     crc: int = google_crc32c.value(content)
     return (((crc >> 15) | (crc << 17)) + _CRC_MASK_DELTA) & 0xFFFFFFFF
+
+
+def copy_store(directory: Path, copy: Path) -> None:
+    """Copy a closed store into an empty directory. The copy can be written to."""
+    for path in directory.iterdir():
+        if path.is_symlink():
+            continue  # it could point to any file or device on the auditor's machine
+        if path.suffix in (".ldb", ".sst"):
+            _link_or_copy(path, copy / path.name)
+        elif path.is_file() and path.name not in ("LOCK", "LOG", "LOG.old"):
+            shutil.copyfile(path, copy / path.name)
+    delete_unreferenced_tables(copy)
+
+
+def _link_or_copy(path: Path, target: Path) -> None:
+    try:
+        os.link(path, target)
+    except OSError:
+        shutil.copyfile(path, target)

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 
 import msgspec
 
-from audit.evidence.forks import KeyValueReader
 from contracts.access_modes import TABLE_MODES
 from contracts.exchanges import (
     Acknowledgement,
@@ -33,6 +32,7 @@ from ledger.attachments import attachment_error, parse_items
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.errors import Malformed
 from ledger.records import Record, parse_leaf
+from ledger.store_keys import KeyValueReader
 from ledger.types import LeafIndex
 
 ITEM_TYPES: dict[str, type[Item]] = {
@@ -248,3 +248,13 @@ def read_items_by_line(
         groups.append((line, items[start : start + line.count]))
         start += line.count
     return groups
+
+
+def was_sent_in_full(receipt: Receipt, void: Void) -> bool:
+    """Return whether a release was stopped after its last byte, so that it can be acknowledged."""
+    return 0 < receipt.size_bytes <= void.delivered_bytes
+
+
+def with_attachment(record: Record, attached: bytes) -> Record:
+    """Return a copy of the record that includes its attachment."""
+    return msgspec.structs.replace(record, attached=attached)

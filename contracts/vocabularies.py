@@ -247,3 +247,8 @@ def check_terms(view: View, *, purpose: str, legal_basis: str) -> Refusal | None
             "unknown-legal-basis", f"{legal_basis} is not a legal basis in the current vocabulary"
         )
     return None
+
+
+def explain_term(term: str, explanation: str) -> str:
+    """Format a purpose or a legal basis in words, with its explanation, if there is one."""
+    return f"{term_title(term)} ({explanation})" if explanation else term_title(term)

@@ -26,9 +26,9 @@ recomputes and compares them.
 | `x` number *                 | evidence against a node                                          |
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from hashlib import sha256
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 from ledger.types import Height, LeafIndex
 
@@ -265,3 +265,13 @@ def read_document(get: Get, digest: bytes) -> bytes:
     document = get(attached_key(LeafIndex(read_number(leaf_index))))
     assert document is not None, "documents are never removed"
     return document
+
+
+class KeyValueReader(Protocol):
+    """Read access to a ledger's keys and values: a store, a ledger export or a simulated disk."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value at `key`, or None."""
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield keys and values with start ≤ key < stop, in order."""

@@ -273,7 +273,7 @@ def test_readme_states_the_size_of_the_core_and_the_product(name: str) -> None:
     [paragraph] = [line for line in lines if "#reading-path" in line]
     core, product = (int(text.replace(",", "")) for text in re.findall(r"\d+,000", paragraph))
     core_packages = re.findall(r"`([a-z/]+)`", paragraph)
-    packages = [path.parent.name for path in ROOT.glob("*/__init__.py")]
+    packages = {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"benchmarks"}
     assert core == pytest.approx(count_lines(*core_packages), abs=1_000)
     assert product == pytest.approx(count_lines(*packages, "client/concordat_client"), abs=10_000)
 

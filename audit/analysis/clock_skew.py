@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from statistics import median_low
 
-from audit.evidence.forks import KeyValueReader
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.checkpoints import parse_certificate
+from ledger.store_keys import KeyValueReader
 from ledger.types import Height, LeafIndex, NodeId
 
 SKEW_TOLERANCE_MS = 60_000

@@ -33,7 +33,13 @@ from contracts.exchanges import (
     build_acknowledgement,
     parse_item,
 )
-from contracts.ledger_reader import ITEM_TYPES, GrantTracker, ItemLocation, get_lines
+from contracts.ledger_reader import (
+    ITEM_TYPES,
+    GrantTracker,
+    ItemLocation,
+    get_lines,
+    was_sent_in_full,
+)
 from contracts.limits import Limits, round_up_count
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
@@ -337,8 +343,3 @@ def _find_subject_discrepancy(receipt: Receipt, limits: Limits) -> str | None:
         return "too-many-subjects"
     is_limited = bool(limits.subjects_max)
     return "subjects-unreported" if is_limited and receipt.rows and not receipt.subjects else None
-
-
-def was_sent_in_full(receipt: Receipt, void: Void) -> bool:
-    """Return whether a release was stopped after its last byte, so that it can be acknowledged."""
-    return 0 < receipt.size_bytes <= void.delivered_bytes

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from audit.evidence.forks import KeyValueReader
 from audit.openings import Opening, RequestOpening
 from audit.sql.database import Database
 from audit.sql.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
@@ -54,6 +53,7 @@ from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.records import Record, parse_leaf
+from ledger.store_keys import KeyValueReader
 
 SUBJECT_VIOLATIONS: dict[str, Explanation] = {
     "subjects-over-limit": Explanation(

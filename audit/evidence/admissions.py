@@ -14,8 +14,8 @@ output says so.
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from audit.evidence.forks import KeyValueReader, iter_contiguous_leaves
 from audit.evidence.statements import Signatory, genesis_signatories
+from audit.leaves import iter_contiguous_leaves
 from contracts.consortium import DEPARTMENTS_MAX
 from contracts.governance import Ballot, Propose
 from contracts.membership import AdmitDepartment, AdmitNode, ReplaceNode
@@ -24,6 +24,7 @@ from ledger.errors import BadSignature, LedgerError, Malformed
 from ledger.genesis import EnrolmentFile, GenesisFile, open_enrolment
 from ledger.records import Record, parse_leaf
 from ledger.signatures import verify
+from ledger.store_keys import KeyValueReader
 from ledger.types import NodeId
 
 ADMISSION_RECORDS_MAX = 1 + DEPARTMENTS_MAX

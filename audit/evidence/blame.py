@@ -5,10 +5,10 @@ from dataclasses import replace
 
 from audit.evidence.admissions import collect_signatories
 from audit.evidence.equivocation import find_equivocations
-from audit.evidence.forks import KeyValueReader
 from audit.evidence.format import build_evidence_file
 from audit.evidence.statements import Statements
 from ledger.genesis import GenesisFile
+from ledger.store_keys import KeyValueReader
 
 
 def collect_evidence(

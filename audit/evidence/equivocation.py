@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import TypeVar
 
-from audit.evidence.forks import KeyValueReader, build_consistency_path, compute_roots
+from audit.evidence.forks import build_consistency_path
 from audit.evidence.statements import (
     CheckpointSignature,
     ConsistencyPath,
@@ -29,8 +29,10 @@ from audit.evidence.statements import (
     Statements,
     collect_statements,
 )
+from audit.leaves import compute_roots
 from ledger.checkpoints import are_conflicting
 from ledger.signatures import verify
+from ledger.store_keys import KeyValueReader
 from ledger.types import NodeId
 
 Signed = TypeVar("Signed", CheckpointSignature, ProposalSignature)

@@ -6,30 +6,26 @@ data is not trusted.
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import zip_longest
-from typing import Literal, Protocol
+from typing import Literal
 
+from audit.leaves import (
+    check_backfill_complete,
+    compute_roots,
+    iter_all_leaves,
+    iter_contiguous_leaves,
+    try_parse_header,
+)
 from ledger import store_keys
 from ledger.anchors import Anchor
-from ledger.blocks import BlockHeader, parse_any_leaf
+from ledger.blocks import BlockHeader
 from ledger.checkpoints import Checkpoint
-from ledger.errors import Malformed
+from ledger.store_keys import KeyValueReader
 from ledger.tree import CompactRange, NodeReader, consistency_proof, leaf_hash
 from ledger.types import Height, LeafIndex, TreeSize
 
 Relation = Literal["same", "prefix", "fork", "unknown"]
-
-
-class KeyValueReader(Protocol):
-    """Read access to a ledger's keys and values: a store, a ledger export or a simulated disk."""
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return the value at `key`, or None."""
-
-    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values with start ≤ key < stop, in order."""
 
 
 class TruncatedLedger:
@@ -95,49 +91,10 @@ class _HeadTracker:
 
     def append(self, leaf: bytes) -> None:
         self._tree = self._tree.append(leaf_hash(leaf))
-        header = _try_parse_header(leaf)
+        header = try_parse_header(leaf)
         if header is not None:
             self.header = header
             self.head = LedgerHead(header.height, self._tree.size, self._tree.root())
-
-
-def _try_parse_header(leaf: bytes) -> BlockHeader | None:
-    try:
-        parsed = parse_any_leaf(leaf)
-    except Malformed:
-        return None
-    return parsed if isinstance(parsed, BlockHeader) else None
-
-
-def iter_contiguous_leaves(store: KeyValueReader) -> Iterator[bytes]:
-    """Yield the leaves in order, stopping silently at the first gap."""
-    with suppress(Malformed):
-        yield from iter_all_leaves(store)
-
-
-def iter_all_leaves(store: KeyValueReader) -> Iterator[bytes]:
-    """Yield all leaves of a ledger. Raises Malformed if any is missing."""
-    stop = store_keys.prefix_end(store_keys.LEAF)
-    for index, (key, leaf) in enumerate(store.scan(store_keys.LEAF, stop)):
-        if key != store_keys.leaf_key(LeafIndex(index)):
-            raise Malformed("ledger", f"leaf {index} is missing")
-        yield leaf
-    check_backfill_complete(store)
-
-
-def check_backfill_complete(store: KeyValueReader) -> None:
-    """Raise Malformed if the store belongs to a new node that is still backfilling."""
-    if store.get(store_keys.BACKFILL_MARK) is not None:
-        raise Malformed("ledger", "it belongs to a new node that is still backfilling older blocks")
-
-
-def read_ledger_id(store: KeyValueReader) -> bytes | None:
-    """Return the ledger id in a store's first block, or None if it has no block."""
-    for leaf in iter_contiguous_leaves(store):
-        header = _try_parse_header(leaf)
-        if header is not None:
-            return header.ledger_id
-    return None
 
 
 def read_head_anchor(store: KeyValueReader) -> Anchor | None:
@@ -197,25 +154,6 @@ def compare_checkpoint(checkpoint: Checkpoint, store: KeyValueReader) -> Relatio
         return "fork"
     has_more_leaves = store.get(store_keys.leaf_key(LeafIndex(checkpoint.tree_size))) is not None
     return "prefix" if has_more_leaves else "same"
-
-
-def compute_roots(store: KeyValueReader, sizes: Sequence[int]) -> dict[int, bytes]:
-    """Compute the root at each of these tree sizes that the ledger reaches, in one pass.
-
-    Sizes below 1 are ignored.
-    """
-    pending_sizes = sorted({size for size in sizes if size > 0}, reverse=True)
-    roots: dict[int, bytes] = {}
-    if not pending_sizes:
-        return roots
-    tree = CompactRange()
-    for leaf in iter_contiguous_leaves(store):
-        tree = tree.append(leaf_hash(leaf))
-        if tree.size == pending_sizes[-1]:
-            roots[pending_sizes.pop()] = tree.root()
-            if not pending_sizes:
-                break
-    return roots
 
 
 def build_consistency_path(

@@ -14,7 +14,6 @@ from typing import Protocol
 
 import msgspec
 
-from audit.evidence.forks import KeyValueReader
 from ledger import store_keys
 from ledger.checkpoints import (
     Certificate,
@@ -38,6 +37,7 @@ from ledger.evidence import (
 )
 from ledger.genesis import Genesis
 from ledger.statements import proposal_of_digest
+from ledger.store_keys import KeyValueReader
 from ledger.types import Hash, Natural, NodeId, Positive, PublicKey, Signature
 
 PROPOSALS_MAX = 20_000

@@ -13,10 +13,9 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from audit.evidence.forks import KeyValueReader, TruncatedLedger
+from audit.evidence.forks import TruncatedLedger
 from audit.mirror.reader import read_mirror_genesis
 from audit.mirror.tables import STAMP_FILE, are_tables_current, update_tables
-from audit.sources.directory import copy_store
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import is_live, open_ledger
 from audit.sources.mirror_source import (
@@ -37,6 +36,7 @@ from audit.verify.verifier import LedgerSource, Report, SourceUnreadable, Verifi
 from audit.verify.workers import LocalWorkerPool
 from common import leveldb
 from common.files import replace_file
+from common.leveldb_files import copy_store
 from common.tokens import digest_token
 from contracts.calendars import DAY_MS
 from contracts.state_machine import find_attachment_error
@@ -46,7 +46,7 @@ from ledger.checkpoints import Certificate, Checkpoint, parse_certificate
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
-from ledger.store_keys import prefix_end, read_leaf
+from ledger.store_keys import KeyValueReader, prefix_end, read_leaf
 from ledger.types import Height, LeafIndex
 
 RETRY_INTERVAL_MS = 600_000

@@ -14,18 +14,18 @@ from pathlib import Path
 import duckdb
 import msgspec
 
-from audit.evidence.forks import KeyValueReader
 from audit.sources.mirror_source import MirrorSource, MirrorStatus, ProgressCallback
 from audit.sql.database import Database, QueryError
 from audit.sql.derived_tables import UPDATE_STATEMENTS
 from audit.sql.tables import BUFFERED_ROWS_MAX, SCHEMA, STATE_PREFIXES, Tables, TableWriter
-from audit.verify.segment_reader import verify_segments, with_attachment
+from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import parse_verified_leaves, verify_inline
 from common.files import replace_file
-from contracts.ledger_reader import read_header
+from contracts.ledger_reader import read_header, with_attachment
 from ledger import store_keys
 from ledger.blocks import BlockHeader
 from ledger.records import Record, parse_leaf
+from ledger.store_keys import KeyValueReader
 from ledger.types import LeafIndex
 
 DATABASE_FILE = "tables.duckdb"

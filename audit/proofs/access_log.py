@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from audit.proofs.access_log_periods import AccessLogPeriods
-from audit.proofs.certified_view import CertifiedView, Description, format_term
+from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import AccessLogStatement, InvalidProof
 from contracts.access_lists import ACCESS_LOG, IndexedAccess, VerifiableAccessLog
 from contracts.calendars import DAY_MS
@@ -25,6 +25,7 @@ from contracts.periods import Period, get_period
 from contracts.row_filters import RowCondition, format_row_filter
 from contracts.state import PROVIDERS_LIST, View, index_key, provider_periods_key
 from contracts.usage_index import get_index
+from contracts.vocabularies import explain_term
 from ledger.timestamps import format_time
 from ledger.tree import matches_head
 from ledger.types import HASH_BYTES
@@ -272,7 +273,7 @@ def _format_access(entry: _Facts) -> str:
     if entry["dataset"] == ACCESS_LOG_DATASET:
         return f"{when}: the log of {entry['provider']} was viewed through {entry['consumer']}."
     dataset = f"{entry['provider']}/{entry['dataset']}"
-    purpose = format_term(entry["purpose"], entry["description"])
+    purpose = explain_term(entry["purpose"], entry["description"])
     fields = ", ".join(entry["fields"]) or "none"
     if entry["mode"] == "write":
         return (
@@ -297,6 +298,6 @@ def _format_notice(notice: _Facts) -> str:
         counts = f"Searches: {notice['searches']}. Exports: {notice['exports']}{latest}."
     return (
         f"{notice['consumer']} {verb} {scope} of {notice['provider']}/{notice['dataset']} for "
-        f"{format_term(notice['purpose'], notice['description'])}. "
+        f"{explain_term(notice['purpose'], notice['description'])}. "
         f"{counts} These are totals for all periods.{amended}"
     )

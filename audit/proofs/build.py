@@ -14,7 +14,7 @@ from typing import Concatenate, ParamSpec
 
 import msgspec
 
-from audit.evidence.forks import KeyValueReader, compute_roots
+from audit.leaves import compute_roots
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
     AccessLogStatement,
@@ -49,7 +49,6 @@ from audit.proofs.format import (
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof, receipt_lines
 from audit.verify.replay import Replay
-from audit.verify.segment_reader import with_attachment
 from contracts.access_lists import AccessListProof, OmittedAccess, OpenedTags, VerifiableAccessLog
 from contracts.consents import ConsentTerms, parse_consent
 from contracts.exchanges import (
@@ -61,7 +60,7 @@ from contracts.exchanges import (
     parse_item,
 )
 from contracts.grants import Grant, get_grant
-from contracts.ledger_reader import read_item, read_items_by_line
+from contracts.ledger_reader import read_item, read_items_by_line, with_attachment
 from contracts.periods import get_provider_periods
 from contracts.registry import decode_body
 from contracts.state import (
@@ -86,7 +85,7 @@ from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
 from ledger.state_tree import StateTree, UnflushedPageCache, open_latest_tree
-from ledger.store_keys import find_header, find_record, hash_key
+from ledger.store_keys import KeyValueReader, find_header, find_record, hash_key
 from ledger.tlog_proofs import TlogProof
 from ledger.tree import (
     EMPTY_LIST,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any
 
-from audit.proofs.certified_view import CertifiedView, Description, format_term
+from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import BundleStatement, InvalidProof, ItemPart, OpenedResponse
 from contracts.catalogue import get_dataset
 from contracts.exchanges import (
@@ -28,6 +28,7 @@ from contracts.refusals import escape_control_characters
 from contracts.registry import decode_body
 from contracts.services import CALL_MEDIA_TYPE
 from contracts.state import dataset_key
+from contracts.vocabularies import explain_term
 from ledger.codec import encode
 from ledger.timestamps import format_time
 from ledger.tree import leaf_hash, matches_head
@@ -240,8 +241,8 @@ def _describe_release(facts: dict[str, Any]) -> Iterator[str]:
     yield f"Exchange {facts['exchange_id']}: access mode {facts['mode']}{amount}."
     kind = "Emergency grant" if facts["is_emergency"] else "Grant"
     yield f"{kind} {facts['grant_id']}, version {facts['version']}, was in force."
-    yield f"Purpose: {format_term(facts['purpose'], facts['description'])}."
-    yield f"Legal basis: {format_term(facts['legal_basis'], facts['legal_reference'])}."
+    yield f"Purpose: {explain_term(facts['purpose'], facts['description'])}."
+    yield f"Legal basis: {explain_term(facts['legal_basis'], facts['legal_reference'])}."
     yield f"Case: {_quote(facts['case'])}. Official: {_quote(facts['official'])}."
     if facts["application"]:
         yield f"The application {facts['application']} requested it."

@@ -9,7 +9,6 @@ from contracts.exchanges import parse_item
 from contracts.grants import Grant, parse_grant
 from contracts.ledger_reader import ITEM_TYPES, get_lines
 from contracts.state import grant_key
-from contracts.vocabularies import term_title
 from ledger.blocks import BlockHeader, parse_block_header
 from ledger.checkpoints import Checkpoint
 from ledger.errors import BadSignature
@@ -129,8 +128,3 @@ def verify_signed_inclusion(
     if record.header.ledger_id not in ledger_ids:
         raise InvalidProof("record", "it belongs to a different ledger")
     return record
-
-
-def format_term(term: str, explanation: str) -> str:
-    """Format a purpose or a legal basis in words, with its explanation, if there is one."""
-    return f"{term_title(term)} ({explanation})" if explanation else term_title(term)

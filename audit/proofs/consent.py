@@ -4,11 +4,12 @@ The state has the times and a commitment, and the file has the terms that open i
 file identifies the person. `client/concordat_client/browser/verify.js` derives the same facts.
 """
 
-from audit.proofs.certified_view import CertifiedView, Description, format_term
+from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import ConsentStatement, InvalidProof
 from contracts.consents import Consent, ConsentTerms, get_consent, get_deregistered_ms
 from contracts.refusals import escape_control_characters
 from contracts.state import consent_key, registration_key
+from contracts.vocabularies import explain_term
 from ledger.codec import Decoder
 from ledger.records import HEADER_BYTES_MAX
 from ledger.timestamps import format_time
@@ -52,7 +53,7 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
         "withdrawn_ms": None if withdrawn is None else withdrawn.time_ms,
         "deregistered_ms": deregistered_ms,
     }
-    purpose = " ".join(format_term(terms.purpose, terms.description).splitlines())
+    purpose = " ".join(explain_term(terms.purpose, terms.description).splitlines())
     return (
         f"On {format_time(consent.given.time_ms)}, {consent.given.department} recorded consent "
         f"{terms.consent_id.hex()}.",

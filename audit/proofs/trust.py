@@ -12,7 +12,7 @@ a trust anchor (`ledger.anchors`), and must not come from the sender of the proo
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from audit.evidence.forks import KeyValueReader, compute_roots
+from audit.leaves import compute_roots
 from audit.proofs.format import (
     BlockPart,
     CertificatePart,
@@ -37,6 +37,7 @@ from ledger.errors import CertificateRefused, LedgerError, ProofMismatch
 from ledger.genesis import GenesisFile
 from ledger.proofs import check_consistency, check_inclusion
 from ledger.state_tree import NeighbourLeaf, StateProof, check_absence, check_presence
+from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, NodeId, TreeSize

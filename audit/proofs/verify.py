@@ -20,15 +20,9 @@ from typing import Any
 
 import msgspec
 
-from audit.evidence.forks import KeyValueReader
 from audit.proofs.access_log import describe_access_log
 from audit.proofs.bundle import ContentReader, verify_bundle
-from audit.proofs.certified_view import (
-    CertifiedView,
-    Description,
-    format_term,
-    verify_signed_inclusion,
-)
+from audit.proofs.certified_view import CertifiedView, Description, verify_signed_inclusion
 from audit.proofs.consent import verify_consent
 from audit.proofs.format import (
     AccessLogStatement,
@@ -53,12 +47,14 @@ from contracts.state import (
     index_key,
 )
 from contracts.usage_index import parse_index
+from contracts.vocabularies import explain_term
 from ledger.anchors import Anchor
 from ledger.checkpoints import Checkpoint, certificate_from_note
 from ledger.codec import Decoder
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
 from ledger.records import HEADER_BYTES_MAX, Record, parse_leaf
+from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.tlog_proofs import parse_tlog_proof
 from ledger.tree import matches_head
@@ -305,8 +301,8 @@ def _verify_grant(statement: GrantStatement, certified: CertifiedView) -> Descri
         f"{grant.consumer} asked to read {', '.join(request.fields)} of {request.provider}/"
         f"{request.dataset} from {format_time(request.valid_from_ms)} "
         f"until {format_time(request.valid_until_ms)}.",
-        f"Purpose: {format_term(request.purpose, request.description)}. "
-        f"Legal basis: {format_term(request.legal_basis, request.legal_reference)}.",
+        f"Purpose: {explain_term(request.purpose, request.description)}. "
+        f"Legal basis: {explain_term(request.legal_basis, request.legal_reference)}.",
         f"Access modes: {', '.join(request.modes)}. "
         f"Row filter: {format_row_filter(request.row_filter) or 'none'}. "
         f"Applications: {', '.join(request.applications) or 'none (stewards only)'}.",

@@ -1,4 +1,4 @@
-"""The report for a council, as a printable page and a workbook. Start with `report`.
+"""The report for a council, as a printable page and a workbook. Start with `render`.
 
 `content` reads typed rows from the mirror, and `highlights` selects some for the first page.
 `report.html` lays them out for the page and `sheets` for the workbook. Both take their texts from

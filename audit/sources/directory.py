@@ -5,7 +5,6 @@ opened. Table files are immutable and are hard-linked into a temporary directory
 are copied.
 """
 
-import os
 import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
@@ -14,7 +13,7 @@ from typing import Any
 
 from audit.verify.verifier import SourceUnreadable
 from common import leveldb
-from common.leveldb_files import delete_unreferenced_tables, find_corruptions
+from common.leveldb_files import copy_store, find_corruptions
 
 
 class DirectorySource:
@@ -94,22 +93,3 @@ class DirectorySource:
             if self._corruptions:
                 return None
             raise SourceUnreadable(f"LevelDB cannot open the store: {error}") from None
-
-
-def copy_store(directory: Path, copy: Path) -> None:
-    """Copy a closed store into an empty directory. The copy can be written to."""
-    for path in directory.iterdir():
-        if path.is_symlink():
-            continue  # it could point to any file or device on the auditor's machine
-        if path.suffix in (".ldb", ".sst"):
-            _link_or_copy(path, copy / path.name)
-        elif path.is_file() and path.name not in ("LOCK", "LOG", "LOG.old"):
-            shutil.copyfile(path, copy / path.name)
-    delete_unreferenced_tables(copy)
-
-
-def _link_or_copy(path: Path, target: Path) -> None:
-    try:
-        os.link(path, target)
-    except OSError:
-        shutil.copyfile(path, target)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from stat import S_ISDIR
 
-from audit.evidence.forks import read_ledger_id
+from audit.leaves import read_ledger_id
 from audit.sources.directory import DirectorySource
 from audit.sources.export_source import ExportSource
 from audit.sources.live_source import LiveSource

@@ -7,6 +7,7 @@ other party.
 
 from collections.abc import Iterable, Iterator
 
+from audit.sources.mirror_source import MirrorSource
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import read_leaves
 from audit.verify.verifier import LedgerSource, SourceUnreadable
@@ -14,6 +15,7 @@ from ledger import store_keys
 from ledger.blocks import BlockHeader
 from ledger.genesis import GenesisFile
 from ledger.records import Record
+from ledger.store_keys import KeyValueReader
 
 _PASSTHROUGH_PREFIXES = (store_keys.ATTACHED, store_keys.CERTIFICATE, store_keys.LEAF)
 
@@ -70,3 +72,9 @@ class ReplayedSource:
     def find_corruption(self) -> Iterable[tuple[str, str]]:
         """Return nothing, because this source has no files."""
         return ()
+
+
+def with_derived_keys(genesis: GenesisFile, source: LedgerSource) -> KeyValueReader:
+    """Return a reader with the derived keys that proofs need, replaying the ledger if necessary."""
+    has_keys = source.is_full_store or isinstance(source, MirrorSource)
+    return source if has_keys else ReplayedSource(genesis, source)

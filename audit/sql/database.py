@@ -13,9 +13,10 @@ from typing import Any
 import duckdb
 
 from audit.sql.derived_tables import CREATE_STATEMENTS, UPDATE_STATEMENTS
-from audit.sql.queries import ACTOR_HINT, ALL_TIME, NamedQuery
+from audit.sql.queries import ACTOR_HINT, NamedQuery
 from audit.sql.tables import SCHEMA, Row, Tables
 from audit.sql.time_zones import list_intervals, parse_time_zone
+from common.statistics.usage_stats import ALL_TIME
 
 NO_LIMITS: Mapping[str, str] = {}
 

@@ -41,9 +41,6 @@ ACTOR_HINT = (
 )
 """Tells the user where to find an official's data requests."""
 
-ALL_TIME = (0, 2**62)
-"""An unbounded period, in Unix milliseconds."""
-
 
 _WHY = """v.purpose_title AS purpose, v.description, v.legal_basis_title AS legal_basis,
           v.legal_reference"""

@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from audit.evidence.forks import KeyValueReader
 from audit.verify.certificates import TreeHeadLookup, VoterHistory
 from audit.verify.key_names import describe_key
 from contracts.consortium import get_node
@@ -18,7 +17,7 @@ from ledger.blocks import ConfigChange, parse_block_header, parse_entry
 from ledger.errors import Malformed
 from ledger.signatures import verify as verify_signature
 from ledger.statements import entry_hash, proposal_statement
-from ledger.store_keys import prefix_end
+from ledger.store_keys import KeyValueReader, prefix_end
 from ledger.types import Height
 
 

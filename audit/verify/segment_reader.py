@@ -7,9 +7,7 @@ limited in both leaves and bytes, so memory use is bounded.
 from collections import deque
 from collections.abc import Callable, Iterator
 
-import msgspec
-
-from audit.evidence.forks import KeyValueReader, check_backfill_complete
+from audit.leaves import check_backfill_complete
 from audit.verify.segments import (
     Leaf,
     Segment,
@@ -19,7 +17,7 @@ from audit.verify.segments import (
     verify_inline,
 )
 from ledger import store_keys
-from ledger.records import Record
+from ledger.store_keys import KeyValueReader
 from ledger.types import LeafIndex
 
 SEGMENT_LEAVES_MAX = 1_000
@@ -116,8 +114,3 @@ def _read_segments(
             start, leaves, attached, size_bytes = index + 1, [], [], 0
     if leaves:
         yield Segment(start, leaves, attached, signatures)
-
-
-def with_attachment(record: Record, attached: bytes) -> Record:
-    """Return a copy of the record that includes its attachment."""
-    return msgspec.structs.replace(record, attached=attached)

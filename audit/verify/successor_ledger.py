@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
-from audit.evidence.forks import KeyValueReader
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.checkpoints import Checkpoint
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
+from ledger.store_keys import KeyValueReader
 from ledger.types import LeafIndex
 
 

@@ -25,7 +25,7 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
-from audit.evidence.forks import read_ledger_id
+from audit.leaves import read_ledger_id
 from audit.verify.certificates import VoterHistory, verify_certificates
 from audit.verify.findings import Finding
 from audit.verify.key_names import KEY_KINDS, describe_key

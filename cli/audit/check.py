@@ -8,7 +8,6 @@ from typing import Any, NoReturn
 
 import click
 
-from audit.evidence.forks import KeyValueReader
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
 from audit.proofs.build import Prover
 from audit.proofs.bundle import ContentReader
@@ -16,13 +15,13 @@ from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof, parse_proof
 from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
 from audit.sources.loader import open_ledger
+from audit.sources.replayed_source import with_derived_keys
 from audit.verify.trusted_checkpoint import (
     CheckpointStoreCorrupt,
     TrustedCheckpointStore,
     default_directory,
 )
 from cli.audit.bundle_content import extract_content, read_content, verify_body
-from cli.audit.prove import with_derived_keys
 from cli.client import target_options
 from cli.output import (
     ROUNDING_NOTE,
@@ -39,6 +38,7 @@ from common.text_files import read_text_file
 from ledger.anchors import Anchor
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
+from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.tlog_proofs import FIRST_LINE
 

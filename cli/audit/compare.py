@@ -10,16 +10,10 @@ from typing import Any
 import click
 
 from audit.evidence.blame import collect_evidence
-from audit.evidence.forks import (
-    KeyValueReader,
-    Relation,
-    compare_checkpoint,
-    compare_ledgers,
-    read_head_anchor,
-    read_ledger_id,
-)
+from audit.evidence.forks import Relation, compare_checkpoint, compare_ledgers, read_head_anchor
 from audit.evidence.format import VerifiedEvidence, check_evidence
 from audit.evidence.statements import CheckpointSignature, Statements, parse_served_proposal
+from audit.leaves import read_ledger_id
 from audit.proofs.trust import TrustRoot
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
@@ -33,6 +27,7 @@ from ledger.checkpoints import are_conflicting
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
+from ledger.store_keys import KeyValueReader
 
 Target = KeyValueReader | CheckpointFile
 

@@ -8,14 +8,12 @@ from typing import Any, NoReturn
 
 import click
 
-from audit.evidence.forks import KeyValueReader
 from audit.mirror.reader import read_mirror_genesis
 from audit.proofs.build import Prover
 from audit.proofs.format import BundleOpenings, BundleStatement, parse_proof
 from audit.sources.loader import is_live
 from audit.sources.mirror_source import MirrorSource, read_status
-from audit.sources.replayed_source import ReplayedSource
-from audit.verify.verifier import LedgerSource
+from audit.sources.replayed_source import with_derived_keys
 from cli.audit.target import open_target
 from cli.client import (
     Client,
@@ -28,9 +26,9 @@ from cli.proof_files import check_path_is_free, read_genesis, write_new_file
 from common.click_help import CommandWithLists
 from common.click_types import ExistingFile
 from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
-from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
 from ledger.signatures import self_test
+from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 
 KINDS = {
@@ -151,12 +149,6 @@ def prove(
             f"{path}: {len(data)} bytes, as of height {height}, {format_time(time_ms)}"
         ),
     )
-
-
-def with_derived_keys(genesis: GenesisFile, source: LedgerSource) -> KeyValueReader:
-    """Return a reader with the derived keys that proofs need, replaying the ledger if necessary."""
-    has_keys = source.is_full_store or isinstance(source, MirrorSource)
-    return source if has_keys else ReplayedSource(genesis, source)
 
 
 def _prove_bundles(

@@ -11,7 +11,7 @@ import click
 
 from audit.mirror import Mirror
 from audit.sql.database import Database, QueryError, QueryResult
-from audit.sql.queries import ALL_TIME, NAMED_QUERIES, NamedQuery
+from audit.sql.queries import NAMED_QUERIES, NamedQuery
 from audit.sql.tables import SCHEMA
 from audit.sql.time_zones import get_day_start_ms
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
@@ -19,6 +19,7 @@ from cli.audit.period_options import BoundType, resolve_bound, time_zone_option
 from cli.output import CommandError, Output, output_options
 from common.click_help import CommandWithLists
 from common.id_prefix import normalize_id
+from common.statistics.usage_stats import ALL_TIME
 from ledger.timestamps import format_rfc3339
 
 PARAMETER_DEFAULTS = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}

@@ -48,6 +48,10 @@ from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
 from ledger.records import Record
 
+ALL_TIME = (0, 2**62)
+"""An unbounded period, in Unix milliseconds."""
+
+
 COUNTED_KINDS = ("exchange.", "grant.", "emergency.")
 """Prefixes of the record kinds that are counted."""
 

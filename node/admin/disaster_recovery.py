@@ -13,7 +13,6 @@ from contextlib import closing
 from pathlib import Path
 from shutil import rmtree
 
-from audit.evidence.forks import KeyValueReader
 from audit.sources.loader import open_ledger
 from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import parse_verified_leaves
@@ -32,6 +31,7 @@ from ledger.checkpoints import Certificate, parse_certificate, required_sets
 from ledger.errors import LedgerError
 from ledger.genesis import EnrolmentFile, GenesisFile, parse_enrolment_file, parse_genesis_file
 from ledger.records import Record
+from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.types import Height, NodeId
 from node.admin.init import enrol

@@ -6,17 +6,7 @@ from typing import Any
 import msgspec
 
 from audit.proofs.build import Prover
-from contracts.access_lists import (
-    OpenedTags,
-    VerifiableAccessLog,
-    finalize_index,
-    get_index_summary,
-    iter_pending_batches,
-    parse_tag_keys,
-    prove_access_list,
-    prove_subject_accesses,
-    read_terms,
-)
+from contracts.access_lists import OpenedTags, VerifiableAccessLog, parse_tag_keys
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     RETENTION_DEFAULT_MS,
@@ -44,6 +34,14 @@ from contracts.usage_index import COVERED_GRANTS_KEY, SubjectsIndex, SubjectsRec
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.vrf import VrfKey
+from node.privacy.usage_index.tree import (
+    finalize_index,
+    get_index_summary,
+    iter_pending_batches,
+    prove_access_list,
+    prove_subject_accesses,
+    read_terms,
+)
 from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.index_store import index_batch

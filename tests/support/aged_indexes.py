@@ -4,10 +4,11 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
-from contracts import access_lists
+from contracts.access_lists import OpenedTags
 from contracts.periods import Period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from node.gateway.exchange.vault import ProviderEntry, Vault
+from node.privacy.usage_index import tree
 from node.privacy.usage_index.stores import IndexStores, StoreId
 from node.replication.storage.kv_store import KeyValueStore
 from node.replication.storage.ledger_view import LedgerView
@@ -61,18 +62,18 @@ def _extend_index(
     until_ms: int,
 ) -> tuple[bytes, int]:
     view = LedgerView(ledger)
-    for batch in access_lists.iter_pending_batches(
+    for batch in tree.iter_pending_batches(
         ledger.get, view, store.get, provider=name, period=period, until_ms=until_ms
     ):
         openings = [_open_tags(vault, each.receipt.exchange_id) for each in batch.receipts]
-        store.write(access_lists.stage_batch(store.get, batch, openings))
-    while access_lists.has_staged(store.get):
-        store.write(*access_lists.merge_staged(store.get, store.scan))
-    store.write(access_lists.finalize_index(ledger.get, view, store.get, name, period.number))
-    return access_lists.get_index_summary(store.get)
+        store.write(tree.stage_batch(store.get, batch, openings))
+    while tree.has_staged(store.get):
+        store.write(*tree.merge_staged(store.get, store.scan))
+    store.write(tree.finalize_index(ledger.get, view, store.get, name, period.number))
+    return tree.get_index_summary(store.get)
 
 
-def _open_tags(vault: Vault, exchange_id: bytes) -> access_lists.OpenedTags:
+def _open_tags(vault: Vault, exchange_id: bytes) -> OpenedTags:
     entry = vault.get(exchange_id)
     assert isinstance(entry, ProviderEntry)
-    return access_lists.OpenedTags(entry.subjects_blinding, entry.subjects)
+    return OpenedTags(entry.subjects_blinding, entry.subjects)

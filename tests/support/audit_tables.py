@@ -4,14 +4,15 @@ from contextlib import closing
 from datetime import UTC
 from typing import Any
 
-from audit.evidence.forks import KeyValueReader
 from audit.sql.database import Database
-from audit.sql.queries import ALL_TIME, NAMED_QUERIES
+from audit.sql.queries import NAMED_QUERIES
 from audit.sql.tables import STATE_PREFIXES, Tables, TableWriter
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import read_leaves
+from common.statistics.usage_stats import ALL_TIME
 from ledger.genesis import GenesisFile
 from ledger.records import Record
+from ledger.store_keys import KeyValueReader
 from node.replication.runtime.node import Node
 
 

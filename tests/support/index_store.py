@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
-from contracts.access_lists import OpenedTags, ReceiptBatch, has_staged, merge_staged, stage_batch
+from contracts.access_lists import OpenedTags
+from node.privacy.usage_index.tree import ReceiptBatch, has_staged, merge_staged, stage_batch
 
 Store = dict[bytes, bytes]
 

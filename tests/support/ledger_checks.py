@@ -9,11 +9,12 @@ import msgspec
 from audit.analysis.policy_replay import DECISION_KINDS, PolicyReplayer, ReplayedDecision
 from audit.analysis.reconciliation import GRACE_MS, SCHEMA, Discrepancy, Reconciler
 from audit.analysis.subject_counts import Recount, recount
-from audit.evidence.forks import KeyValueReader, iter_all_leaves, read_ledger_id
+from audit.leaves import iter_all_leaves, read_ledger_id
 from audit.openings import Opening
 from contracts.ledger_reader import GrantTracker, read_attachment
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import Record, parse_leaf
+from ledger.store_keys import KeyValueReader
 
 
 def iter_blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[tuple[int, Record]]]]:

@@ -11,14 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
-from contracts.access_lists import (
-    SubjectAccesses,
-    UnindexedAccess,
-    count_unopened,
-    get_progress,
-    iter_indexed_accesses,
-    iter_period_grants,
-)
+from contracts.access_lists import SubjectAccesses, UnindexedAccess, iter_period_grants
 from contracts.catalogue import normalize_identifier
 from contracts.grants import Grant
 from contracts.periods import (
@@ -35,6 +28,7 @@ from node.errors import Unavailable
 from node.gateway.exchange.subject_tags import TagKeyUnavailable
 from node.gateway.exchange.vault import Scope, Vault
 from node.privacy.access_logs.access_log import AccessLogService
+from node.privacy.usage_index.tree import count_unopened, get_progress, iter_indexed_accesses
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater, count_unindexed_losses
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node

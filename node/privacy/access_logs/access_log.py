@@ -27,12 +27,7 @@ from contracts.access_lists import (
     ACCESS_LOG_BYTES_MAX,
     SubjectAccessProof,
     VerifiableAccessLog,
-    open_tree,
     parse_tag_keys,
-    prove_access_list,
-    prove_subject_accesses,
-    read_receipt,
-    read_terms,
 )
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
@@ -65,6 +60,13 @@ from node.privacy.access_logs.recent_accesses import RecentAccesses, RecentAcces
 from node.privacy.oidc.id_token import VerifiedSubject, check_portal_node, verify_id_token
 from node.privacy.oidc.issuer_keys import IssuerKeys
 from node.privacy.usage_index.indexer import UsageIndexer
+from node.privacy.usage_index.tree import (
+    open_tree,
+    prove_access_list,
+    prove_subject_accesses,
+    read_receipt,
+    read_terms,
+)
 from node.replication.peers.rpc import ResponsePart, RpcError
 from node.replication.runtime.node import Node
 from node.system.lookup_rate_limiter import LOOKUPS_MAX, LookupRateLimiter

@@ -12,7 +12,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta
 
-from contracts.access_lists import get_progress, iter_period_grants
+from contracts.access_lists import iter_period_grants
 from contracts.catalogue import normalize_identifier
 from contracts.grants import Grant, serves_my_data
 from contracts.periods import GrantPeriod, Period, get_period
@@ -23,6 +23,7 @@ from ledger.types import Hash, Natural
 from ledger.vrf import VrfKey
 from node.gateway.exchange.access_table import AccessRow
 from node.gateway.exchange.vault import Scope, Vault
+from node.privacy.usage_index.tree import get_progress
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node

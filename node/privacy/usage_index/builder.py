@@ -18,18 +18,7 @@ from functools import cache, partial
 from threading import Event
 from typing import Any, TypeVar
 
-from contracts.access_lists import (
-    RECEIPTS_MAX,
-    OpenedTags,
-    PendingReceipt,
-    finalize_index,
-    get_index_summary,
-    has_staged,
-    iter_pending_batches,
-    merge_staged,
-    stage_batch,
-    verify_opened_tags,
-)
+from contracts.access_lists import OpenedTags, PendingReceipt
 from contracts.exchanges import Receipt
 from contracts.grants import get_grant
 from contracts.periods import get_period
@@ -40,6 +29,16 @@ from ledger.types import Hash
 from node.errors import Unavailable
 from node.gateway.exchange.vault import ExchangeTags, Scope, Vault
 from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.privacy.usage_index.tree import (
+    RECEIPTS_MAX,
+    finalize_index,
+    get_index_summary,
+    has_staged,
+    iter_pending_batches,
+    merge_staged,
+    stage_batch,
+    verify_opened_tags,
+)
 from node.replication.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.replication.runtime.department_rpc import get_outage_wait_ms, get_silence_s, list_siblings
 from node.replication.runtime.node import Node

@@ -17,7 +17,6 @@ from pathlib import Path
 import structlog
 
 from audit.proofs.build import Unprovable
-from contracts.access_lists import read_for_peer
 from contracts.consortium import get_node, get_serving_department
 from contracts.grants import get_grant
 from contracts.periods import get_cutoff_ms, get_grant_period
@@ -43,6 +42,7 @@ from node.privacy.usage_index.publisher import IndexPublisher
 from node.privacy.usage_index.recounter import IndexRecounter
 from node.privacy.usage_index.schedule import list_due_recounters
 from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.privacy.usage_index.tree import read_for_peer
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replication.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleRequestGuard

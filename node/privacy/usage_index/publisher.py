@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
-from contracts.access_lists import get_index_summary, has_staged, iter_period_grants
+from contracts.access_lists import iter_period_grants
 from contracts.consortium import is_retired
 from contracts.periods import Period, get_period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, get_index, get_latest_index, needs_new_recount
@@ -18,6 +18,7 @@ from node.errors import Unavailable
 from node.gateway.exchange.vault import Scope, Vault
 from node.privacy.usage_index.builder import IndexBuilder
 from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.privacy.usage_index.tree import get_index_summary, has_staged
 from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 

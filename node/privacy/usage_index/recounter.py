@@ -12,13 +12,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from contracts.access_lists import (
-    OmittedAccess,
-    find_omitted_access,
-    iter_providers,
-    read_access,
-    read_receipt,
-)
+from contracts.access_lists import OmittedAccess, iter_providers, read_access
 from contracts.consortium import is_retired
 from contracts.grants import get_grant
 from contracts.periods import get_period, get_provider_periods
@@ -37,6 +31,7 @@ from node.alarms import Alarm
 from node.privacy.usage_index.builder import INDEX_ENTRY_METHOD, IndexBuilder
 from node.privacy.usage_index.schedule import is_recount_window_closed, list_due_recounters
 from node.privacy.usage_index.stores import IndexStores, StoreId
+from node.privacy.usage_index.tree import find_omitted_access, read_receipt
 from node.replication.runtime.department_rpc import list_siblings
 from node.replication.runtime.node import Node
 from node.replication.runtime.prover import CertifiedSnapshot, create_prover

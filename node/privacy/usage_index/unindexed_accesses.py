@@ -34,13 +34,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from contracts.access_lists import (
-    RECEIPTS_MAX,
-    SUBJECTS_MAX,
     GrantProgress,
     OpenedTags,
     PendingReceipt,
-    count_unopened,
-    get_progress,
     iter_grant_receipts,
     iter_period_grants,
 )
@@ -61,6 +57,7 @@ from node.gateway.exchange.subject_tags import TagKeys
 from node.gateway.exchange.vault import Scope, Vault
 from node.privacy.usage_index.builder import IndexBuilder
 from node.privacy.usage_index.publisher import IndexPublisher, PublishedIndex
+from node.privacy.usage_index.tree import RECEIPTS_MAX, SUBJECTS_MAX, count_unopened, get_progress
 from node.replication.peers.rpc import PeerUnavailable, RpcError
 from node.replication.runtime.department_rpc import list_siblings
 from node.replication.runtime.node import Node

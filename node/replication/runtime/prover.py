@@ -3,11 +3,10 @@
 import threading
 from contextlib import ExitStack, closing
 
-from audit.evidence.forks import KeyValueReader
 from audit.proofs.build import Prover
 from contracts.state_machine import parse_tip
 from ledger.checkpoints import Certificate
-from ledger.store_keys import TIP_MARK
+from ledger.store_keys import TIP_MARK, KeyValueReader
 from node.replication.replica.ports import StoreReader
 from node.replication.runtime.node import Node
 

@@ -22,9 +22,9 @@ from typing import Any
 
 import structlog
 
-from audit.sources.directory import copy_store
 from common import leveldb
 from common.files import copy_owner
+from common.leveldb_files import copy_store
 from ledger import store_keys
 from ledger.store_keys import read_leaf
 from ledger.tree import NodeReader, TileRoots, node_reader

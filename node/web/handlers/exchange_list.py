@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import NamedTuple
 
-from audit.analysis.reconciliation import was_sent_in_full
 from common.statistics.request_counter import classify_unserved
 from contracts.exchanges import Denial, Receipt, build_acknowledgement
 from contracts.external_exchanges import REPORTED_ID_SUFFIX
 from contracts.grants import Grant, get_grant
+from contracts.ledger_reader import was_sent_in_full
 from contracts.state import receipts_list
 from ledger.attachments import ITEMS_MAX
 from ledger.timestamps import LATEST_MS

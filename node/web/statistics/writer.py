@@ -15,7 +15,6 @@ from pathlib import Path
 
 from cachetools import LRUCache
 
-from audit.verify.segment_reader import with_attachment
 from common.statistics.anomalies import (
     HOUR_MS,
 )
@@ -37,7 +36,7 @@ from common.statistics.usage_stats import (
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.catalogue import get_dataset
 from contracts.grants import Grant, get_grant, serves_my_data
-from contracts.ledger_reader import GrantTracker
+from contracts.ledger_reader import GrantTracker, with_attachment
 from contracts.state import grant_events_list
 from ledger.blocks import BlockHeader, find_block_time, parse_block_header, reread_leaf
 from ledger.records import Record, parse_leaf, record_of_leaf

@@ -68,15 +68,24 @@ def encode_snapshot(snapshot: Snapshot) -> str:
 
 
 def find_breaking_changes(released: Snapshot, current: Snapshot) -> Iterator[str]:
-    """Yield a sentence for everything that `released` promised and `current` does not keep."""
+    """Yield a sentence for everything that `released` promised and `current` does not keep.
+
+    A format's package is not part of its bytes, so one that has moved is compared in its new place.
+    """
+    added = {_strip_package(name): part for name, part in current.items() if name not in released}
     for name, before in released.items():
-        if (after := current.get(name)) is None:
+        after = current.get(name, added.get(_strip_package(name)))
+        if after is None:
             yield f"{name} is gone"
             continue
         for fact in sorted({*before.get("offers", ())} - {*after.get("offers", ())}):
             yield f"{name} no longer has {fact}"
         for fact in sorted({*after.get("requires", ())} - {*before.get("requires", ())}):
             yield f"{name} now requires {fact}"
+
+
+def _strip_package(name: str) -> str:
+    return re.sub(r"^format \w+\.", "format ", name)
 
 
 # Formats.

@@ -81,3 +81,13 @@ HEIGHT, KINDS, NOTE = ("height", int), ("kinds", tuple[Literal["a", "b"], ...]),
 )
 def test_format_may_only_be_extended(changed: Snapshot, is_breaking: bool) -> None:
     assert any(find_breaking_changes(describe(HEIGHT, KINDS, NOTE), changed)) == is_breaking
+
+
+def test_format_that_moved_to_another_package_is_still_compared() -> None:
+    part = describe(("count", int))["Example"]
+    changed = describe(("count", str))["Example"]
+    before = {"format audit.Example": part}
+    moved = {"format node.Example": part}
+    assert not list(find_breaking_changes(before, moved))
+    assert list(find_breaking_changes(before, {"format node.Example": changed}))
+    assert list(find_breaking_changes(before | moved, moved)) == ["format audit.Example is gone"]

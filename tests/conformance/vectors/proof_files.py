@@ -20,12 +20,7 @@ from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
 from audit.proofs.verify import VerifiedProof, check_proof
-from contracts.access_lists import (
-    OpenedTags,
-    find_omitted_access,
-    get_index_summary,
-    iter_pending_batches,
-)
+from contracts.access_lists import OpenedTags
 from contracts.calendars import DAY_MS
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
@@ -39,6 +34,11 @@ from contracts.usage_index import SubjectsIndex
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.genesis import parse_genesis_file
+from node.privacy.usage_index.tree import (
+    find_omitted_access,
+    get_index_summary,
+    iter_pending_batches,
+)
 
 EXCHANGE = (13).to_bytes(32, "big")
 

@@ -18,7 +18,7 @@ from support.cluster import Cluster
 from support.grants import request_grant
 from support.in_process_cluster import bootstrap_cluster
 
-from contracts.access_lists import iter_state_list, read_receipt
+from contracts.access_lists import iter_state_list
 from contracts.calendars import DAY_MS
 from contracts.external_exchanges import Report
 from contracts.grants import GrantApprove
@@ -33,6 +33,7 @@ from node.gateway.exchange.external_receipts import PreparedReceipt, resolve_rep
 from node.gateway.exchange.receipt_lookup import read_items
 from node.privacy.usage_index import unindexed_accesses
 from node.privacy.usage_index.indexer import UsageIndexer
+from node.privacy.usage_index.tree import read_receipt
 from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow

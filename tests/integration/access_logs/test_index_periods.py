@@ -49,7 +49,7 @@ def poll_explicitly(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(usage_index.UsageIndexer, "run", do_nothing)
     monkeypatch.setattr(builder, "TIME_SLICE_S", 0)
-    monkeypatch.setattr("contracts.access_lists.RECEIPTS_MAX", 2)
+    monkeypatch.setattr("node.privacy.usage_index.tree.RECEIPTS_MAX", 2)
 
 
 class Nodes(NamedTuple):

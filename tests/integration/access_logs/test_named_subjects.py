@@ -16,7 +16,7 @@ from support.service_pair import run_with_service
 from support.services import JSON, RegistryService, Reply
 
 from audit.openings import OpenedGroup, Opening, parse_opening
-from contracts.access_lists import OpenedTags, verify_opened_tags
+from contracts.access_lists import OpenedTags
 from contracts.catalogue import DatasetOffer
 from contracts.services import Operation, Service, SubjectLocator
 from ledger.codec import encode
@@ -26,6 +26,7 @@ from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
 from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.privacy.usage_index.tree import verify_opened_tags
 
 pytestmark = pytest.mark.slow
 

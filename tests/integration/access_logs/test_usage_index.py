@@ -24,14 +24,7 @@ from support.usage_indexes import (
 )
 
 from audit.proofs.verify import check_proof
-from contracts.access_lists import (
-    OpenedTags,
-    ReceiptBatch,
-    get_index_entry,
-    has_staged,
-    iter_pending_batches,
-    stage_batch,
-)
+from contracts.access_lists import OpenedTags
 from contracts.exchanges import Receipt, group_tags, subjects_root
 from contracts.grants import Grant, get_grant
 from contracts.periods import period_of
@@ -41,6 +34,13 @@ from node.config import load_config
 from node.gateway.exchange.vault import ProviderEntry
 from node.privacy.usage_index import builder, indexer
 from node.privacy.usage_index.indexer import UsageIndexer
+from node.privacy.usage_index.tree import (
+    ReceiptBatch,
+    get_index_entry,
+    has_staged,
+    iter_pending_batches,
+    stage_batch,
+)
 from node.replication.peers.rpc import PeerUnavailable, ResponsePart, RpcError
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ from support.node_pair import Pair, run
 from support.residents import ADA, EVE
 from support.usage_indexes import exchange_about, get_index
 
-from contracts.access_lists import parse_tag_keys, prove_access_list
+from contracts.access_lists import parse_tag_keys
 from contracts.catalogue import DatasetOffer
 from contracts.grants import Grant, GrantDecision
 from contracts.periods import get_provider_periods
@@ -22,6 +22,7 @@ from node.admin import dev
 from node.admin.dev import _submit
 from node.gateway.exchange.vault import Scope
 from node.privacy.usage_index import indexer
+from node.privacy.usage_index.tree import prove_access_list
 
 
 def has_file_with(directory: Path, content: bytes) -> bool:

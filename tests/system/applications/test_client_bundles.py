@@ -9,7 +9,7 @@ from concordat_client import Client, bundles
 from support.dev_consortium import ADA, PURPOSE, DevConsortium
 from support.export_grants import APP_TOKEN, create_grant
 
-from audit.evidence.forks import iter_all_leaves
+from audit.leaves import iter_all_leaves
 from audit.sources.loader import open_ledger
 from cli.main import main
 

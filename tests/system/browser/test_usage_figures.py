@@ -23,9 +23,10 @@ from support.write_load import wait_for
 
 from audit.mirror import Mirror
 from audit.report.content import fetch_totals
-from audit.sql.queries import ALL_TIME, NAMED_QUERIES
+from audit.sql.queries import NAMED_QUERIES
 from common.statistics.anomalies import DENIED_MIN
 from common.statistics.metrics import compute_figures
+from common.statistics.usage_stats import ALL_TIME
 from contracts.exchanges import Denial
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused

@@ -10,9 +10,9 @@ from typing import Annotated
 from fastapi import APIRouter, Header, Query, Request
 from pydantic import AwareDatetime, BaseModel
 
-from audit.proofs.certified_view import format_term
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import format_row_filter
+from contracts.vocabularies import explain_term
 from ledger.timestamps import to_datetime
 from node.web.handlers import my_data
 from node.web.handlers.disconnects import cancel_on_disconnect
@@ -129,7 +129,7 @@ def _build_usage(
 
 
 def _describe_access(entry: AccessLogEntry) -> str:
-    purpose = format_term(entry.purpose, entry.description)
+    purpose = explain_term(entry.purpose, entry.description)
     if entry.mode == "write":
         return f"{entry.consumer_title} sent data to {entry.provider_title}: {purpose}"
     return purpose
@@ -137,7 +137,7 @@ def _describe_access(entry: AccessLogEntry) -> str:
 
 def _describe_export(notice: GrantNotice) -> str:
     rows = f" (rows where {format_row_filter(notice.conditions)})" if notice.row_filter else ""
-    purpose = format_term(notice.purpose, notice.description)
+    purpose = explain_term(notice.purpose, notice.description)
     action = "Requested a copy of" if notice.has_voids else "Copied"
     return f"{action} {notice.dataset_title}{rows}: {purpose}"
 

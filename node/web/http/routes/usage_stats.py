@@ -5,8 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from pydantic import BaseModel
 
-from audit.sql.queries import ALL_TIME
-from common.statistics.usage_stats import GrantUsage, Usage, UsageBucket
+from common.statistics.usage_stats import ALL_TIME, GrantUsage, Usage, UsageBucket
 from node.errors import StatsNotReady
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import check_departments

@@ -16,7 +16,7 @@ from support.sample_ledger import SampleLedger, make_sample_ledger
 from audit.analysis.graph import build_sharing_graph, to_graphml
 from audit.analysis.heatmap import render_sharing_graph
 from audit.analysis.lineage import Lineage
-from audit.evidence.forks import iter_contiguous_leaves
+from audit.leaves import iter_contiguous_leaves
 from audit.sql.tables import Tables
 from cli.main import main
 from common.charts import _format_count

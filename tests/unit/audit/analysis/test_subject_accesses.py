@@ -137,7 +137,7 @@ def test_index_that_omits_a_grant_is_a_finding(tmp_path: Path) -> None:
     grant_id = register.add_grant()
     register.exchange(grant_id, {"ADA": ("name",)})
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("contracts.access_lists.iter_period_grants", lambda *_: ())
+        patch.setattr("node.privacy.usage_index.tree.iter_period_grants", lambda *_: ())
         register.publish_index()
     with open_branch_mirror(register.branch, tmp_path / "omitted") as mirror:
         [coverage] = audit_ada(mirror, respond(register.build_log("ada"))).list_coverage()

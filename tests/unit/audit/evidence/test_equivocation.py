@@ -15,7 +15,7 @@ from support.leveldb_ledger import dataset
 from support.paths import PROJECT
 
 from audit.evidence.equivocation import CheckpointPair, ProposalPair, find_equivocations
-from audit.evidence.forks import build_consistency_path, compute_roots
+from audit.evidence.forks import build_consistency_path
 from audit.evidence.format import VerifiedEvidence, build_evidence_file, check_evidence
 from audit.evidence.statements import (
     CheckpointSignature,
@@ -24,6 +24,7 @@ from audit.evidence.statements import (
     certificate_statements,
     genesis_signatories,
 )
+from audit.leaves import compute_roots
 from audit.proofs.format import InvalidProof
 from ledger import store_keys
 from ledger.checkpoints import Checkpoint, Cosignature

@@ -5,15 +5,9 @@ from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 
-from audit.evidence.forks import (
-    build_consistency_path,
-    compare_checkpoint,
-    compare_ledgers,
-    compute_roots,
-    iter_contiguous_leaves,
-    read_ledger_id,
-)
+from audit.evidence.forks import build_consistency_path, compare_checkpoint, compare_ledgers
 from audit.export import export_ledger
+from audit.leaves import compute_roots, iter_contiguous_leaves, read_ledger_id
 from audit.verify.verifier import Verifier
 from ledger import store_keys
 from ledger.checkpoints import Checkpoint, are_conflicting

@@ -10,7 +10,8 @@ from support.leveldb_ledger import GRANT_TERMS
 from support.sample_ledger import SampleLedger
 
 from audit.sql.database import Database
-from audit.sql.queries import ALL_TIME, NAMED_QUERIES
+from audit.sql.queries import NAMED_QUERIES
+from common.statistics.usage_stats import ALL_TIME
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import (
     Acknowledgement,

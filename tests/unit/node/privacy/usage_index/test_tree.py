@@ -14,27 +14,13 @@ from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset,
 
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.verify import check_proof
-from contracts import access_lists, exchanges
+from contracts import exchanges
 from contracts.access_lists import (
     OmittedAccess,
     OpenedTags,
-    ReceiptBatch,
     VerifiableAccessLog,
-    finalize_index,
-    find_omitted_access,
-    get_index_entry,
-    get_index_summary,
-    has_staged,
-    iter_pending_batches,
     parse_tag_keys,
-    prove_access_list,
-    prove_subject_accesses,
     read_access,
-    read_for_peer,
-    read_receipt,
-    read_terms,
-    stage_batch,
-    verify_opened_tags,
 )
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantApprove, GrantDefer
@@ -53,6 +39,22 @@ from ledger.codec import encode
 from ledger.errors import Malformed, ProofMismatch
 from ledger.records import Record
 from ledger.vrf import VrfKey
+from node.privacy.usage_index.tree import (
+    ReceiptBatch,
+    finalize_index,
+    find_omitted_access,
+    get_index_entry,
+    get_index_summary,
+    has_staged,
+    iter_pending_batches,
+    prove_access_list,
+    prove_subject_accesses,
+    read_for_peer,
+    read_receipt,
+    read_terms,
+    stage_batch,
+    verify_opened_tags,
+)
 from node.replication.replica import ports
 from node.replication.storage.ledger_view import LedgerView
 
@@ -272,7 +274,7 @@ def test_false_claim_of_unavailable_tags_is_exposed_by_later_check(
 def test_long_list_is_fetched_in_few_requests(
     registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(access_lists, "RESPONSE_ITEMS_MAX", 100)
+    monkeypatch.setattr("node.privacy.usage_index.tree.RESPONSE_ITEMS_MAX", 100)
     grant_id = registry.grant()
     registry.answer(grant_id, range(450), people=1)
     store = registry.index({}, without=bytes(32))
@@ -386,7 +388,7 @@ def test_receipts_with_many_subjects_are_indexed_in_batches(
     grant_id = registry.grant()
     registry.answer(grant_id, range(25), people=7)
     whole = get_index_summary(registry.index({}).get)
-    monkeypatch.setattr(access_lists, "SUBJECTS_MAX", 40)
+    monkeypatch.setattr("node.privacy.usage_index.tree.SUBJECTS_MAX", 40)
     store: Store = {}
     parts = [len(line.receipts) for line in registry.due(store)]
     assert parts == [4, 4, 4, 4, 4, 4, 1]
@@ -607,8 +609,8 @@ def test_staging_during_an_unfinished_merge_gives_the_same_store(
 ) -> None:
     registry.answer(registry.grant(), range(300), people=40)
     expected = registry.index({})
-    monkeypatch.setattr(access_lists, "RECEIPTS_MAX", 50)
-    monkeypatch.setattr(access_lists, "MERGE_ITEMS_MAX", 7)
+    monkeypatch.setattr("node.privacy.usage_index.tree.RECEIPTS_MAX", 50)
+    monkeypatch.setattr("node.privacy.usage_index.tree.MERGE_ITEMS_MAX", 7)
     store: Store = {}
     for batch in registry.due(store):
         store.update(stage_batch(store.get, batch, registry.open_tags(batch)))
