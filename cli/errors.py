@@ -1,5 +1,6 @@
 """Converts the exception that ends a command to a message, a remedy and an exit code."""
 
+import sys
 import traceback
 from typing import NoReturn, TypeGuard
 
@@ -50,11 +51,11 @@ def to_command_error(error: Exception) -> CommandError:
         return CommandError(
             prefix + (error.strerror or str(error)), _FILE_REMEDY, code="file-error"
         )
-    import duckdb  # slow to import, and not needed for the errors above
-
     from common import leveldb
 
-    if isinstance(error, duckdb.Error | leveldb.Error):
+    # Only a command that has loaded DuckDB can raise its errors. The verifier must not load it.
+    duckdb = sys.modules.get("duckdb")
+    if isinstance(error, leveldb.Error) or (duckdb and isinstance(error, duckdb.Error)):
         return CommandError(f"local store error: {error}", _FILE_REMEDY, code="file-error")
     traceback.print_exception(error)
     return CommandError(

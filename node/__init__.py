@@ -1,8 +1,13 @@
-"""A department's node: the deterministic replica and the I/O around it.
+"""A department's node, in five parts. Each part imports only from those before it.
 
-Start reading at `server/wiring.py`, which assembles the components.
-`docs/internals/architecture.md` shows the layers, and the files of each feature.
+    replication/   keeps this node's copy of the ledger
+    gateway/       moves data between departments, under grants and receipts
+    privacy/       what a person can see and decide about her data
+    web/           the HTTP API and the pages
+    admin/         the server process and the operator's commands
 
-Backpressure comes from bounds at each stage: `http/admission.py` limits concurrent requests,
-`replica/mempool.py` limits pending records, and `peers/` limits the bytes queued for each peer.
+All parts share `config`, `roles`, `errors`, `alarms`, `system/` and `outbound/`.
+
+Start with `node.admin.server.wiring`, which assembles a node. `docs/internals/architecture.md`
+lists the files of each feature.
 """

@@ -9,6 +9,7 @@ from dataclasses import fields
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple, get_args
+from xml.etree import ElementTree
 
 import pytest
 from support import runbook_commands
@@ -273,7 +274,7 @@ def test_readme_states_the_size_of_the_core_and_the_product(name: str) -> None:
     [paragraph] = [line for line in lines if "#reading-path" in line]
     core, product = (int(text.replace(",", "")) for text in re.findall(r"\d+,000", paragraph))
     core_packages = re.findall(r"`([a-z/]+)`", paragraph)
-    packages = {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"benchmarks"}
+    packages = list_packages(ROOT) - {"benchmarks"}
     assert core == pytest.approx(count_lines(*core_packages), abs=1_000)
     assert product == pytest.approx(count_lines(*packages, "client/concordat_client"), abs=10_000)
 
@@ -382,13 +383,29 @@ def test_cited_files_exist() -> None:
     assert [name for name in sorted(cited) if not (ROOT / name).exists()] == []
 
 
-def test_package_diagram_matches_the_import_contract() -> None:
+def list_packages(directory: Path) -> set[str]:
+    return {path.parent.name for path in directory.glob("*/__init__.py")}
+
+
+def test_package_diagram_matches_the_code() -> None:
+    """A size may be off by a tenth before the picture has to be updated."""
+    picture = ElementTree.parse(DOCS / "images" / "packages.svg")
+    boxes = {box.attrib["id"].replace(".", "/"): box for box in picture.iterfind("{*}g")}
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
-    contracts = {each["name"]: each for each in project["tool"]["importlinter"]["contracts"]}
-    node_box = section(read("internals/architecture.md"), "Packages").partition("\n└")[0]
-    rows = re.findall(r"^│.*", node_box, re.M)
-    drawn = [" | ".join(re.findall(r"([a-z_]+)(?:/|\.py)", row)) for row in rows]
-    assert drawn == contracts["layers of node"]["layers"]
+    linter = project["tool"]["importlinter"]
+    [layers] = [
+        each["layers"] for each in linter["contracts"] if each.get("containers") == ["node"]
+    ]
+    parts = [f"node/{name}" for name in layers[:5]]
+
+    assert set(boxes) == {*linter["root_packages"], "client", *parts}
+    assert [name for name in boxes if name in parts] == parts
+    for name, box in boxes.items():
+        size = int(re.sub(r"\D", "", box.findtext("*[@class='size']", "")))
+        assert size == pytest.approx(count_lines(name), rel=0.1), name
+    for part in parts:
+        folders = re.findall(r"\w+", boxes[part].findtext("*[@class='folders']", ""))
+        assert set(folders) == list_packages(ROOT / part)
 
 
 def test_commands_cited_in_remedies_exist() -> None:

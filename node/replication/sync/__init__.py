@@ -1,1 +1,4 @@
-"""Keeps a node in step with the consortium: catching up, announcing itself, and witnesses."""
+"""Copies the ledger from other nodes over RPC, when no leader replicates to this one.
+
+This package only transfers. `node.replication.replica` verifies the blocks and snapshots.
+"""
