@@ -37,7 +37,7 @@ from benchmarks import (
     services,
 )
 from benchmarks.ageing.workload import ROWS, ageing
-from benchmarks.figures import Comparison, Figures, Report, Result, Situation
+from benchmarks.figures import BenchmarkResults, Comparison, Figures, Result, Situation
 from benchmarks.machine import Primitives, measure_primitives
 from benchmarks.settings import QUICK, Settings
 
@@ -114,28 +114,28 @@ def main(
     names = [workload] if workload else [name for name in WORKLOADS if name not in ONLY_BY_NAME]
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
         base = Path(directory)
-        report = Report(measure_primitives(base / "primitives"))
+        results = BenchmarkResults(measure_primitives(base / "primitives"))
         for name in names:
-            _run(name, base / name, settings, report)
+            _run(name, base / name, settings, results)
             if json_path is not None:
-                report.write(json_path)
-    report.show()
-    if report.failures:
+                results.write(json_path)
+    results.show()
+    if results.failures:
         sys.exit(1)
 
 
-def _run(name: str, directory: Path, settings: Settings, report: Report) -> None:
+def _run(name: str, directory: Path, settings: Settings, results: BenchmarkResults) -> None:
     click.echo(f"workload {name}: {(WORKLOADS[name].__doc__ or '').strip()}")
     started = time.monotonic()
     try:
-        for result in WORKLOADS[name](directory, settings, report.primitives):
-            report.add(result)
+        for result in WORKLOADS[name](directory, settings, results.primitives):
+            results.add(result)
     except Exception as error:  # noqa: BLE001 - the remaining workloads should still run
         traceback.print_exc()
         cause = error
         while isinstance(cause, ExceptionGroup):
             cause = cause.exceptions[0]
-        report.failures[name] = f"{type(cause).__name__}: {cause}"
+        results.failures[name] = f"{type(cause).__name__}: {cause}"
     shutil.rmtree(directory, ignore_errors=True)
     click.echo(f"workload {name} took {time.monotonic() - started:.0f} s")
 

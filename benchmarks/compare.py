@@ -144,9 +144,9 @@ def _measure(tree: Path, workload: str) -> Figures:
             click.echo(messages, nl=False)
             return json.load(output)
         _run_python(tree, "-m", "bench", "--quick", "--workload", workload, "--json", output.name)
-        report = json.load(output)
-    figures = report.get("figures", {})
-    for result in report["results"]:
+        document = json.load(output)
+    figures = document.get("figures", {})
+    for result in document["results"]:
         if rate := statistics.median(result["rates"]):
             figures[f"{result['setting']}, op/s"] = rate
     if not figures:

@@ -94,7 +94,7 @@ class Situation:
 
 
 @dataclass(slots=True)
-class Report:
+class BenchmarkResults:
     """All results of one benchmark invocation, and the measured primitives.
 
     Attributes:

@@ -1,6 +1,6 @@
 """Workloads `verification` and `restarts`: costs that grow with the ledger.
 
-`verification`: `verify_ledger` builds and verifies a ledger, and prints its own report.
+`verification`: `verify_ledger` builds and verifies a ledger, and prints its own results.
 
 `restarts`: A node restarts with `ledger_records` signed records (timed until it is ready), and
 again after missing as many more (timed until it has caught up). A new department's node then joins
@@ -35,7 +35,7 @@ WRITERS = 64
 
 
 def verification(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
-    """Full verification of signed records and bulk receipts; prints its own report."""
+    """Full verification of signed records and bulk receipts; prints its own results."""
     script = Path(__file__).parent / "verify_ledger.py"
     counts = (settings.ledger_records, 10 * settings.ledger_records)
     subprocess.run([sys.executable, str(script), *map(str, counts)], check=True)

@@ -260,8 +260,8 @@ def time_verification(disk: Disk, level: Level, processes: int) -> tuple[float, 
     stopwatch = Stopwatch()
     with LocalWorkerPool(processes) as pool, LevelDbScratchStore() as scratch:
         genesis = bench_consortium().genesis_file
-        report = Verifier(genesis, disk, level=level, submit=pool, scratch=scratch).run()
-    assert report.is_valid, report.findings[:3]
+        result = Verifier(genesis, disk, level=level, submit=pool, scratch=scratch).run()
+    assert result.is_valid, result.findings[:3]
     return stopwatch.since()
 
 

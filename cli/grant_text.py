@@ -43,7 +43,7 @@ def _list_terms(details: dict[str, Any], pending: GrantRequest | None = None) ->
         consumer=details["consumer"],
         situation=details["emergency"]["situation"] if details["emergency"] else "",
         in_my_data=details["in_my_data"],
-        is_reported=details["reported"],
+        is_external=details["reported"],
         margin_ms=details["disclosed_from_ms"] - details["deferred_until_ms"],
     )
     current = _parse_terms(details, details)

@@ -18,7 +18,7 @@ from typing import Any, Literal
 Side = Literal["client", "producer"]
 
 Grants = Mapping[tuple[str, str], Mapping[str, Any]]
-"""For each client and service, the `grant_id` and any other values that its reports share."""
+"""For each client and service, the `grant_id` and any other values that its exchanges share."""
 
 REASONS: dict[str, str] = {
     "no-record": "The value is not a monitoring record object.",
@@ -69,7 +69,7 @@ class ImportResult:
         used: Number of records converted to entries.
         paired: Number of used records whose counterpart was also read.
         refused: Number of refused records by reason code.
-        entries: The reports of a producer, or the acknowledgements of a client.
+        entries: The exchanges of a producer, or the acknowledgements of a client.
     """
 
     read: int = 0
@@ -255,7 +255,7 @@ def _sizes(record: MonitoringRecord) -> tuple[int, int]:
 
 
 def _build_entry(record: MonitoringRecord, defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """Build a client's acknowledgement, or a producer's report."""
+    """Build a client's acknowledgement, or a producer's external exchange."""
     entry = {"grant_id": defaults["grant_id"], "id": " ".join(record.key)}
     if record.side == "client":
         return entry

@@ -257,7 +257,7 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
 }
 """The nodes' codes. The contracts' own codes are in `contracts.refusals`."""
 
-REPORT_REFUSALS: dict[str, ErrorCode] = {
+EXTERNAL_EXCHANGE_REFUSALS: dict[str, ErrorCode] = {
     "malformed-entry": InvalidRequest(
         "A report or acknowledgement does not have the required format.",
         "Correct the entry at this position and resend the stream.",
@@ -287,9 +287,9 @@ REPORT_REFUSALS: dict[str, ErrorCode] = {
         "Wait for the provider's reports and resend the stream.",
     ),
 }
-"""Reasons for refusing a report or acknowledgement before a contract validates it."""
+"""Reasons for refusing an external exchange or acknowledgement before a contract validates it."""
 
-ERROR_CODES = REFUSALS | EXCHANGE_ERRORS | REPORT_REFUSALS
+ERROR_CODES = REFUSALS | EXCHANGE_ERRORS | EXTERNAL_EXCHANGE_REFUSALS
 
 UNKNOWN_ERROR = Failure(
     "The exchange failed, and no data was delivered.",

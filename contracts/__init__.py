@@ -30,11 +30,11 @@ computes the same result. Start reading at `contracts.state_machine`.
     access_modes       lookups, searches and exports
     row_filters        conditions that a grant adds to every query
     policies           automatic decisions on grant requests
-    policy_pauses  revocations and suspensions that a policy cannot override
+    policy_pauses      revocations and suspensions that a policy cannot override
     emergencies        break-glass grants
 
     exchanges          receipts, acknowledgements, denials, voids, and content commitments
-    reports            exchanges that a provider's own gateway carries out
+    external_exchanges exchanges that a provider's own gateway carries out
     writes             requests and outcomes of service calls that change something
     subjects           subject tags and their keys
     periods            retention periods, and those in which a provider's data was accessed

@@ -35,7 +35,7 @@ from msgspec import Meta
 
 from contracts.access_modes import find_mode_refusal
 from contracts.catalogue import FIELDS_MAX, FieldName, FileFormat, ReceiptMode, get_dataset
-from contracts.external_exchanges import REPORTED_ID_SUFFIX
+from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import (
     Grant,
     TagEpoch,
@@ -185,7 +185,7 @@ class Receipt(Format, frozen=True, tag=1):
     """The provider's attestation of one exchange, stored as an attachment item.
 
     Attributes:
-        exchange_id: As in the request, or derived from the message id of a report.
+        exchange_id: As in the request, or derived from an external exchange's message id.
         request: Commitment to the requested fields and the query.
         response: Commitment to the media type and the content of the response.
         case: Commitment to the case number.
@@ -196,7 +196,7 @@ class Receipt(Format, frozen=True, tag=1):
             subject, padded to `subjects` leaves. 32 zero bytes if the dataset has no subject field.
         actor: Commitment to the pseudonym of the consumer's official or application.
         application: The consumer's application, which the grant names. None if a steward or My data
-            made the request, or if a report does not state it.
+            made the request, or if the provider's own gateway does not state it.
     """
 
     exchange_id: Hash
@@ -214,13 +214,13 @@ class Receipt(Format, frozen=True, tag=1):
 class Acknowledgement(Format, frozen=True, tag=2):
     """The consumer's confirmation that it received the committed content.
 
-    It repeats only what the consumer verified (promise P13). Of a reported exchange, the consumer
+    It repeats only what the consumer verified (promise P13). Of an external exchange, the consumer
     can verify nothing, and confirms only that it took place.
 
     Attributes:
         receipt_record: Id of the record that contains the receipt.
-        request: The same commitment as in the receipt, or None for a reported exchange.
-        response: The same commitment as in the receipt, or None for a reported exchange.
+        request: The same commitment as in the receipt, or None for an external exchange.
+        response: The same commitment as in the receipt, or None for an external exchange.
         outcome_record: For a write, the id of the `write.outcome` record that matched the response.
     """
 
@@ -235,7 +235,7 @@ def build_acknowledgement(
     receipt: Receipt, receipt_record: bytes, outcome_record: bytes | None = None
 ) -> Acknowledgement:
     """Return the acknowledgement that belongs to a receipt in the record `receipt_record`."""
-    if receipt.exchange_id.endswith(REPORTED_ID_SUFFIX):
+    if receipt.exchange_id.endswith(EXTERNAL_ID_SUFFIX):
         return Acknowledgement(receipt.exchange_id, receipt_record, None, None)
     return Acknowledgement(
         receipt.exchange_id, receipt_record, receipt.request, receipt.response, outcome_record

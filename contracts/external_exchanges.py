@@ -1,8 +1,8 @@
-"""Reported exchanges: those that a provider's own gateway carries out and tells its node about.
+"""External exchanges: those that a provider's own gateway carries out and tells its node about.
 
-Every exchange of a dataset with external delivery is a reported one. The node never sees its data.
+Every exchange of a dataset with external delivery is external. The node never sees its data.
 It commits to the gateway's `Report` in place of a query, and tags the persons whom it lists. The
-ledger proves what was reported. It cannot prove that a report is true, or that none is missing.
+ledger proves what was reported. It cannot prove that this is true or complete.
 """
 
 from collections.abc import Collection
@@ -16,8 +16,8 @@ from contracts.catalogue import FIELDS_MAX, Dataset, Description, ReceiptMode, n
 from ledger.errors import Malformed
 from ledger.types import Identifier
 
-REPORTED_ID_SUFFIX = b"reported"
-"""The last bytes of a reported exchange's id. Providers refuse requests with such an id."""
+EXTERNAL_ID_SUFFIX = b"reported"
+"""The last bytes of an external exchange's id. Providers refuse requests with such an id."""
 
 HexDigest = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 MessageId = Annotated[str, Meta(min_length=1, max_length=500)]
@@ -31,13 +31,13 @@ class Report(
     """A gateway's statement about one exchange.
 
     Attributes:
-        id: The gateway's message id, unique under the grant. It makes the report idempotent.
+        id: The gateway's message id, unique under the grant. It makes reporting idempotent.
         subjects: The identifiers of the data subjects. If a table has several subject fields, they
             can be listed by subject field.
         fields: The fields or operations that were accessed. By default, all granted ones.
-        mode: By default, see `classify_report`.
+        mode: By default, see `classify_external_exchange`.
         official: The pseudonym of the consumer's official.
-        time_ms: Unix time of the exchange. The ledger shows only the time of the report.
+        time_ms: Unix time of the exchange. The ledger shows only when it was reported.
         rows: Number of rows in the response, or 0 if unknown.
         size_bytes: Size of the response, or 0 if unknown.
     """
@@ -57,31 +57,31 @@ class Report(
     response_sha256: HexDigest | None = None
 
 
-def encode_report(report: Report) -> bytes:
-    """Encode a report as the query to which its receipt commits."""
-    return msgspec.json.encode(report, order="deterministic")
+def encode_external_exchange(exchange: Report) -> bytes:
+    """Encode an external exchange as the query to which its receipt commits."""
+    return msgspec.json.encode(exchange, order="deterministic")
 
 
-def parse_report(data: bytes) -> Report:
-    """Decode a report from JSON. Raises Malformed if it is invalid."""
+def parse_external_exchange(data: bytes) -> Report:
+    """Decode an external exchange from JSON. Raises Malformed if it is invalid."""
     try:
         return msgspec.json.decode(data, type=Report)
     except (ValueError, RecursionError) as error:
         raise Malformed("report", str(error)) from None
 
 
-def reported_exchange_id(grant_id: bytes, message_id: str) -> bytes:
+def external_exchange_id(grant_id: bytes, message_id: str) -> bytes:
     """Derive the 32-byte exchange id, which provider and consumer both know, from a message id."""
     digest = sha256(b"concordat/reported/v1\x00" + grant_id + message_id.encode()).digest()
-    return digest[: -len(REPORTED_ID_SUFFIX)] + REPORTED_ID_SUFFIX
+    return digest[: -len(EXTERNAL_ID_SUFFIX)] + EXTERNAL_ID_SUFFIX
 
 
-def list_subjects(dataset: Dataset | Description, report: Report) -> list[tuple[str | None, str]]:
-    """Return the subject field and the normalized identifier of each person in a report."""
+def list_subjects(dataset: Dataset | Description, exchange: Report) -> list[tuple[str | None, str]]:
+    """Return the subject field and the normalized identifier of each person in an exchange."""
     by_field = (
-        report.subjects.items()
-        if isinstance(report.subjects, dict)
-        else [(dataset.subject_field, report.subjects)]
+        exchange.subjects.items()
+        if isinstance(exchange.subjects, dict)
+        else [(dataset.subject_field, exchange.subjects)]
     )
     return [
         (field, normalize_identifier(identifier, dataset.normalization))
@@ -90,22 +90,22 @@ def list_subjects(dataset: Dataset | Description, report: Report) -> list[tuple[
     ]
 
 
-def classify_report(
-    dataset: Dataset | Description, report: Report, granted: Collection[str]
+def classify_external_exchange(
+    dataset: Dataset | Description, exchange: Report, granted: Collection[str]
 ) -> ReceiptMode:
-    """Return the mode that a report states, or else the default.
+    """Return the mode that the gateway states, or else the default.
 
-    For a service, that is `write` if any of the report's operations is one, and otherwise `read`.
-    For a table, it is `search` if the report could list persons and does not, or else `lookup`.
+    For a service, that is `write` if any of the operations is one, and otherwise `read`.
+    For a table, it is `search` if the gateway could list persons and does not, or else `lookup`.
 
     Args:
-        granted: The grant's fields, which apply if the report lists none.
+        granted: The grant's fields, which apply if the gateway lists none.
     """
-    if report.mode is not None:
-        return report.mode
+    if exchange.mode is not None:
+        return exchange.mode
     if dataset.service is not None:
-        names = report.fields or granted
+        names = exchange.fields or granted
         effects = {each.effect for each in dataset.service.operations if each.name in names}
         return "write" if "write" in effects else "read"
-    is_search = dataset.subject_field is not None and not list_subjects(dataset, report)
+    is_search = dataset.subject_field is not None and not list_subjects(dataset, exchange)
     return "search" if is_search else "lookup"

@@ -1,6 +1,6 @@
 """Iterates over a ledger's blocks, records and exchange items.
 
-Items are stored in attachments, which a source may withhold. Any report that reads items must
+Items are stored in attachments, which a source may withhold. Any analysis that reads items must
 therefore state how many were missing.
 """
 

@@ -15,7 +15,7 @@ import pytest
 from support import runbook_commands
 
 from common import cedar
-from common.error_codes import EXCHANGE_ERRORS, REPORT_REFUSALS
+from common.error_codes import EXCHANGE_ERRORS, EXTERNAL_EXCHANGE_REFUSALS
 from common.statistics.request_counter import INTERRUPTIONS
 from contracts.consortium import SETTINGS
 from contracts.membership import ACTIONS
@@ -119,7 +119,9 @@ def alarm_codes() -> set[str]:
 
 def test_documented_codes_match_raised_codes() -> None:
     general = {"source-failed"}  # a problem type, for a service's description file
-    assert exchange_codes() - {*REFUSALS, *REPORT_REFUSALS} - general == set(EXCHANGE_ERRORS)
+    assert exchange_codes() - {*REFUSALS, *EXTERNAL_EXCHANGE_REFUSALS} - general == set(
+        EXCHANGE_ERRORS
+    )
     assert peer_codes() == set(PEER_ERRORS)
     assert alarm_codes() == set(ALARMS)
 

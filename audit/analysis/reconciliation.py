@@ -12,7 +12,7 @@ misconduct.
 
 Exchanges are keyed by grant and exchange id, so an item under another grant never matches.
 Receipts with one id are a discrepancy under any grants.
-Reported exchanges need no acknowledgement, because the consumer may not use a node for them.
+External exchanges need no acknowledgement, because the consumer may not use a node for them.
 
 Records with missing items cannot be compared, and an exchange that such a record might complete is
 not reported as a discrepancy.

@@ -34,7 +34,11 @@ from contracts.catalogue import (
 )
 from contracts.error_classes import Explanation
 from contracts.exchanges import Receipt, ReceiptLine, Void, commitment, list_tags
-from contracts.external_exchanges import classify_report, list_subjects, parse_report
+from contracts.external_exchanges import (
+    classify_external_exchange,
+    list_subjects,
+    parse_external_exchange,
+)
 from contracts.grants import GrantRequest
 from contracts.ledger_reader import (
     GrantTracker,
@@ -272,7 +276,7 @@ def recount(
         counts[grant_id].subjects = max(counts[grant_id].subjects, by_period[grant_id, period])
         is_replacement = epoch > 1 and period == grants.get_key_period(grant_id, epoch - 1)
         if is_replacement and epoch_receipts[0].terms.limits.subjects_max:
-            _report(
+            _add_violation(
                 result, counts[grant_id], epoch_receipts[0], "subjects-retagged", f"by key {epoch}"
             )
     result.violations.sort(key=lambda violation: violation.location.height)
@@ -377,7 +381,7 @@ def _check_opening(
     receipt = entry.receipt
     expected_count = 0 if receipt.subjects_root == _EMPTY_ROOT else round_up_count(len(tags))
     if not opening.opens(first_ledger_id, receipt.subjects_root):
-        _report(result, counts, entry, "subjects-mismatch", f"{len(tags)} tags were opened")
+        _add_violation(result, counts, entry, "subjects-mismatch", f"{len(tags)} tags were opened")
         return
     counts.opened += 1
     # A refused lookup also tags the further persons in its rows, who may be beyond the limit.
@@ -386,14 +390,14 @@ def _check_opening(
     distinct = set(tags)
     if len(tags) != len(distinct) or receipt.subjects != expected_count:
         detail = f"{receipt.subjects} reported, {len(distinct)} distinct tags of {len(tags)}"
-        _report(result, counts, entry, "subjects-miscounted", detail)
+        _add_violation(result, counts, entry, "subjects-miscounted", detail)
     for tag in () if is_uncounted else tags:
         first_seen[tag] = min(entry.sequence, first_seen.get(tag, entry.sequence))
     if opening.request is None:
         return
     counts.queries += 1
     if _commit_to_request(first_ledger_id, opening.request) != receipt.request:
-        _report(result, counts, entry, "query-mismatch", "")
+        _add_violation(result, counts, entry, "query-mismatch", "")
     elif entry.description is None:
         result.undescribed += 1
     else:
@@ -434,11 +438,13 @@ def _read_call(request: RequestOpening, description: Description, terms: GrantRe
     return _Access(operation.effect, frozenset(call.subjects), operation.may_find_others)
 
 
-def _read_report(request: RequestOpening, description: Description, terms: GrantRequest) -> _Access:
-    """Read a gateway's report. Raises Malformed if it is invalid."""
-    report = parse_report(request.query.encode())
-    named = frozenset(identifier for _, identifier in list_subjects(description, report))
-    mode = classify_report(description, report, terms.fields)
+def _read_external_exchange(
+    request: RequestOpening, description: Description, terms: GrantRequest
+) -> _Access:
+    """Read an external exchange. Raises Malformed if it is invalid."""
+    exchange = parse_external_exchange(request.query.encode())
+    named = frozenset(identifier for _, identifier in list_subjects(description, exchange))
+    mode = classify_external_exchange(description, exchange, terms.fields)
     return _Access(mode, named, has_further_persons=False)
 
 
@@ -451,25 +457,25 @@ def _check_named_subjects(
     tags: set[bytes],
 ) -> None:
     """Check a query's access mode, and that the receipt covers the persons whom it names."""
-    read: Callable[[RequestOpening, Description, GrantRequest], _Access] = _read_report
+    read: Callable[[RequestOpening, Description, GrantRequest], _Access] = _read_external_exchange
     if not entry.has_external_delivery:
         read = _read_query if description.service is None else _read_call
     try:
         mode, named, has_further_persons = read(request, description, entry.terms)
     except (QueryRefused, Malformed) as error:
-        _report(result, counts, entry, "query-not-allowed", str(error))
+        _add_violation(result, counts, entry, "query-not-allowed", str(error))
         return
     if entry.line.mode != mode:
         detail = f"{mode}, reported as {entry.line.mode}"
-        _report(result, counts, entry, "mode-misreported", detail)
+        _add_violation(result, counts, entry, "mode-misreported", detail)
     if not named:
         return
     allowed = _verify_named_tags(entry, request, named)
     extra, omitted = len(tags - allowed), len(named) - len(tags & allowed)
     if extra and not has_further_persons:
-        _report(result, counts, entry, "subjects-outside-query", f"{extra} of {len(tags)}")
+        _add_violation(result, counts, entry, "subjects-outside-query", f"{extra} of {len(tags)}")
     elif omitted:
-        _report(result, counts, entry, "subjects-omitted", f"{omitted} of {len(named)}")
+        _add_violation(result, counts, entry, "subjects-omitted", f"{omitted} of {len(named)}")
 
 
 def _verify_named_tags(
@@ -502,7 +508,7 @@ def _check_limits(
     """Check a grant's receipts from one tag epoch against its limits.
 
     Tags change with the epoch, so the count restarts in each. Missing openings can only lower the
-    count, so they never cause a false report of an exceeded limit.
+    count, so they never cause a false finding of an exceeded limit.
 
     Args:
         first_sequences: For each subject, the sequence number of its first receipt, sorted.
@@ -520,14 +526,14 @@ def _check_limits(
         ):
             exceeded_versions.add(version)
             detail = f"{subjects_so_far} by this exchange, {limit} allowed by version {version}"
-            _report(result, counts, entry, "subjects-over-limit", detail)
+            _add_violation(result, counts, entry, "subjects-over-limit", detail)
     unopened = [entry for entry in epoch_receipts if entry.receipt.rows and not entry.has_opening]
     if unopened:
         detail = f"{len(unopened)} of {counts.receipts} receipts"
-        _report(result, counts, unopened[0], "subjects-unopened", detail)
+        _add_violation(result, counts, unopened[0], "subjects-unopened", detail)
 
 
-def _report(
+def _add_violation(
     result: Recount, counts: GrantCounts, entry: _TrackedReceipt, code: str, detail: str
 ) -> None:
     exchange_id, parties = entry.receipt.exchange_id, (counts.provider, counts.consumer)

@@ -32,7 +32,7 @@ from audit.sources.mirror_source import (
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.findings import Finding
 from audit.verify.resume import MISSING_ATTACHMENT, contains_checkpoint, read_progress
-from audit.verify.verifier import LedgerSource, Report, SourceUnreadable, Verifier
+from audit.verify.verifier import AuditResult, LedgerSource, SourceUnreadable, Verifier
 from audit.verify.workers import LocalWorkerPool
 from common import leveldb
 from common.files import replace_file
@@ -241,19 +241,19 @@ class _Sync:
     def _extend(self, source: LedgerSource, end: Checkpoint, missing: Sequence[int]) -> SyncResult:
         certified = TruncatedLedger(source, end)
         with self._open_next_store(resume=self._can_resume(source, end)) as store:
-            report = self._verify(source, store, end)
+            result = self._verify(source, store, end)
             first = store_keys.certificate_key(Height(self._height + 1))
             store.write(dict(certified.scan(first, prefix_end(store_keys.CERTIFICATE))))
             previous = self._status
-            if previous is not None and previous.time_ms // DAY_MS == report.time_ms // DAY_MS:
+            if previous is not None and previous.time_ms // DAY_MS == result.time_ms // DAY_MS:
                 _drop_certificate(store, previous.height)
             status = MirrorStatus(
-                ledger_id=report.ledger_id,
-                height=report.height,
-                time_ms=report.time_ms,
-                tree_size=report.tree_size,
-                root=report.root,
-                signers=report.signers,
+                ledger_id=result.ledger_id,
+                height=result.height,
+                time_ms=result.time_ms,
+                tree_size=result.tree_size,
+                root=result.root,
+                signers=result.signers,
                 source=self._location,
                 token_digest=self._token_digest,
                 synced_ms=self._now_ms,
@@ -261,7 +261,7 @@ class _Sync:
             )
             self._add_attachments(store, source, missing)
             status = self._commit(store, status)
-        return SyncResult(status, status.height - self._height, anchor=report.anchor)
+        return SyncResult(status, status.height - self._height, anchor=result.anchor)
 
     def _can_resume(self, source: LedgerSource, end: Checkpoint) -> bool:
         """Return whether an interrupted sync has left blocks that the source has too.
@@ -279,7 +279,9 @@ class _Sync:
             )
         return False
 
-    def _verify(self, source: LedgerSource, store: LevelDbScratchStore, end: Checkpoint) -> Report:
+    def _verify(
+        self, source: LedgerSource, store: LevelDbScratchStore, end: Checkpoint
+    ) -> AuditResult:
         """Verify the new blocks into `store`, or raise _Rejected."""
         size = self._step_start = _get_verified_size(store)
         if size and _read_last_leaf(source, size) != _read_last_leaf(store, size):
@@ -296,21 +298,21 @@ class _Sync:
                 certified_height=self._height,
                 progress=lambda _, done: self._progress("Verifying", done, end.tree_size),
             )
-            report = self._run_steps(verifier, source, end.tree_size)
-        if not report.is_valid:
-            raise _Rejected(*report.findings)
-        if report.certified != end:
+            result = self._run_steps(verifier, source, end.tree_size)
+        if not result.is_valid:
+            raise _Rejected(*result.findings)
+        if result.certified != end:
             detail = "it is not stored as the certificate of its block"
             raise _Rejected(Finding("certificate-invalid", f"certificate {end.height}", detail))
-        if self._anchor is not None and not report.is_confirmed_by(self._anchor):
+        if self._anchor is not None and not result.is_confirmed_by(self._anchor):
             raise SourceUnconfirmed(
                 f"{self._location} is unconfirmed: it ends before the trusted checkpoint, and "
                 "former voters signed it",
                 "Use a current node or ledger export.",
             )
-        return report
+        return result
 
-    def _run_steps(self, verifier: Verifier, source: LedgerSource, tree_size: int) -> Report:
+    def _run_steps(self, verifier: Verifier, source: LedgerSource, tree_size: int) -> AuditResult:
         """Download, verify and save `STEP_LEAVES` at a time, and then verify the certificates."""
         stop = self._step_start
         while True:
@@ -319,8 +321,8 @@ class _Sync:
             if stop == tree_size or _read_last_leaf(source, stop) is None:
                 return verifier.run()
             verified_size = verifier.advance(stop)
-            if not verifier.report.is_valid:
-                return verifier.report
+            if not verifier.result.is_valid:
+                return verifier.result
             if isinstance(source, LiveSource):
                 source.discard(self._step_start, verified_size)
             self._step_start = verified_size

@@ -27,7 +27,7 @@ _MATCH_SQL = f"""
 CREATE OR REPLACE TEMP TABLE matched AS
 WITH receipted AS (
   -- Subject leaves also list the fields of a row filter, which nobody requested, and those of a
-  -- reported exchange only repeat the provider's report.
+  -- reported exchange only repeat the provider's statement.
   SELECT exchange_id, grant_id, provider, l.version, r.time_ms, subjects_root,
          NOT reported AND v.row_filter = '' AS is_provable
   FROM (FROM receipts WHERE {IN_PERIOD} AND $grant IN (grant_id, '')) r

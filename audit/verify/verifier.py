@@ -134,7 +134,7 @@ Level = Literal["structure", "signatures", "full"]
 
 
 @dataclass(slots=True)
-class Report:
+class AuditResult:
     """The result of an audit.
 
     Attributes:
@@ -239,12 +239,12 @@ class Verifier:
         self._expected_config_changes: dict[int, ConfigChange] = {}
         self._attachments = 0
         self._last_missing_attachment: int | None = None
-        self.report = Report(genesis.ledger_id, genesis.fingerprint)
+        self.result = AuditResult(genesis.ledger_id, genesis.fingerprint)
 
     def advance(self, stop: int) -> int:
         """Do a part of an incremental audit: verify and save the blocks before the leaf `stop`.
 
-        The source needs no later leaves yet. Unless `report` has a finding afterwards, continue
+        The source needs no later leaves yet. Unless `result` has a finding afterwards, continue
         with another call or with `run`, which alone verifies certificates.
 
         Returns:
@@ -256,7 +256,7 @@ class Verifier:
             self._flush()
         return self._tip.tree_size
 
-    def run(self) -> Report:
+    def run(self) -> AuditResult:
         """Run all steps in order."""
         try:
             self._start()
@@ -266,8 +266,8 @@ class Verifier:
                 self._verify_raft_log()
             self._verify_certificates()
             self._verify_consistency()
-            self.report.is_finished = True
-            if self._is_incremental and self.report.is_valid:
+            self.result.is_finished = True
+            if self._is_incremental and self.result.is_valid:
                 self._flush()
         except _Abort:
             pass
@@ -276,15 +276,15 @@ class Verifier:
                 raise
             with suppress(_Abort):
                 self._add_finding("store-unreadable", "store", str(error))
-        for step in self.report.failed_steps:
-            self.report.steps.pop(step, None)
-        return self.report
+        for step in self.result.failed_steps:
+            self.result.steps.pop(step, None)
+        return self.result
 
     def _add_finding(self, code: str, location: str, detail: str, *, step: str = "") -> None:
         finding = Finding(code, location, detail)
-        self.report.findings.append(finding)
-        self.report.failed_steps.setdefault(step or STEP_BY_CODE[code], finding)
-        if len(self.report.findings) >= FINDINGS_MAX:
+        self.result.findings.append(finding)
+        self.result.failed_steps.setdefault(step or STEP_BY_CODE[code], finding)
+        if len(self.result.findings) >= FINDINGS_MAX:
             raise _Abort
 
     def _start(self) -> None:
@@ -305,7 +305,7 @@ class Verifier:
             self._add_finding("genesis-invalid", "genesis", str(error))
             raise _Abort from None
         founders = len(self._genesis.genesis.departments)
-        self.report.steps["genesis"] = (
+        self.result.steps["genesis"] = (
             f"signed by all {founders} founders"
             if self._genesis.predecessor is None
             else (
@@ -326,7 +326,7 @@ class Verifier:
             corruptions += 1
             self._add_finding("file-corrupt", location, description)
         if corruptions == 0:
-            self.report.steps["files"] = "all checksums match"
+            self.result.steps["files"] = "all checksums match"
         stored = self._source.get(store_keys.GENESIS_MARK)
         if stored is None:
             self._add_finding("key-missing", "store", "it contains no ledger", step="files")
@@ -384,7 +384,7 @@ class Verifier:
 
     def _verify_ledger(self) -> None:
         if block := self._verify_blocks(None):
-            self.report.records += len(block)
+            self.result.records += len(block)
             location = f"leaf {self._tip.tree_size}"
             self._add_finding(
                 "incomplete-block", location, f"{len(block)} records have no block header"
@@ -392,7 +392,7 @@ class Verifier:
         for index in self._replay.find_reused_nonces():
             detail = "replayed: its key has already used this nonce"
             self._add_finding("record-refused", f"leaf {index}", detail)
-        self._report_ledger()
+        self._summarize_ledger()
 
     def _resume(self) -> None:
         """Resume from the progress in the scratch store, if there is any."""
@@ -410,7 +410,7 @@ class Verifier:
             self._current_genesis = successor
 
     def _encode_progress(self) -> dict[bytes, bytes]:
-        if not self.report.is_valid:  # an audit that resumed here would miss the finding
+        if not self.result.is_valid:  # an audit that resumed here would miss the finding
             return {PROGRESS_KEY: b""}
         progress = Progress(
             self._replay.snapshot(),
@@ -439,11 +439,11 @@ class Verifier:
         )
         return None if tree_head is None else (store_keys.read_number(tree_head[:8]), tree_head[8:])
 
-    def _report_ledger(self) -> None:
-        tip, report = self._tip, self.report
-        report.height, report.tree_size = tip.height, tip.tree_size
-        report.root, report.time_ms = tip.tree().root(), tip.time_ms
-        missing = f", {report.missing_attachments} missing" if report.missing_attachments else ""
+    def _summarize_ledger(self) -> None:
+        tip, result = self._tip, self.result
+        result.height, result.tree_size = tip.height, tip.tree_size
+        result.root, result.time_ms = tip.tree().root(), tip.time_ms
+        missing = f", {result.missing_attachments} missing" if result.missing_attachments else ""
         if self._level != "structure" and self._last_missing_attachment is not None:
             self._add_finding(
                 "key-missing",
@@ -451,15 +451,15 @@ class Verifier:
                 f"its items are missing; attachments: {self._attachments} present{missing}",
                 step="leaves",
             )
-        report.steps["leaves"] = (
-            f"{report.records} records, signatures not checked"
+        result.steps["leaves"] = (
+            f"{result.records} records, signatures not checked"
             if self._level == "structure"
-            else f"{report.records} records with valid signatures, {self._attachments} attachments"
+            else f"{result.records} records with valid signatures, {self._attachments} attachments"
             f"{missing}"
         )
-        report.steps["blocks"] = f"{tip.height} blocks linked to genesis"
+        result.steps["blocks"] = f"{tip.height} blocks linked to genesis"
         if self._level == "full":
-            report.steps["contracts"] = f"replayed; state root {tip.state_root.hex()[:16]}…"
+            result.steps["contracts"] = f"replayed; state root {tip.state_root.hex()[:16]}…"
 
     def _verify_block(self, leaves: list[Leaf], header: BlockHeader) -> None:
         """Verify a block's signatures, its links and, at the full level, its execution.
@@ -470,11 +470,11 @@ class Verifier:
         location = f"block {header.height}"
         header_leaf = leaves.pop()
         records = [leaf.parsed for leaf in leaves if isinstance(leaf.parsed, Record)]
-        self.report.records += len(records)
+        self.result.records += len(records)
         for leaf, record in zip(leaves, records, strict=True):
             self._attachments += record.attached is not None
             if record.header.attached is not None and record.attached is None:
-                self.report.missing_attachments += 1
+                self.result.missing_attachments += 1
                 if self._is_incremental:
                     self._missing.update({leaf.index.to_bytes(8, "big"): b""})
                 elif leaf.finding is None:
@@ -605,7 +605,7 @@ class Verifier:
         for key, _ in self._source.scan(b"", b"\xff"):
             if key[0] not in known_prefixes:
                 self._add_finding("key-unexpected", describe_key(key), "unknown key prefix")
-        self.report.steps["store"] = "every key derives from the blocks"
+        self.result.steps["store"] = "every key derives from the blocks"
 
     def _recompute_unflushed_pages(self) -> dict[bytes, bytes]:
         """Return the state pages, by store key, that a node would recompute at startup."""
@@ -668,7 +668,7 @@ class Verifier:
         )
         summary = log.verify()
         if summary is not None:
-            self.report.steps["raft-log"] = summary
+            self.result.steps["raft-log"] = summary
 
     # Steps 8 and 9.
 
@@ -701,13 +701,13 @@ class Verifier:
         if newest is None:
             self._add_finding("certificate-missing", "certificates", "no certificate is valid")
             return
-        self.report.certified = newest.checkpoint
-        self.report.anchor = Anchor(
+        self.result.certified = newest.checkpoint
+        self.result.anchor = Anchor(
             newest.checkpoint, self._voters.voters_after(newest.height), 1000 * newest.median_s
         )
-        self.report.signers = self._get_signing_departments(newest)
+        self.result.signers = self._get_signing_departments(newest)
         voters = {node_id for sets in self._voters.required_sets(newest.height) for node_id in sets}
-        self.report.steps["certificates"] = (
+        self.result.steps["certificates"] = (
             f"{count} valid; the newest covers height {newest.height}, "
             f"signed by {len(newest.signers)} of {len(voters)} voters"
             + (f"; the voters changed {changes} times" if changes else "")
@@ -725,19 +725,19 @@ class Verifier:
     def _verify_consistency(self) -> None:
         trusted = self._trusted_checkpoint
         if trusted is None:
-            self.report.steps["consistency"] = (
+            self.result.steps["consistency"] = (
                 "no trusted checkpoint from an earlier audit; the only anchor is the genesis of "
                 + format_time(self._genesis.genesis.created_ms)
             )
             return
         if trusted.ledger_id not in self._genesis.ledger_ids:
             detail = f"its successor was verified up to height {trusted.height}"
-            self._add_finding("ledger-superseded", f"block {self.report.height}", detail)
+            self._add_finding("ledger-superseded", f"block {self.result.height}", detail)
             return
         for predecessor, successor in pairwise(self._genesis.lineage):
             height = successor.genesis.height
             if trusted.ledger_id == predecessor.ledger_id and trusted.height > height:
-                self.report.steps["consistency"] = (
+                self.result.steps["consistency"] = (
                     f"the predecessor was verified up to height {trusted.height}; this ledger "
                     f"succeeds it from height {height}"
                 )
@@ -745,8 +745,8 @@ class Verifier:
         location = f"block {trusted.height}"
         tree_head = self._get_tree_head(trusted.height)
         if tree_head is None:
-            self.report.is_older = True
-            self.report.steps["consistency"] = (
+            self.result.is_older = True
+            self.result.steps["consistency"] = (
                 f"an older copy: it ends before the trusted checkpoint at height {trusted.height}"
             )
         elif tree_head != (trusted.tree_size, trusted.root):
@@ -754,7 +754,7 @@ class Verifier:
                 "ledger-forked", location, "it differs from the block that was verified earlier"
             )
         else:
-            self.report.steps["consistency"] = (
+            self.result.steps["consistency"] = (
                 f"extends the trusted checkpoint at height {trusted.height}"
             )
 

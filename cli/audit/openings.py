@@ -211,24 +211,24 @@ def _recount(
 ) -> dict[str, Any]:
     """Recount the limited grants whose openings were asked for."""
     indexes = select_records(mirror.database, selection)
-    report = recount(mirror.ledger, mirror.genesis.first_ledger_id, _parse(files), indexes)
+    result = recount(mirror.ledger, mirror.genesis.first_ledger_id, _parse(files), indexes)
     grants = {
         counts.grant_id: counts
-        for counts in report.grants
+        for counts in result.grants
         if summary.provider in (None, counts.provider)
         and selection.grant in ("", counts.grant_id.hex())
     }
     return {
-        "incomplete_records": report.incomplete_records,
-        "expired_receipts": report.expired,
-        "undescribed_queries": report.undescribed,
+        "incomplete_records": result.incomplete_records,
+        "expired_receipts": result.expired,
+        "undescribed_queries": result.undescribed,
         "grants": [
             {name: getattr(counts, name) for name in _RECOUNT_COLUMNS} | {"grant_id": key.hex()}
             for key, counts in grants.items()
         ],
         "violations": [
             _describe_violation(violation)
-            for violation in report.violations
+            for violation in result.violations
             if violation.location.grant_id in grants
         ],
     }

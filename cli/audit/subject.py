@@ -71,7 +71,7 @@ def subject(
 
     Each provider gets one request per retained period. Lookups in its tables are proven complete up
     to its newest usage index. Later accesses, and those under deferred grants, are only its word.
-    Exports, searches, service calls and reported exchanges can concern anybody: each export is
+    Exports, searches, service calls and external exchanges can concern anybody: each export is
     listed, and the others are counted per grant.
 
     Exits with 4 if a provider is missing or its part is not proven, and with 1 if its response is

@@ -13,7 +13,7 @@ from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.spill import ScratchStore
 from audit.verify.successor_ledger import OrphanedRecord, find_orphaned_records, identify_ledger
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore, default_directory
-from audit.verify.verifier import STEPS, LedgerSource, Level, Report, Verifier
+from audit.verify.verifier import STEPS, AuditResult, LedgerSource, Level, Verifier
 from audit.verify.workers import DaskCluster, LocalWorkerPool
 from cli.client import target_options
 from cli.output import (
@@ -106,25 +106,26 @@ def verify(
             error_console.print(f"verifying the node's data directory, {target!r}")
         source_genesis = identify_ledger(source, genesis)
         checkpoint = None if trusted is None else trusted.checkpoint
-        report = _run_verifier(
+        result = _run_verifier(
             source_genesis, source, checkpoint, level=level, dask=dask, scratch=scratch
         )
-        orphaned = find_orphaned_records(source, genesis, report.certified)
-    is_confirmed = trusted is None or report.is_confirmed_by(trusted)
-    if report.is_valid and report.anchor is not None and level == "full" and not no_state:
-        checkpoint_store.save(report.anchor)
-    result = _as_json(target, report) | {"certified_later": [asdict(record) for record in orphaned]}
-    result["confirmed"] = is_confirmed
+        orphaned = find_orphaned_records(source, genesis, result.certified)
+    is_confirmed = trusted is None or result.is_confirmed_by(trusted)
+    if result.is_valid and result.anchor is not None and level == "full" and not no_state:
+        checkpoint_store.save(result.anchor)
+    document = _as_json(target, result)
+    document["certified_later"] = [asdict(record) for record in orphaned]
+    document["confirmed"] = is_confirmed
 
     def print_text() -> None:
-        _print_report(target, report, level)
+        _print_result(target, result, level)
         if not is_confirmed:
             console.print("unconfirmed: former voters signed it. Use a current node or export.")
         if source_genesis is not genesis:
             _print_orphaned(orphaned)
 
-    output.result(result, print_text)
-    if not report.is_valid:
+    output.result(document, print_text)
+    if not result.is_valid:
         raise SystemExit(ExitCode.FINDING)
     if not is_confirmed:
         raise SystemExit(ExitCode.UNCONFIRMED)
@@ -138,7 +139,7 @@ def _run_verifier(
     level: Level,
     dask: str | None,
     scratch: ScratchStore,
-) -> Report:
+) -> AuditResult:
     with (
         LocalWorkerPool() if dask is None else DaskCluster(dask) as workers,
         progress_bar("reading") as update,
@@ -154,38 +155,38 @@ def _run_verifier(
         ).run()
 
 
-def _print_report(target: str, report: Report, level: Level) -> None:
-    print_labelled("ledger      ", report.ledger_id.hex())
-    print_labelled("fingerprint ", f"{report.fingerprint}  (compare it by telephone)")
+def _print_result(target: str, result: AuditResult, level: Level) -> None:
+    print_labelled("ledger      ", result.ledger_id.hex())
+    print_labelled("fingerprint ", f"{result.fingerprint}  (compare it by telephone)")
     skip_reason = "not available from this source; requires a data directory"
-    if not report.is_finished:
+    if not result.is_finished:
         skip_reason = "not completed"
     elif level != "full":
         skip_reason = "not checked at this level"
     for number, name in enumerate(STEPS, start=1):
-        if name in report.failed_steps:
-            first = report.failed_steps[name]
+        if name in result.failed_steps:
+            first = result.failed_steps[name]
             state, summary = "FAILED", f"{first.code} at {first.location}"
-        elif name in report.steps:
-            state, summary = "ok", report.steps[name]
+        elif name in result.steps:
+            state, summary = "ok", result.steps[name]
         else:
             state, summary = "", skip_reason
         print_labelled(f"{number}  {name:13} {state:3} ", summary)
-    for finding in report.findings:
+    for finding in result.findings:
         explanation = finding.explanation
         console.print(f"\nFOUND {finding.code} at {finding.location}", markup=False)
         console.print(f"  {finding.detail}\n  {explanation.meaning}", markup=False)
         console.print(f"  what to do: {explanation.remedy}", markup=False)
-    if report.is_valid and report.certified is not None:
-        older = ", but older than the trusted checkpoint" if report.is_older else ""
+    if result.is_valid and result.certified is not None:
+        older = ", but older than the trusted checkpoint" if result.is_older else ""
         print_wrapped(
-            f"\nvalid{older}: height {report.height}, {report.records} records, certified to "
-            f"height {report.certified.height} by {', '.join(report.signers)}"
+            f"\nvalid{older}: height {result.height}, {result.records} records, certified to "
+            f"height {result.certified.height} by {', '.join(result.signers)}"
         )
     else:
-        count = len(report.findings)
+        count = len(result.findings)
         summary = f"{count} finding{'s' * (count != 1)}: {target} is invalid"
-        if [finding.code for finding in report.findings] == ["ledger-mismatch"]:
+        if [finding.code for finding in result.findings] == ["ledger-mismatch"]:
             summary = f"nothing was verified: {target} needs the genesis of its own ledger"
         console.print(f"\n{summary}", markup=False)
 
@@ -201,23 +202,23 @@ def _print_orphaned(records: Sequence[OrphanedRecord]) -> None:
         )
 
 
-def _as_json(target: str, report: Report) -> dict[str, Any]:
-    certified = report.certified
+def _as_json(target: str, result: AuditResult) -> dict[str, Any]:
+    certified = result.certified
     return {
         "target": target,
-        "valid": report.is_valid,
-        "ledger_id": report.ledger_id.hex(),
-        "fingerprint": report.fingerprint,
-        "height": report.height,
-        "tree_size": report.tree_size,
-        "root": report.root.hex(),
-        "records": report.records,
-        "time_ms": report.time_ms,
-        "older": report.is_older,
+        "valid": result.is_valid,
+        "ledger_id": result.ledger_id.hex(),
+        "fingerprint": result.fingerprint,
+        "height": result.height,
+        "tree_size": result.tree_size,
+        "root": result.root.hex(),
+        "records": result.records,
+        "time_ms": result.time_ms,
+        "older": result.is_older,
         "certified_height": None if certified is None else certified.height,
-        "signed_by": list(report.signers),
-        "steps": report.steps,
-        "failed_steps": [name for name in STEPS if name in report.failed_steps],
+        "signed_by": list(result.signers),
+        "steps": result.steps,
+        "failed_steps": [name for name in STEPS if name in result.failed_steps],
         "findings": [
             {
                 "code": finding.code,
@@ -226,6 +227,6 @@ def _as_json(target: str, report: Report) -> dict[str, Any]:
                 "meaning": finding.explanation.meaning,
                 "remedy": finding.explanation.remedy,
             }
-            for finding in report.findings
+            for finding in result.findings
         ],
     }

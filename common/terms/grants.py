@@ -28,7 +28,7 @@ class GrantDescriber:
     Attributes:
         situation: That of an emergency, or "".
         in_my_data: Whether My data can show the exchanges, or None if they are not about people.
-        is_reported: Whether the provider's own gateway carries out the exchanges.
+        is_external: Whether the provider's own gateway carries out the exchanges.
         hides_filter_values: Whether to name only the row filter's fields. Values can name people.
         margin_ms: How long disclosure waits after the end of a deferral.
     """
@@ -37,7 +37,7 @@ class GrantDescriber:
     consumer: str
     situation: str = ""
     in_my_data: bool | None = None
-    is_reported: bool = False
+    is_external: bool = False
     hides_filter_values: bool = False
     margin_ms: int = 0
     vocabulary: Terms = DEFAULT_TERMS
@@ -125,7 +125,7 @@ class GrantDescriber:
             return ""
         if "call" in terms.modes:
             what = _("the number of calls, and those in which the node finds them")
-        elif self.is_reported:
+        elif self.is_external:
             what = _("the accesses that the provider reports")
         elif terms.modes != ("lookup",):
             what = _("each lookup of their data, and the number of searches and downloads")

@@ -25,7 +25,7 @@ from audit.analysis.reconciliation import DISCREPANCIES
 from audit.analysis.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
 from common.click_help import CommandWithLists
-from common.error_codes import EXCHANGE_ERRORS, REPORT_REFUSALS
+from common.error_codes import EXCHANGE_ERRORS, EXTERNAL_EXCHANGE_REFUSALS
 from common.statistics.anomalies import RULES
 from common.statistics.metrics import METRICS
 from contracts.error_classes import ErrorCode, Explanation
@@ -275,7 +275,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "refusals": partial(errors_table, REFUSALS),
     "problems": partial(errors_table, PROBLEMS),
     "exchanges": partial(errors_table, EXCHANGE_ERRORS),
-    "reported exchanges": partial(errors_table, REPORT_REFUSALS),
+    "external exchanges": partial(errors_table, EXTERNAL_EXCHANGE_REFUSALS),
     "findings": partial(codes_table, FINDINGS),
     "discrepancies": partial(codes_table, DISCREPANCIES),
     "subject violations": partial(codes_table, SUBJECT_VIOLATIONS),

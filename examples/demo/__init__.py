@@ -5,5 +5,5 @@ cluster    starts and stops the node processes
 datasets   the datasets that the departments publish
 sources    generates the departments' data
 upstream   one department's existing HTTP service
-summary    prints the final report
+summary    prints the results
 """

@@ -373,18 +373,18 @@ def stop_and_audit(story: Story) -> None:
     def audit(name: str) -> dict[str, Any]:
         copy = cluster.folder / "copies" / name
         shutil.copytree(cluster[name].folder / "data", copy)
-        code, report = _audit_copy(story, copy)
-        _expect(code == 0 and report["valid"], f"the ledger of {name} to verify: {report}")
-        return report
+        code, result = _audit_copy(story, copy)
+        _expect(code == 0 and result["valid"], f"the ledger of {name} to verify: {result}")
+        return result
 
     with ThreadPoolExecutor(len(cluster.departments)) as pool:
-        reports = sorted(pool.map(audit, cluster.departments), key=lambda entry: entry["height"])
-    ledgers = {(entry["height"], entry["root"]): entry for entry in reports}  # deduplicate
-    for report in ledgers.values():
-        code, rerun = _audit_copy(story, Path(report["target"]), checkpoint_dir="agreement")
+        results = sorted(pool.map(audit, cluster.departments), key=lambda entry: entry["height"])
+    ledgers = {(entry["height"], entry["root"]): entry for entry in results}  # deduplicate
+    for result in ledgers.values():
+        code, rerun = _audit_copy(story, Path(result["target"]), checkpoint_dir="agreement")
         _expect(code == 0, f"each ledger to extend the shorter ones: {rerun['findings']}")
-    story.summary.audit_report = reports[-1]
-    last = reports[-1]
+    story.summary.audit_result = results[-1]
+    last = results[-1]
     echo(f"       five copies verify and agree: height {last['height']},")
     echo(f"       {last['records']} records, signed by {', '.join(last['signed_by'])}")
 
@@ -402,9 +402,9 @@ def tamper_with_copy(story: Story) -> None:
     offset = len(content) // 2
     content[offset] ^= 0x01
     path.write_bytes(content)
-    code, report = _audit_copy(story, tampered)
-    _expect(code != 0 and bool(report["findings"]), "the auditor to detect the modified byte")
-    finding = report["findings"][0]
+    code, result = _audit_copy(story, tampered)
+    _expect(code != 0 and bool(result["findings"]), "the auditor to detect the modified byte")
+    finding = result["findings"][0]
     story.summary.tampered = f"{finding['code']} at {finding['location']}"
     echo(f"       modified byte {offset} of {path.name}; detected: {story.summary.tampered}")
     echo("       the reported location is the start of the chunk whose checksum fails")
@@ -516,7 +516,7 @@ def _expect_denial(
 def _audit_copy(
     story: Story, copy: Path, *, checkpoint_dir: str | None = None
 ) -> tuple[int, dict[str, Any]]:
-    """Run `concordat audit verify` on a copy, and return its exit code and report.
+    """Run `concordat audit verify` on a copy, and return its exit code and result.
 
     Args:
         checkpoint_dir: Name of the directory for the trusted checkpoint, or None to use none.
@@ -526,7 +526,7 @@ def _audit_copy(
         if checkpoint_dir is None
         else ("--state-dir", str(story.cluster.folder / checkpoint_dir))
     )
-    result = subprocess.run(  # noqa: S603 - our own command
+    process = subprocess.run(  # noqa: S603 - our own command
         build_command(
             "concordat",
             *("audit", "verify", str(copy), "--genesis", str(story.cluster.genesis)),
@@ -538,10 +538,10 @@ def _audit_copy(
         check=False,
     )
     try:
-        report: dict[str, Any] = json.loads(result.stdout)
+        result: dict[str, Any] = json.loads(process.stdout)
     except ValueError:
-        raise DemoFailed(f"the audit failed: {result.stderr.strip()}") from None
-    return result.returncode, report
+        raise DemoFailed(f"the audit failed: {process.stderr.strip()}") from None
+    return process.returncode, result
 
 
 def _check_no_lost_writes(story: Story) -> None:

@@ -1,4 +1,4 @@
-"""Collects and prints the report at the end of the demo."""
+"""Collects and prints the summary at the end of the demo."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -20,7 +20,7 @@ class Summary:
     killed: str = ""
     failover_s: float = 0.0
     height: int = 0
-    audit_report: dict[str, Any] = field(default_factory=dict)
+    audit_result: dict[str, Any] = field(default_factory=dict)
     tampered: str = ""
 
     def add_exchanges(self, consumer: str, dataset: str, purpose: str, count: int) -> None:
@@ -51,7 +51,7 @@ def print_summary(summary: Summary) -> None:
         [(*key, count) for key, count in sorted(summary.denials.items())],
     )
     times = sorted(summary.latencies_s)
-    report = summary.audit_report
+    result = summary.audit_result
     results = {
         "time from request to data": f"median {_quantile_ms(times, 0.5):.0f} ms, "
         f"p99 {_quantile_ms(times, 0.99):.0f} ms ({len(times)} exchanges, each certified first)",
@@ -59,9 +59,9 @@ def print_summary(summary: Summary) -> None:
         f"{summary.failover_s:.2f} s; no acknowledged write was lost",
         "audit": "five ledgers, nine steps each; all are valid and consistent",
         "one modified byte": summary.tampered,
-        "latest block": f"height {report['height']}, {report['records']} records, "
-        f"root {report['root'][:16]}…",
-        "signed by": ", ".join(report["signed_by"]),
+        "latest block": f"height {result['height']}, {result['records']} records, "
+        f"root {result['root'][:16]}…",
+        "signed by": ", ".join(result["signed_by"]),
     }
     for label, text in results.items():
         print_labelled(f"{label:27}", text)

@@ -25,7 +25,7 @@ from ledger.timestamps import format_rfc3339
 BUFFER_BYTES_MAX = 1024 * 1024
 """Size of each stream's buffer. Lines that do not fit are dropped."""
 
-DROP_REPORT_RETRY_S = 5.0
+DROP_WARNING_RETRY_S = 5.0
 """Seconds of inactivity after which the thread retries logging the number of dropped lines."""
 
 EXIT_DRAIN_TIMEOUT_S = 2.0
@@ -107,12 +107,12 @@ class NonBlockingStream(io.RawIOBase):
                 while not self._buffer and (just_reported or not self._dropped):
                     self._busy = False
                     self._condition.notify_all()
-                    self._condition.wait(DROP_REPORT_RETRY_S if self._dropped else None)
+                    self._condition.wait(DROP_WARNING_RETRY_S if self._dropped else None)
                     just_reported = False
                 lines = self._buffer.popleft() if self._buffer else b""
                 self._buffered_bytes -= len(lines)
                 dropped = 0 if lines else self._dropped
-            written = self._write_out(lines or _format_drop_report(dropped))
+            written = self._write_out(lines or _format_drop_warning(dropped))
             just_reported = not lines
             with self._condition:
                 self._dropped += -dropped if written else lines.count(b"\n")
@@ -133,7 +133,7 @@ class NonBlockingStream(io.RawIOBase):
         return True
 
 
-def _format_drop_report(dropped: int) -> bytes:
+def _format_drop_warning(dropped: int) -> bytes:
     now = format_rfc3339(time.time_ns() // 1_000_000, timespec="microseconds")
     event = {"lines": dropped, "event": "log lines were dropped", "level": "warning"}
     return json.dumps(event | {"timestamp": now}).encode() + b"\n"

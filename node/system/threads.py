@@ -90,12 +90,12 @@ class DaemonThreadPool(Executor):
 
     def _run(self, inbox: SimpleQueue[_Job], future: Future[Any], call: Callable[[], Any]) -> None:
         try:
-            report = partial(future.set_result, call())
+            complete_future = partial(future.set_result, call())
         except BaseException as error:  # noqa: BLE001 - passed to the caller
-            report = partial(future.set_exception, error)
+            complete_future = partial(future.set_exception, error)
         with self._lock:  # first, so that the caller's next function finds this thread
             self._idle.append(inbox)
-        report()
+        complete_future()
 
 
 class DelayedCall:

@@ -11,7 +11,7 @@ from audit.proofs.build import Prover
 from audit.proofs.format import BundleOpenings, OpenedRequest, OpenedResponse, OpenedText
 from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
-from contracts.external_exchanges import reported_exchange_id
+from contracts.external_exchanges import external_exchange_id
 from contracts.grants import GrantAmend, GrantApprove, get_grant
 from ledger.attachments import items_root
 from ledger.codec import encode
@@ -36,9 +36,9 @@ class Exchange:
 class BundleLedger:
     """Adds a grant from health to housing to a branch, and exchanges under it."""
 
-    def __init__(self, branch: Branch, *, is_reported: bool = False) -> None:
+    def __init__(self, branch: Branch, *, is_external: bool = False) -> None:
         self.branch = branch
-        self._is_reported = is_reported
+        self._is_external = is_external
         fields = tuple(Field(name, "text", name) for name in FIELDS)
         description = Description(
             "Clinic visits",
@@ -48,7 +48,7 @@ class BundleLedger:
             translations=(("zh-Hans", "门诊记录"),),
         )
         offer = DatasetOffer("visits", "internal", "conditional", True)
-        offer = replace(offer, delivery="external" if is_reported else "nodes")
+        offer = replace(offer, delivery="external" if is_external else "nodes")
         self._add("health", "dataset.publish", offer, document=encode(description))
         request = grant_request(branch.consortium, "housing", "health", "visits")
         branch.block(request)
@@ -75,8 +75,8 @@ class BundleLedger:
             return exchanges.commitment(ledger_id, role=role, blinding=seed, content=content)
 
         exchange_id = sha256(seed).digest()
-        if self._is_reported:
-            exchange_id = reported_exchange_id(self.grant_id, case)
+        if self._is_external:
+            exchange_id = external_exchange_id(self.grant_id, case)
         receipt = exchanges.Receipt(
             exchange_id,
             commit("request", encode((FIELDS, request.query.encode()))),

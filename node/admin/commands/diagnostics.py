@@ -24,7 +24,7 @@ def doctor(config_path: Path, output_format: str) -> None:
     \b
     concordat-node doctor
     """
-    _report_and_exit(config_path, output_format, live=True)
+    _run_checks_and_exit(config_path, output_format, live=True)
 
 
 @click.command()
@@ -37,14 +37,14 @@ def check(config_path: Path, output_format: str) -> None:
     the owner of the node's directory. It also reads a sample from each source and, if the node is
     running, reports the node's own checks. Exits with 1 if a check failed.
     """
-    _report_and_exit(config_path, output_format, live=False)
+    _run_checks_and_exit(config_path, output_format, live=False)
 
 
 @handle_errors
-def _report_and_exit(config_path: Path, output_format: str, *, live: bool) -> None:
+def _run_checks_and_exit(config_path: Path, output_format: str, *, live: bool) -> None:
     from common.terminal import get_width
     from node.admin.doctor import run_checks
-    from node.admin.doctor.output import format_report
+    from node.admin.doctor.output import format_checks
     from node.web.health.checks import is_healthy
 
     config_path = config_path.absolute()
@@ -52,8 +52,8 @@ def _report_and_exit(config_path: Path, output_format: str, *, live: bool) -> No
     checks = run_checks(config_path, live=live)
     healthy = is_healthy(checks)
     if output_format == "json":
-        report = {"healthy": healthy, "checks": [asdict(check) for check in checks]}
-        click.echo(json.dumps(report, indent=2, ensure_ascii=False))
+        result = {"healthy": healthy, "checks": [asdict(check) for check in checks]}
+        click.echo(json.dumps(result, indent=2, ensure_ascii=False))
     else:
-        click.echo(format_report(checks, width=get_width()))
+        click.echo(format_checks(checks, width=get_width()))
     sys.exit(not healthy)

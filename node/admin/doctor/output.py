@@ -15,7 +15,7 @@ _INDIRECT_CAUSES = ("disk-latency", "peer-disks", "proxy")
 """Checks whose mere warning can explain the failure of others."""
 
 
-def format_report(checks: Sequence[HealthCheck], *, width: int = WIDTH_MAX) -> str:
+def format_checks(checks: Sequence[HealthCheck], *, width: int = WIDTH_MAX) -> str:
     """Format the checks for a terminal: causes before their effects, and then by severity."""
     failed = sum(check.state == "failed" for check in checks)
     lines = [f"NOT HEALTHY: {failed} of {len(checks)} checks failed" if failed else "healthy", ""]

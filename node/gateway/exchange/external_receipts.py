@@ -1,10 +1,10 @@
 """Turns external exchanges into receipts with openings and subject tags.
 
-| the gateway reports | entry point                | limits that are enforced                      |
-|---------------------|----------------------------|-----------------------------------------------|
-| afterwards          | `reported.bulk`            | only the contract's, because a refusal would  |
-|                     |                            | hide the exchange from its data subjects      |
-| beforehand          | `provider.report_checker`  | also hours, rate, exact quotas, persons       |
+| the gateway reports | entry point           | limits that are enforced                     |
+|---------------------|-----------------------|----------------------------------------------|
+| afterwards          | `ReceiptImporter`     | only the contract's, because a refusal would |
+|                     |                       | hide the exchange from its data subjects     |
+| beforehand          | `ExternalAuthorizer`  | also hours, rate, exact quotas, persons      |
 """
 
 import hmac
@@ -24,7 +24,12 @@ from contracts.exchanges import (
     request_commitment,
     subjects_root,
 )
-from contracts.external_exchanges import Report, classify_report, encode_report, list_subjects
+from contracts.external_exchanges import (
+    Report,
+    classify_external_exchange,
+    encode_external_exchange,
+    list_subjects,
+)
 from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.periods import period_of
@@ -44,14 +49,14 @@ from node.system.threads import in_thread
 
 
 @dataclass(frozen=True, slots=True)
-class ReportedAccess:
-    """A report that is within the terms of its grant.
+class ExternalAccess:
+    """An external exchange that is within the terms of its grant.
 
     Attributes:
         subjects: The accessed fields about each data subject, by normalized identifier.
     """
 
-    report: Report
+    exchange: Report
     exchange_id: bytes
     fields: tuple[str, ...]
     mode: ReceiptMode
@@ -67,27 +72,27 @@ class PreparedReceipt:
     vault_entry: PendingEntry
 
 
-def resolve_report(
-    grant: Grant, dataset: Dataset, report: Report, exchange_id: bytes
-) -> ReportedAccess:
-    """Check a report's fields, mode and application against a grant, and identify its subjects.
+def resolve_access(
+    grant: Grant, dataset: Dataset, exchange: Report, exchange_id: bytes
+) -> ExternalAccess:
+    """Check an exchange's fields, mode and application against a grant, and list its subjects.
 
     Raises:
-        ExchangeRefused: The grant does not cover the report, or it does not fit the dataset.
+        ExchangeRefused: The grant does not cover the exchange, or it does not fit the dataset.
     """
     terms = grant.request
-    mode = classify_report(dataset, report, terms.fields)
-    fields = tuple(sorted(set(report.fields))) or terms.fields
+    mode = classify_external_exchange(dataset, exchange, terms.fields)
+    fields = tuple(sorted(set(exchange.fields))) or terms.fields
     if extra := sorted(set(fields) - set(terms.fields)):
         raise ExchangeRefused("field-not-granted", ", ".join(extra))
-    if report.application not in (None, *terms.applications):
+    if exchange.application not in (None, *terms.applications):
         raise ExchangeRefused(
-            "application-not-granted", f"the grant does not name {report.application}"
+            "application-not-granted", f"the grant does not name {exchange.application}"
         )
     subject_fields = {dataset.subject_field, *dict(dataset.about).values()} - {None}
     accessed = accessed_fields(dataset, terms, fields, Query())
     subjects: dict[str, frozenset[str]] = {}
-    for field, identifier in list_subjects(dataset, report):
+    for field, identifier in list_subjects(dataset, exchange):
         if field is None or field not in subject_fields:
             raise ExchangeRefused(
                 "invalid-report", "subjects: the dataset has no such subject field"
@@ -103,11 +108,11 @@ def resolve_report(
             "invalid-report", "an export covers everybody, so it lists no subjects"
         )
     raise_if_refused(find_mode_refusal(terms, mode))
-    return ReportedAccess(report, exchange_id, fields, mode, subjects)
+    return ExternalAccess(exchange, exchange_id, fields, mode, subjects)
 
 
 class ReceiptPreparer:
-    """Prepares the receipts of one provider's reported exchanges."""
+    """Prepares the receipts of one provider's external exchanges."""
 
     def __init__(self, *, node: Node, department: str, vault: Vault, tag_keys: TagKeys) -> None:
         self._node = node
@@ -136,7 +141,7 @@ class ReceiptPreparer:
         self,
         grant: Grant,
         dataset: Dataset,
-        accesses: Sequence[ReportedAccess],
+        accesses: Sequence[ExternalAccess],
         *,
         subjects_max: int = 0,
     ) -> list[PreparedReceipt]:
@@ -161,7 +166,7 @@ class ReceiptPreparer:
         self,
         grant: Grant,
         key: TagKey | None,
-        accesses: Sequence[ReportedAccess],
+        accesses: Sequence[ExternalAccess],
         subjects_max: int,
     ) -> list[PreparedReceipt]:
         if key is None:
@@ -176,15 +181,15 @@ class ReceiptPreparer:
     def _prepare_one(
         self,
         grant: Grant,
-        access: ReportedAccess,
+        access: ExternalAccess,
         epoch: int,
         period: int,
         tags: Mapping[str, bytes] | None,
     ) -> PreparedReceipt:
         """Build a receipt. `tags` is None if the dataset has no subject field."""
         first_ledger_id = self._node.first_ledger_id
-        report = access.report
-        request = self.build_request(grant, report, access.exchange_id, access.fields)
+        exchange = access.exchange
+        request = self.build_request(grant, exchange, access.exchange_id, access.fields)
         blinding = secrets.token_bytes(32)
         subjects_blinding = secrets.token_bytes(32)
         groups: tuple[TagGroup, ...] = ()
@@ -194,7 +199,7 @@ class ReceiptPreparer:
             groups = group_tags({tags[name]: fields for name, fields in access.subjects.items()})
             count = round_up_count(len(access.subjects))
             root = subjects_root(first_ledger_id, subjects_blinding, groups, count=count)
-        response = bytes.fromhex(report.response_sha256 or "")
+        response = bytes.fromhex(exchange.response_sha256 or "")
         receipt = Receipt(
             exchange_id=access.exchange_id,
             request=request_commitment(first_ledger_id, request),
@@ -202,12 +207,12 @@ class ReceiptPreparer:
                 first_ledger_id, role="response", blinding=blinding, content=response
             ),
             case=request.case,
-            rows=round_up_count(report.rows) if report.rows else 0,
-            size_bytes=round_up_bytes(report.size_bytes) if report.size_bytes else 0,
+            rows=round_up_count(exchange.rows) if exchange.rows else 0,
+            size_bytes=round_up_bytes(exchange.size_bytes) if exchange.size_bytes else 0,
             subjects=count,
             subjects_root=root,
             actor=request.actor,
-            application=report.application,
+            application=exchange.application,
         )
         entry = ProviderEntry(
             grant_id=grant.grant_id,
@@ -218,7 +223,7 @@ class ReceiptPreparer:
             subjects=groups,
             subjects_blinding=subjects_blinding,
             subjects_epoch=epoch,
-            application=report.application,
+            application=exchange.application,
             prepared_height=self._node.events.height,
         )
         terms = ReceiptTerms(
@@ -228,11 +233,11 @@ class ReceiptPreparer:
         return PreparedReceipt(receipt, terms, pending)
 
     def build_request(
-        self, grant: Grant, report: Report, exchange_id: bytes, fields: Iterable[str]
+        self, grant: Grant, exchange: Report, exchange_id: bytes, fields: Iterable[str]
     ) -> ExchangeRequest:
-        """Express a report as the request that a consumer's node would have sent.
+        """Express an external exchange as the request that a consumer's node would have sent.
 
-        The report contains case and official, so their blindings derive from the request's.
+        Its query contains case and official, so their blindings derive from the request's.
         """
         first_ledger_id = self._node.first_ledger_id
         blinding = secrets.token_bytes(32)
@@ -249,13 +254,13 @@ class ReceiptPreparer:
             grant_id=grant.grant_id,
             exchange_id=exchange_id,
             consumer=grant.consumer,
-            actor=commit("actor", report.official or ""),
+            actor=commit("actor", exchange.official or ""),
             grant_version=grant.version,
             purpose=grant.request.purpose,
             fields=tuple(fields),
-            query=encode_report(report),
+            query=encode_external_exchange(exchange),
             request_blinding=blinding,
-            case=commit("case", report.case),
+            case=commit("case", exchange.case),
             created_ms=self._node.clock.now_ms(),
-            application=report.application,
+            application=exchange.application,
         )

@@ -21,7 +21,7 @@ from contracts.catalogue import (
 )
 from contracts.consortium import get_setting
 from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE
-from contracts.external_exchanges import list_subjects, parse_report
+from contracts.external_exchanges import list_subjects, parse_external_exchange
 from contracts.grants import Grant, get_grant, get_subject_tag_key, parse_grant
 from contracts.ledger_reader import iter_grant_receipts
 from contracts.periods import period_end_ms
@@ -103,7 +103,7 @@ def requested_fields(dataset: Dataset, entry: ProviderEntry) -> list[str] | None
     """
     names = set(entry.fields)
     if dataset.offer.delivery == "external":
-        return sorted(names) if parse_report(entry.query).fields else None
+        return sorted(names) if parse_external_exchange(entry.query).fields else None
     if dataset.service is None:
         query = json.loads(entry.query)
         names.update(query.get("where", ()))
@@ -137,7 +137,9 @@ def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
     dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
     assert dataset is not None, "the dataset of an approved grant exists"
     if dataset.offer.delivery == "external":
-        return frozenset(name for _, name in list_subjects(dataset, parse_report(entry.query)))
+        return frozenset(
+            name for _, name in list_subjects(dataset, parse_external_exchange(entry.query))
+        )
     if dataset.service is not None:
         try:
             return frozenset(parse_call(entry.query).subjects)

@@ -258,7 +258,7 @@ class PendingEntry:
     """A provider entry to persist before its receipt is submitted.
 
     Attributes:
-        unfinished: None for a reported exchange, which the node does not release.
+        unfinished: None for an external exchange, which the node does not release.
         period: That of the tag key or, if there is none, the current retention period.
         requested_ms: Unix time.
     """

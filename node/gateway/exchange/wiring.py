@@ -8,7 +8,7 @@ from node.gateway.exchange.consumer.client import Consumer
 from node.gateway.exchange.consumer.export_jobs import ExportJobs
 from node.gateway.exchange.consumer.idempotency_store import IdempotencyStore
 from node.gateway.exchange.consumer.write_sender import WriteSender
-from node.gateway.exchange.external.bulk import AcknowledgementImporter, ReportImporter
+from node.gateway.exchange.external.bulk import AcknowledgementImporter, ReceiptImporter
 from node.gateway.exchange.external.bulk_journal import BulkJournal
 from node.gateway.exchange.messages import BODY_METHOD, CALL_METHOD
 from node.gateway.exchange.provider.bulkhead import Bulkheads
@@ -36,7 +36,7 @@ class BulkImportComponents(NamedTuple):
     """The components that record exchanges which took place outside the nodes."""
 
     journal: BulkJournal
-    receipts: ReportImporter
+    receipts: ReceiptImporter
     acknowledgements: AcknowledgementImporter
 
 
@@ -119,7 +119,7 @@ def set_up_consumer(
 def set_up_bulk_imports(
     lifecycle: Lifecycle, config: Config, signer: RecordSigner, vault: Vault, provider: Provider
 ) -> BulkImportComponents:
-    """Accept streams of reported exchanges and of their acknowledgements.
+    """Accept streams of external exchanges and of their acknowledgements.
 
     Args:
         signer: Signs records that are valid for `node.gateway.exchange.external.bulk.VALID_MS`.
@@ -127,8 +127,8 @@ def set_up_bulk_imports(
     node = lifecycle.node
     journal = BulkJournal(config.path(config.node.spool) / "bulk", node.alarms)
     lifecycle.resources.callback(journal.close)
-    receipts = ReportImporter(
-        node=node, author=signer, journal=journal, vault=vault, preparer=provider.report_preparer
+    receipts = ReceiptImporter(
+        node=node, author=signer, journal=journal, vault=vault, preparer=provider.external_preparer
     )
     acknowledgements = AcknowledgementImporter(node=node, author=signer, journal=journal)
     return BulkImportComponents(journal, receipts, acknowledgements)

@@ -39,7 +39,7 @@ from contracts.catalogue import (
     normalize_identifier,
 )
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
-from contracts.external_exchanges import REPORTED_ID_SUFFIX
+from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import get_period
 from contracts.state import View
@@ -417,7 +417,7 @@ class AccessLogService:
             receipt = read_receipt(ledger, access)
         except Malformed:
             return False
-        if receipt.exchange_id.endswith(REPORTED_ID_SUFFIX):
+        if receipt.exchange_id.endswith(EXTERNAL_ID_SUFFIX):
             return False  # the consumer's node knows nothing about it
         entry = self._vault.get(receipt.exchange_id)
         if isinstance(entry, ProviderEntry):

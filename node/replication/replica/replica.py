@@ -192,7 +192,7 @@ class Replica:
         self._backfill = self._open_backfill(genesis)
         self._barriers = ReadBarriers(reads_max=settings.consensus.reads_max)
         self._known_leader: NodeId | None = None
-        self._leader_report = (0, 0)  # the latest term, and its leader's highest known index
+        self._leader_position = (0, 0)  # the latest term, and its leader's highest known index
         self._ticks = 0
         self._is_busy = True
         self._is_paused = False
@@ -593,7 +593,7 @@ class Replica:
         """The height that the leader last reported, or None if none is known or has reported."""
         if self.is_leader:
             return self.raft.commit_index
-        term, height = self._leader_report
+        term, height = self._leader_position
         if self.raft.leader is None or not term:
             return None
         return max(height, self.raft.commit_index)
@@ -915,11 +915,11 @@ class Replica:
             return
         # Heartbeats do not tell: their commit index is capped at what this node has.
         if isinstance(message, messages.Append):
-            report = message.term, message.commit or message.previous_index
-            self._leader_report = max(self._leader_report, report)
+            position = message.term, message.commit or message.previous_index
+            self._leader_position = max(self._leader_position, position)
             self._executor.on_appended(message.entries)
         elif isinstance(message, messages.SnapshotOffer):
-            self._leader_report = max(self._leader_report, (message.term, message.index))
+            self._leader_position = max(self._leader_position, (message.term, message.index))
 
     def _may_respond(self, message: messages.AnyMessage) -> bool:
         """Return True if this node may respond even though its store has lost a promise."""

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from common.statistics.request_counter import classify_unserved
 from contracts.exchanges import Denial, Receipt, build_acknowledgement
-from contracts.external_exchanges import REPORTED_ID_SUFFIX
+from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant, get_grant
 from contracts.ledger_reader import was_sent_in_full
 from contracts.state import receipts_list
@@ -116,7 +116,7 @@ class ListedExchange(NamedTuple):
             return "received"
         if void is not None:
             return "interrupted" if void.item.delivered_bytes else "voided"
-        if self.item.exchange_id.endswith(REPORTED_ID_SUFFIX):
+        if self.item.exchange_id.endswith(EXTERNAL_ID_SUFFIX):
             return "reported"
         return "unconfirmed" if is_search_complete else "unknown"
 

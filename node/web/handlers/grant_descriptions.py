@@ -133,7 +133,7 @@ def list_grant_terms(
         situation=grant.emergency.situation if grant.emergency and with_free_text else "",
         hides_filter_values=not with_free_text,
         in_my_data=is_in_my_data(view, grant, time_ms=time_ms),
-        is_reported=dataset.offer.delivery == "external",
+        is_external=dataset.offer.delivery == "external",
         margin_ms=grant.margin_ms,
         vocabulary=get_current_terms(view),
         department_title=partial(get_department_title, view, language=language),

@@ -154,7 +154,7 @@ def list_datasets(view: View, author: str, body: Format) -> list[str]:
     return ["" if grant is None else grant.request.dataset_name for grant in grants]
 
 
-def get_reportable_grant(
+def get_external_grant(
     department: DepartmentContext, token: Token, grant_id: bytes
 ) -> tuple[Grant, Dataset]:
     """Return a grant under which a token may report and its dataset, or raise ExchangeRefused."""

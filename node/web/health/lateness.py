@@ -88,7 +88,7 @@ class Delay(NamedTuple):
 
 
 @dataclass
-class LatenessReport:
+class Lateness:
     """The result of one measurement.
 
     Attributes:
@@ -105,14 +105,14 @@ class LatenessMonitor:
     """Measures the delays of a node's departments in a thread.
 
     Attributes:
-        report: The latest measurement. It is empty until the node has a certified block.
+        latest: The latest measurement. It is empty until the node has a certified block.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._stores_due_ms: dict[tuple[str, StoreId], int] = {}
         self.departments: list[ServedDepartment] = []
-        self.report = LatenessReport()
+        self.latest = Lateness()
 
     async def run(self) -> None:
         """Call `poll` now and then periodically."""
@@ -120,37 +120,37 @@ class LatenessMonitor:
         await run_periodically(self.poll, interval_s=INTERVAL_S)
 
     async def poll(self) -> float | None:
-        """Update `report`. Returns the seconds until the next poll if that is due early."""
+        """Update `latest`. Returns the seconds until the next poll if that is due early."""
         if self._node.certificate is None:
             return 1.0
         counting = await in_thread(self._list_counting_departments)
-        self.report = await in_thread(self._measure, counting)
+        self.latest = await in_thread(self._measure, counting)
         return RECOVERY_INTERVAL_S if counting else None
 
     def _list_counting_departments(self) -> list[str]:
         return [x.name for x in self.departments if x.indexer.unindexed.is_counting_losses()]
 
-    def _measure(self, counting: Sequence[str]) -> LatenessReport:
-        report = LatenessReport(get_setting(self._node.view(), "index-interval-ms") + MARGIN_MS)
+    def _measure(self, counting: Sequence[str]) -> Lateness:
+        lateness = Lateness(get_setting(self._node.view(), "index-interval-ms") + MARGIN_MS)
         for name, iter_delays in (
             ("usage-index", self._iter_index_delays),
             ("recount", self._iter_recount_delays),
             ("destruction", self._iter_destruction_delays),
         ):
-            with catch_as_failed_check(name, report.checks):
+            with catch_as_failed_check(name, lateness.checks):
                 delays = sorted(iter_delays(), key=lambda each: each.delay_ms, reverse=True)
                 longest_ms = {each.name: 0 for each in self.departments}
                 for delay in delays:
                     longest_ms[delay.department] = max(longest_ms[delay.department], delay.delay_ms)
-                report.delays_ms[name] = longest_ms
-                report.checks.append(_check_delays(name, delays, report.limit_ms))
-        with catch_as_failed_check("recount", report.checks):
-            report.checks.extend(self._check_recount_results())
-        with catch_as_failed_check("usage-index", report.checks):
-            report.checks.extend(self._check_missing_indexes())
-        with catch_as_failed_check("openings", report.checks):
-            report.checks.extend(self._check_openings(counting))
-        return report
+                lateness.delays_ms[name] = longest_ms
+                lateness.checks.append(_check_delays(name, delays, lateness.limit_ms))
+        with catch_as_failed_check("recount", lateness.checks):
+            lateness.checks.extend(self._check_recount_results())
+        with catch_as_failed_check("usage-index", lateness.checks):
+            lateness.checks.extend(self._check_missing_indexes())
+        with catch_as_failed_check("openings", lateness.checks):
+            lateness.checks.extend(self._check_openings(counting))
+        return lateness
 
     def _check_openings(self, counting: Sequence[str]) -> Iterator[HealthCheck]:
         """State the number of unopened receipts. It is a warning until the ledger states it too."""

@@ -265,7 +265,7 @@ class Health:
             *self._check_maintenance(),
             *self.source_load.iter_checks(),
             *self._check_alarms(),
-            *self.lateness.report.checks,
+            *self.lateness.latest.checks,
             *check_missing_consents(self._consent_syncs),
         ]
 

@@ -156,14 +156,16 @@ class _NodeCollector(Collector):
         return family
 
     def _delays(self) -> Iterator[Metric]:
-        report = self._department.health.lateness.report
-        yield _gauge("delay_limit_seconds", "Longest delay that is on time", report.limit_ms / 1000)
+        lateness = self._department.health.lateness.latest
+        yield _gauge(
+            "delay_limit_seconds", "Longest delay that is on time", lateness.limit_ms / 1000
+        )
         for check, name in (
             ("usage-index", "usage_index_delay_seconds"),
             ("recount", "recount_delay_seconds"),
             ("destruction", "destruction_delay_seconds"),
         ):
-            delays_ms = report.delays_ms.get(check, {})
+            delays_ms = lateness.delays_ms.get(check, {})
             yield _labelled_gauge(
                 name,
                 f"How long the oldest {check} job has been pending; 0 if there is none",

@@ -269,7 +269,7 @@ def _codes() -> Iterator[Entry]:
     tables: dict[str, Mapping[str, Any]] = {
         "refusals": pages.REFUSALS,
         "exchanges": pages.EXCHANGE_ERRORS,
-        "reported exchanges": pages.REPORT_REFUSALS,
+        "reported exchanges": pages.EXTERNAL_EXCHANGE_REFUSALS,
         "findings": pages.FINDINGS,
         "discrepancies": pages.DISCREPANCIES,
         "subject violations": pages.SUBJECT_VIOLATIONS,

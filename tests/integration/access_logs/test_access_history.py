@@ -29,7 +29,7 @@ from node.admin.dev import _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange.batcher import Batcher, CertifiedItem
-from node.gateway.exchange.external_receipts import PreparedReceipt, resolve_report
+from node.gateway.exchange.external_receipts import PreparedReceipt, resolve_access
 from node.gateway.exchange.receipt_lookup import read_items
 from node.privacy.usage_index import unindexed_accesses
 from node.privacy.usage_index.indexer import UsageIndexer
@@ -133,14 +133,14 @@ async def catch_up(department: DepartmentContext) -> None:
 async def prepare(
     department: DepartmentContext, grant_id: bytes, *persons: Sequence[str]
 ) -> list[PreparedReceipt]:
-    """Store a vault entry for one reported exchange about each group of persons."""
+    """Store a vault entry for one external exchange about each group of persons."""
     await catch_up(department)
-    preparer = department.provider.report_preparer
+    preparer = department.provider.external_preparer
     grant, dataset = preparer.get_usable_grant(grant_id)
-    reports = (
+    exchanges = (
         Report(grant_id=grant_id.hex(), subjects=tuple(each), mode="lookup") for each in persons
     )
-    accesses = [resolve_report(grant, dataset, each, os.urandom(32)) for each in reports]
+    accesses = [resolve_access(grant, dataset, each, os.urandom(32)) for each in exchanges]
     receipts = await preparer.prepare(grant, dataset, accesses)
     await department.vault.begin([each.vault_entry for each in receipts])
     return receipts

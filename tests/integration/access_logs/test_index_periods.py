@@ -183,7 +183,7 @@ def test_lost_indexes_are_rebuilt_and_lost_openings_are_stated(
         assert await indexer.poll() == 0
         assert list(list_stores(tmp_path / PROVIDER)) == [max(before)], "the newest comes first"
         await nodes.provider.health.lateness.poll()
-        assert "access logs are unavailable" in repr(nodes.provider.health.lateness.report.checks)
+        assert "access logs are unavailable" in repr(nodes.provider.health.lateness.latest.checks)
         await nodes.publish()
         assert indexer.publisher.list_missing() == []
         await nodes.recount()

@@ -182,7 +182,7 @@ def test_loss_is_stated_before_the_next_index(
         state = get_index(registry)
         assert state is not None
         await registry.health.lateness.poll()
-        assert any("still being counted" in x.text for x in registry.health.lateness.report.checks)
+        assert any("still being counted" in x.text for x in registry.health.lateness.latest.checks)
         monkeypatch.setattr(registry.usage_indexer, "settled_ms", lambda: state.index.until_ms)
         await registry.usage_indexer.poll()
 
@@ -195,7 +195,7 @@ def test_loss_is_stated_before_the_next_index(
         assert provider.missing and provider.missing.code == "receipts-unopened"
         await registry.usage_indexer.unindexed.poll()
         await registry.health.lateness.poll()
-        [check] = (x for x in registry.health.lateness.report.checks if x.name == "openings")
+        [check] = (x for x in registry.health.lateness.latest.checks if x.name == "openings")
         assert check.state == "warning" and check.text.startswith("1 of the receipts")
         assert registry.retention.find_overdue_since_ms() is None
 

@@ -141,14 +141,14 @@ def test_work_on_a_deferred_grant_delays_nothing(
 
         monkeypatch.setattr(IndexBuilder, "open_receipts", block)
         await exchange_for_case(pair, ADA, case="secret", by=deferred)
-        report = asyncio.create_task(pair.provider.access_logs.history.find([ADA]))
+        search = asyncio.create_task(pair.provider.access_logs.history.find([ADA]))
         try:
             assert await asyncio.to_thread(blocked.wait, 30)
             await exchange_for_case(pair, ADA, case="open")
             log = await fetch(pair)
         finally:
             released.set()
-            await report
+            await search
         assert list_cases(log)[0] == ["open"] and not log.recent.missing
 
     run(tmp_path, scenario)

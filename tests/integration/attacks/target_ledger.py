@@ -124,11 +124,11 @@ def acknowledge(
 
 def finding_codes(branch: Branch, trusted_checkpoint: Checkpoint | None = None) -> set[str]:
     """Verify a ledger and return the finding codes, plus the refusal codes of refused records."""
-    report = Verifier(branch.genesis, branch, trusted_checkpoint=trusted_checkpoint).run()
-    codes = {finding.code for finding in report.findings}
-    if report.is_older:
+    result = Verifier(branch.genesis, branch, trusted_checkpoint=trusted_checkpoint).run()
+    codes = {finding.code for finding in result.findings}
+    if result.is_older:
         codes.add("older")
-    for finding in report.findings:
+    for finding in result.findings:
         if finding.code == "record-refused":
             codes.add(finding.detail.split(": ")[1])
     return codes

@@ -9,7 +9,7 @@ from support.factories import InMemoryConsortium
 from support.leveldb_ledger import build_populated_store
 
 from audit.sources.directory import DirectorySource
-from audit.verify.verifier import Report, SourceUnreadable, Verifier
+from audit.verify.verifier import AuditResult, SourceUnreadable, Verifier
 from common.leveldb_files import live_logs, read_live_files
 
 POSITIONS = 200
@@ -21,7 +21,7 @@ def ledger(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, InMemoryCons
     return folder, build_populated_store(folder)
 
 
-def verify(folder: Path, consortium: InMemoryConsortium) -> Report:
+def verify(folder: Path, consortium: InMemoryConsortium) -> AuditResult:
     with DirectorySource(folder) as source:
         return Verifier(consortium.genesis_file, source).run()
 
@@ -29,9 +29,9 @@ def verify(folder: Path, consortium: InMemoryConsortium) -> Report:
 def test_unmodified_store_verifies(ledger: tuple[Path, InMemoryConsortium]) -> None:
     folder, consortium = ledger
     before = {path.name: path.read_bytes() for path in folder.iterdir()}
-    report = verify(folder, consortium)
-    assert report.findings == [] and report.certified is not None
-    assert report.certified.height == report.height > 160
+    result = verify(folder, consortium)
+    assert result.findings == [] and result.certified is not None
+    assert result.certified.height == result.height > 160
     assert before == {path.name: path.read_bytes() for path in folder.iterdir()}
 
 

@@ -8,7 +8,7 @@ from support.node_pair import Pair, create_grant
 from support.sibling_cluster import FIRST, SECOND, Siblings, run
 
 from contracts.exchanges import ExchangeRequest
-from contracts.external_exchanges import reported_exchange_id
+from contracts.external_exchanges import external_exchange_id
 from node.gateway.exchange.provider import authorizer
 from node.replication.peers.rpc import RpcError
 
@@ -42,7 +42,7 @@ def test_exchange_id_is_valid_for_one_grant_node_and_time(
             replace(request, created_ms=request.created_ms + 1),
             replace(request, nonce=bytes(32)),
             replace(request, exchange_id=bytes(32)),
-            replace(request, exchange_id=reported_exchange_id(request.grant_id, "1")),
+            replace(request, exchange_id=external_exchange_id(request.grant_id, "1")),
         ):
             assert await send(first, altered) == "malformed-request"
         assert await send(first, request) == "served"

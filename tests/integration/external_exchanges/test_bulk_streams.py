@@ -20,7 +20,7 @@ from support.paths import PROJECT
 from cli.xroad import MonitoringRecord, convert_records, iter_records, parse_record
 from contracts.access_modes import TABLE_MODES
 from contracts.exchanges import TOTAL_MAX
-from contracts.external_exchanges import reported_exchange_id
+from contracts.external_exchanges import external_exchange_id
 from contracts.grants import GrantDecision
 from ledger.records import Record
 from node.admin.dev import _set_up_sample_grant, _submit
@@ -295,7 +295,7 @@ def test_stream_interrupted_mid_batch_resumes_without_duplicates(
 
     async def first(sides: BulkPair) -> None:
         submit_all = sides.provider.node.submit_all
-        in_second = reported_exchange_id(bytes.fromhex(sides.grant_id), f"message-{SMALL_BATCH}")
+        in_second = external_exchange_id(bytes.fromhex(sides.grant_id), f"message-{SMALL_BATCH}")
 
         async def forgetful(records: Sequence[Record], **options: Any) -> Any:
             [outcome] = await submit_all(records, **options)

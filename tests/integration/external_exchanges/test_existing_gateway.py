@@ -1,4 +1,4 @@
-"""Reported exchanges, and `docker/nginx-gateway.conf` with real nginx in front of an API."""
+"""External exchanges, and `docker/nginx-gateway.conf` with real nginx in front of an API."""
 
 import asyncio
 import json
@@ -34,7 +34,7 @@ from support.write_load import wait_for
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetOffer, Description, Field
-from contracts.external_exchanges import reported_exchange_id
+from contracts.external_exchanges import external_exchange_id
 from contracts.grants import GrantDecision, get_grant
 from contracts.limits import Hours, Limits, Rate
 from contracts.services import Operation, Service, SubjectLocator
@@ -241,7 +241,7 @@ async def check_limits_beforehand(pair: Pair, client: httpx2.AsyncClient) -> Non
         until_minute=(minute + 120) % 1_440 + 1,
         utc_offset="+00:00",
     )
-    report: dict[str, Any] = {"id": "same", "subjects": [ADA], "application": "tester", "rows": 2}
+    exchange: dict[str, Any] = {"id": "same", "subjects": [ADA], "application": "tester", "rows": 2}
     for limits, change, allowed, code in (
         (Limits(exchanges_max=2), {}, 2, "exchanges-exhausted"),
         (Limits(rate=Rate(exchanges=1, window_ms=31 * DAY_MS)), {}, 1, "rate-exceeded"),
@@ -255,7 +255,7 @@ async def check_limits_beforehand(pair: Pair, client: httpx2.AsyncClient) -> Non
         grant_id = await create_grant(
             pair, dataset="reported", limits=limits, modes=("lookup",), applications=("tester",)
         )
-        body = report | change | {"grant_id": grant_id.hex()}
+        body = exchange | change | {"grant_id": grant_id.hex()}
         responses = await asyncio.gather(
             *(client.post("/v1/reports/check", json=body) for _ in range(3))
         )
@@ -277,9 +277,9 @@ def test_reports_are_tagged_recounted_and_enforced_beforehand(tmp_path: Path) ->
         client = BulkPair._client(pair.provider)
         guide = (PROJECT / "docs" / "guides" / "existing-gateway.md").read_text()
         example = json.loads(guide.split("```json\n")[1].split("```")[0])
-        report = example | {"grant_id": grant_id}
+        exchange = example | {"grant_id": grant_id}
         responses = await asyncio.gather(
-            *(client.post("/v1/reports", json=report) for _ in range(3))
+            *(client.post("/v1/reports", json=exchange) for _ in range(3))
         )
         assert sorted(each.json()["accepted"] for each in responses) == [0, 0, 1]
         for change, status, code in (
@@ -290,7 +290,7 @@ def test_reports_are_tagged_recounted_and_enforced_beforehand(tmp_path: Path) ->
             ({"id": "2", "subjects": BEN}, 422, "malformed-entry"),
             ({"id": "2", "subjects": []}, 200, None),
         ):
-            response = await client.post("/v1/reports", json=report | change)
+            response = await client.post("/v1/reports", json=exchange | change)
             assert (response.status_code, response.headers.get("Concordat-Error")) == (status, code)
         index = await publish_index(pair)
         assert index.index.unopened == 0
@@ -298,7 +298,7 @@ def test_reports_are_tagged_recounted_and_enforced_beforehand(tmp_path: Path) ->
         log = await fetch_access_log(pair, id_tokens.token(ADA))
         [entry] = log.entries
         assert (entry.reported, entry.mode, entry.fields) == (True, "lookup", ["name"])
-        exchange_id = reported_exchange_id(bytes.fromhex(grant_id), report["id"])
+        exchange_id = external_exchange_id(bytes.fromhex(grant_id), exchange["id"])
         assert entry.receipts[0].exchange_id == exchange_id.hex()
         assert [(each.grant_id, each.searches) for each in log.notices] == [(grant_id, 1)]
         node, vault = pair.provider.node, pair.provider.vault
@@ -316,7 +316,7 @@ def test_reports_are_tagged_recounted_and_enforced_beforehand(tmp_path: Path) ->
             each for each in result.violations if each.location.grant_id.hex() == grant_id
         ] == []
         assert exchange_id not in vault.unfinished()
-        assert not pair.provider.provider._authorizer.claim_id(reported_exchange_id(bytes(32), "1"))
+        assert not pair.provider.provider._authorizer.claim_id(external_exchange_id(bytes(32), "1"))
         await check_limits_beforehand(pair, client)
 
     run(tmp_path, scenario, settings=EVERY_SECOND)

@@ -8,7 +8,7 @@ from support import event_loop
 from support.api_caller import Caller
 from support.in_process_cluster import bootstrap_single_node
 
-from node.admin.doctor.output import format_report
+from node.admin.doctor.output import format_checks
 from node.admin.doctor.sources import check_all_sources
 from node.admin.server.wiring import run_node
 from node.config import load_config
@@ -54,7 +54,7 @@ def test_missing_index_is_reported_without_preventing_publication(tmp_path: Path
     sql = warning.split(" run: ")[1]
     checks = check_all_sources(config, [])
     assert [check.state for check in checks] == ["ok", "warning"]
-    assert sql in format_report(checks, width=80)
+    assert sql in format_checks(checks, width=80)
 
     with closing(sqlite3.connect(folder / "tenants.db")) as database:
         database.execute(sql)

@@ -34,11 +34,11 @@ def doctor(node: Department) -> dict[str, list[dict[str, str]]]:
     command = build_command("concordat-node", "doctor", "--config", str(node.folder / "node.toml"))
     done = subprocess.run([*command, "--format=json"], capture_output=True, text=True, check=False)
     assert done.stdout, f"exit code {done.returncode}: {done.stderr}"
-    report = json.loads(done.stdout)
-    failed = [check for check in report["checks"] if check["state"] == "failed"]
-    assert done.returncode == (1 if failed else 0) and report["healthy"] == (not failed)
+    result = json.loads(done.stdout)
+    failed = [check for check in result["checks"] if check["state"] == "failed"]
+    assert done.returncode == (1 if failed else 0) and result["healthy"] == (not failed)
     checks_by_name: dict[str, list[dict[str, str]]] = {}
-    for check in report["checks"]:
+    for check in result["checks"]:
         checks_by_name.setdefault(check["name"], []).append(check)
     return checks_by_name
 

@@ -25,14 +25,14 @@ def main(first: int, runs: int) -> int:
     stats_by_mode = {
         mode: run_parallel(first, runs, mode=mode, batch_size=BATCH_SIZE) for mode in MODES
     }
-    exit_status = max(report(mode, stats) for mode, stats in stats_by_mode.items())
+    exit_status = max(print_results(mode, stats) for mode, stats in stats_by_mode.items())
     for mode, stats in stats_by_mode.items():
         for seed, message in stats.failures:
             print(f"FAILED seed {seed} in mode {mode}: {message}", flush=True)
     return exit_status
 
 
-def report(mode: str, stats: Stats) -> int:
+def print_results(mode: str, stats: Stats) -> int:
     """Print the statistics of one mode and return its exit status."""
     print(f"\n{mode}: {stats.seeds} seeds, {stats.steps:,} steps, {len(stats.failures)} failures")
     for kind, count in sorted(stats.counts.items()):

@@ -183,9 +183,9 @@ def test_citizen_signs_in_before_and_after_a_key_rotation(site: Site) -> None:
 
 
 def test_doctor_reports_both_realms(site: Site) -> None:
-    report = site.terminal.run(page_section("Check the setup", guide="keycloak.md"))
+    output = site.terminal.run(page_section("Check the setup", guide="keycloak.md"))
     for realm in ("staff", "citizens"):
-        assert f"/realms/{realm} are available" in report
+        assert f"/realms/{realm} are available" in output
 
 
 @pytest.mark.parametrize("algorithm", ["RS256", "PS256", "ES256"])

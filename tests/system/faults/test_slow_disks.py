@@ -14,7 +14,7 @@ from support.requirements import needs_tool
 from support.write_load import WriteLoad, offer, wait_for
 
 from node.admin.doctor import run_checks
-from node.admin.doctor.output import format_report
+from node.admin.doctor.output import format_checks
 from system.faults.injection import inject_fault
 
 pytestmark = pytest.mark.faults
@@ -62,13 +62,13 @@ def test_slow_disks_are_named_and_the_suggested_timeout_helps(tmp_path: Path) ->
             wait_for(lambda: get_check(node, "elections")["state"] != "ok", "frequent elections")
             wait_for(lambda: get_check(node, "peer-disks")["state"] != "ok", "the peers' reports")
             wait_for(lambda: get_check(node, "disk-latency")["state"] == "failed", "the slow disk")
-            report = format_report(run_checks(node.folder / "node.toml"))
+            output = format_checks(run_checks(node.folder / "node.toml"))
         load.stop()
-        verdict, _, cause, remedy, peers, *_ = report.splitlines()
-        assert verdict.startswith("NOT HEALTHY"), report
+        verdict, _, cause, remedy, peers, *_ = output.splitlines()
+        assert verdict.startswith("NOT HEALTHY"), output
         assert f"{node.folder / 'data'} is slow" in cause and "election timeout of 500" in cause
         assert "other voters report slow disk syncs" in peers
-        assert "probably because of a slow disk" in report
+        assert "probably because of a slow disk" in output
         assert read_events(node, "slow disk sync")[-1]["store"] == "ledger"
         assert node.folder.name in [line["leader"] for line in read_events(node, "leader lost")]
         assert read_events(node, "election campaign started")

@@ -23,9 +23,9 @@ from contracts.exchanges import Acknowledgement, parse_item
 BUNDLE_JS = PROJECT / "client" / "concordat_client" / "browser" / "bundle.js"
 
 
-def create_ledger(*, is_reported: bool = False) -> BundleLedger:
+def create_ledger(*, is_external: bool = False) -> BundleLedger:
     consortium = InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=3)
-    return BundleLedger(Branch(consortium), is_reported=is_reported)
+    return BundleLedger(Branch(consortium), is_external=is_external)
 
 
 def describe(ledger: BundleLedger, *files: bytes) -> list[str | None]:
@@ -68,14 +68,14 @@ def test_bundle_states_the_version_in_force_and_what_followed_the_receipt() -> N
     assert "released data" not in neither
 
 
-def test_reported_exchange_is_said_to_be_reported() -> None:
-    ledger = create_ledger(is_reported=True)
+def test_external_exchange_is_marked_as_such() -> None:
+    ledger = create_ledger(is_external=True)
     said = str(describe(ledger, ledger.prove(ledger.exchange("A-1"), BundleOpenings())))
     assert "health reported releasing" in said and "The content is not attached" in said
 
 
-def test_acknowledgement_of_a_report_confirms_no_details() -> None:
-    ledger = create_ledger(is_reported=True)
+def test_acknowledgement_of_an_external_exchange_confirms_no_details() -> None:
+    ledger = create_ledger(is_external=True)
     exchange = ledger.exchange("A-1")
     ledger.acknowledge(exchange)
     bundle = ledger.prove(exchange)

@@ -202,9 +202,9 @@ def test_uncertified_change_cannot_be_skipped(trunk: Branch) -> None:
     """Counterexample d: a later certificate does not replace the missing one."""
     branch = changed(trunk)
     del branch.values[store_keys.certificate_key(Height(5))]
-    report = Verifier(branch.genesis, branch).run()
-    assert [finding.code for finding in report.findings] == ["voter-change-uncertified"]
-    assert report.certified is not None and report.certified.height == 4
+    result = Verifier(branch.genesis, branch).run()
+    assert [finding.code for finding in result.findings] == ["voter-change-uncertified"]
+    assert result.certified is not None and result.certified.height == 4
 
 
 @pytest.mark.parametrize("after", [0, 1, 2])

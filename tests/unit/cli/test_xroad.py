@@ -17,7 +17,7 @@ from cli.xroad import (
     iter_records,
     parse_record,
 )
-from contracts.external_exchanges import parse_report
+from contracts.external_exchanges import parse_external_exchange
 
 GRANT = "ab" * 32
 CLIENT = "ee-dev/COM/11022625/ef-dev-gas"
@@ -61,8 +61,8 @@ def test_both_parties_derive_same_id_and_producer_reports_subjects() -> None:
     assert (receipts.read, receipts.used, receipts.paired) == (2, 1, 1)
     [receipt], [acknowledgement] = receipts.entries, acknowledgements.entries
     assert acknowledgement == {"grant_id": GRANT, "id": receipt["id"]}
-    report = parse_report(json.dumps(receipt).encode())
-    assert (report.subjects, report.rows, report.size_bytes) == (("38001085718",), 0, 2_013)
+    exchange = parse_external_exchange(json.dumps(receipt).encode())
+    assert (exchange.subjects, exchange.rows, exchange.size_bytes) == (("38001085718",), 0, 2_013)
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ RAISED_BEFORE_THE_READ = (
 """A wrong guarantee would execute a call twice, so the test does not take it from the product."""
 
 
-def count_in_reports(code: str) -> str | None:
+def count_in_statistics(code: str) -> str | None:
     return classify_unserved(Denial(bytes(32), "desk", bytes(32), code, 1))
 
 
@@ -52,7 +52,7 @@ def test_denial_or_invalid_request_is_final(code: str) -> None:
     nodes = FakeBalancer(A, B)
     assert send(nodes, {A: [code]}) == ([A], code)
     assert nodes.list_ejections() == []
-    assert count_in_reports(code) == "denied"
+    assert count_in_statistics(code) == "denied"
 
 
 @pytest.mark.parametrize("code", FAILURES)
@@ -60,7 +60,7 @@ def test_failure_is_reported_as_one(code: str) -> None:
     response = refusal_problem(ExchangeRefused(code, "")).response()
     assert response.status_code in (502, 503, 504)
     assert ("Retry-After" in response.headers) == (response.status_code == 503)
-    assert count_in_reports(code) == "failed"
+    assert count_in_statistics(code) == "failed"
 
 
 @pytest.mark.parametrize("code", [code for code in FAILURES if code != "deadline-exceeded"])

@@ -10,7 +10,7 @@ from support.service_operations import FIND, GET, MOVE, PERSONS, describe, varie
 from common.cedar import evaluate_policy
 from contracts.access_modes import TABLE_MODES, default_modes
 from contracts.catalogue import Dataset, Description, Field, get_dataset
-from contracts.external_exchanges import Report, classify_report
+from contracts.external_exchanges import Report, classify_external_exchange
 from contracts.grants import GrantAmend, GrantApprove
 from contracts.row_filters import RowCondition
 from contracts.service_rules import find_invalid_service
@@ -345,7 +345,7 @@ def test_receipts_of_a_service_read_or_write_and_count_as_calls(scenario: Scenar
 
 
 @pytest.mark.parametrize(
-    ("report", "granted", "mode"),
+    ("exchange", "granted", "mode"),
     [
         ({}, ("find", "get"), "read"),
         ({}, ("get", "move"), "write"),
@@ -355,10 +355,10 @@ def test_receipts_of_a_service_read_or_write_and_count_as_calls(scenario: Scenar
     ],
 )
 def test_reported_call_is_a_write_if_any_of_its_operations_is(
-    report: dict[str, Any], granted: tuple[str, ...], mode: str
+    exchange: dict[str, Any], granted: tuple[str, ...], mode: str
 ) -> None:
-    parsed = msgspec.convert({"grant_id": "0" * 64, **report}, Report)
-    assert classify_report(PERSONS, parsed, granted) == mode
+    parsed = msgspec.convert({"grant_id": "0" * 64, **exchange}, Report)
+    assert classify_external_exchange(PERSONS, parsed, granted) == mode
 
 
 def test_default_mode_is_call(persons: Dataset) -> None:

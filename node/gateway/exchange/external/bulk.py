@@ -1,4 +1,4 @@
-"""Bulk import of the reports and acknowledgements of exchanges that took place outside the nodes.
+"""Bulk import of external exchanges and their acknowledgements.
 
 A department that keeps its existing gateway streams its exchanges as entries. The entries are
 batched, and each batch becomes a record. The stream is read no faster than its records are
@@ -7,8 +7,8 @@ certified (backpressure).
 Imports are idempotent. A journal lists the imported exchanges by id, and stores each batch before
 it is submitted. After a crash or a lost connection the client resends its stream, from the
 beginning or from any position. Duplicates are counted and not written twice. The node that recorded
-a report refuses a different one with the same id. A rejected batch is retried in parts, so that one
-bad entry delays no other.
+an exchange refuses a different one with the same id. A rejected batch is retried in parts, so that
+one bad entry delays no other.
 
 Before an import, a node scans the ledger for imports by the department's other nodes. A signed
 batch can still reach the ledger until it expires, so a client must wait two minutes before it
@@ -41,7 +41,7 @@ from contracts.exchanges import (
     build_acknowledgement,
     parse_item,
 )
-from contracts.external_exchanges import REPORTED_ID_SUFFIX, Report, encode_report
+from contracts.external_exchanges import EXTERNAL_ID_SUFFIX, Report, encode_external_exchange
 from contracts.grants import Grant, get_grant
 from contracts.refusals import Refusal
 from contracts.state import receipts_list
@@ -63,7 +63,7 @@ from node.gateway.exchange.batcher import (
 )
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.external.bulk_journal import BulkJournal
-from node.gateway.exchange.external_receipts import ReceiptPreparer, ReportedAccess, resolve_report
+from node.gateway.exchange.external_receipts import ExternalAccess, ReceiptPreparer, resolve_access
 from node.gateway.exchange.receipt_lookup import read_items
 from node.gateway.exchange.vault import Vault
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
@@ -548,8 +548,8 @@ class BulkImporter(ABC):
         return Receipts(tuple(lines)) if self._side == "r" else Acknowledgements(tuple(lines))
 
 
-class ReportImporter(BulkImporter):
-    """Imports a provider's reports as receipts."""
+class ReceiptImporter(BulkImporter):
+    """Imports a provider's external exchanges as receipts."""
 
     def __init__(
         self,
@@ -571,11 +571,11 @@ class ReportImporter(BulkImporter):
         pending = {entry.position: entry for entry in entries}
         try:
             grant, dataset = self._preparer.get_usable_grant(grant_id)
-            accesses: list[ReportedAccess] = []
+            accesses: list[ExternalAccess] = []
             for entry in entries:
-                assert entry.report is not None, "a provider's stream consists of reports"
+                assert entry.report is not None, "a provider's stream has no acknowledgements"
                 try:
-                    accesses.append(resolve_report(grant, dataset, entry.report, entry.exchange_id))
+                    accesses.append(resolve_access(grant, dataset, entry.report, entry.exchange_id))
                 except ExchangeRefused as error:
                     result.refuse(entry.position, error.code, error.detail)
                     del pending[entry.position]
@@ -591,13 +591,13 @@ class ReportImporter(BulkImporter):
         ]
 
     def _matches_recorded(self, entry: StreamEntry) -> bool:
-        assert entry.report is not None, "a provider's stream consists of reports"
+        assert entry.report is not None, "a provider's stream has no acknowledgements"
         stored = self._vault.get(entry.exchange_id)
-        return stored is None or stored.query == encode_report(entry.report)
+        return stored is None or stored.query == encode_external_exchange(entry.report)
 
 
 class AcknowledgementImporter(BulkImporter):
-    """Imports a consumer's acknowledgements of reported exchanges.
+    """Imports a consumer's acknowledgements of external exchanges.
 
     The consumer cannot open the receipt's commitments, so they repeat none. They confirm that the
     exchange took place, and not its content.
@@ -648,20 +648,20 @@ class AcknowledgementImporter(BulkImporter):
             assert location is not None, "a listed receipt is on the ledger"
             items = {
                 receipt.exchange_id: build_acknowledgement(receipt, record_id)
-                for receipt in self._read_reported_receipts(grant, location.leaf_index)
+                for receipt in self._read_external_receipts(grant, location.leaf_index)
             }
             if location.height <= certified_height:
                 self._journal.index_receipts(grant_id, number, items.values())
             found = items.get(exchange_id)
         return found
 
-    def _read_reported_receipts(self, grant: Grant, leaf_index: int) -> Iterator[Receipt]:
-        """Yield the receipts of a grant's reported exchanges in one record."""
+    def _read_external_receipts(self, grant: Grant, leaf_index: int) -> Iterator[Receipt]:
+        """Yield the receipts of a grant's external exchanges in one record."""
         for line, item in read_items(
             self._node, leaf_index, kind="exchange.receipts", department=grant.request.provider
         ):
-            is_reported = item.exchange_id.endswith(REPORTED_ID_SUFFIX)
-            if isinstance(item, Receipt) and is_reported and line.grant_id == grant.grant_id:
+            is_external = item.exchange_id.endswith(EXTERNAL_ID_SUFFIX)
+            if isinstance(item, Receipt) and is_external and line.grant_id == grant.grant_id:
                 yield item
 
 

@@ -15,5 +15,5 @@ Start with `server.Provider.serve`, which leads a request through these steps:
 A refused request is recorded as a denial (`denials`), and the receipt of an incomplete release is
 voided (`voids`). For a write, the receipt is certified before the service is called
 (`write_executor`). If the department's own gateway serves the data and asks first, the node only
-authorizes the exchange and certifies its receipt (`report_checker`).
+authorizes the exchange and certifies its receipt (`external_authorizer`).
 """

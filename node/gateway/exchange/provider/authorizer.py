@@ -14,7 +14,7 @@ from contracts.exchanges import (
     parse_request,
     parse_signed_request,
 )
-from contracts.external_exchanges import REPORTED_ID_SUFFIX
+from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from ledger.errors import Malformed
@@ -123,12 +123,12 @@ class RequestAuthorizer:
         """Mark an exchange id as used. Return False if it was used before.
 
         The vault remembers every id that may have a receipt, even after a restart. The suffix of
-        reported exchanges is reserved, because a consumer could search for a nonce that yields it.
+        external exchanges is reserved, because a consumer could search for a nonce that yields it.
 
         Raises:
             Unavailable: The vault cannot be read.
         """
-        if exchange_id.endswith(REPORTED_ID_SUFFIX):
+        if exchange_id.endswith(EXTERNAL_ID_SUFFIX):
             return False
         if exchange_id in self._seen_ids or self._vault.has_entry(exchange_id):
             return False

@@ -4,13 +4,13 @@ import asyncio
 import secrets
 
 from common.error_codes import is_failure
-from contracts.external_exchanges import Report, reported_exchange_id
+from contracts.external_exchanges import Report, external_exchange_id
 from contracts.grants import Grant, find_grant_refusal
 from contracts.limits import Counts
 from ledger.codec import encode
 from node.gateway.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
-from node.gateway.exchange.external_receipts import ReceiptPreparer, resolve_report
+from node.gateway.exchange.external_receipts import ReceiptPreparer, resolve_access
 from node.gateway.exchange.provider.denials import DenialRecorder
 from node.gateway.exchange.provider.receipt_certifier import TIMED_OUT
 from node.gateway.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
@@ -21,7 +21,7 @@ from node.replication.replica import ports
 from node.replication.runtime.node import Node
 
 
-class ReportChecker:
+class ExternalAuthorizer:
     """Enforces grants for a gateway that asks before each exchange.
 
     An exchange is allowed only once its receipt is certified. The contract refuses a receipt that
@@ -47,10 +47,10 @@ class ReportChecker:
         self._reservations = Reservations(vault)
         self._batcher = Batcher("exchange.receipts", node=node, author=author, persist=vault.begin)
 
-    async def check(self, grant: Grant, report: Report) -> tuple[bytes, bytes]:
+    async def check(self, grant: Grant, exchange: Report) -> tuple[bytes, bytes]:
         """Authorize an exchange under a grant with external delivery, and certify its receipt.
 
-        Each call is a new exchange whatever the report's id, so a permission cannot be replayed.
+        Each call is a new exchange whatever its message id, so a permission cannot be replayed.
 
         Returns:
             The exchange id, and the id of the record that contains the receipt.
@@ -59,10 +59,10 @@ class ReportChecker:
             ExchangeRefused: The exchange must not take place. A refusal is recorded as a denial.
             Unavailable: The vault cannot be accessed.
         """
-        exchange_id = reported_exchange_id(grant.grant_id, secrets.token_hex(32))
+        exchange_id = external_exchange_id(grant.grant_id, secrets.token_hex(32))
         await self._vault.ready()
         try:
-            submitted = await self._submit(grant.grant_id, report, exchange_id)
+            submitted = await self._submit(grant.grant_id, exchange, exchange_id)
             await asyncio.wait([submitted], timeout=TIMEOUT_S)
             outcome = submitted.result() if submitted.done() else TIMED_OUT
             if isinstance(outcome, CertifiedItem):
@@ -71,7 +71,9 @@ class ReportChecker:
             raise ExchangeRefused(rejection.code, rejection.detail)
         except ExchangeRefused as error:
             if not is_failure(error.code) and grant.request.provider == self._department:
-                request = self._preparer.build_request(grant, report, exchange_id, report.fields)
+                request = self._preparer.build_request(
+                    grant, exchange, exchange_id, exchange.fields
+                )
                 self._denials.record(request, error.code)
             raise
 
@@ -80,15 +82,15 @@ class ReportChecker:
         await self._batcher.stop()
 
     async def _submit(
-        self, grant_id: bytes, report: Report, exchange_id: bytes
+        self, grant_id: bytes, exchange: Report, exchange_id: bytes
     ) -> asyncio.Future[Outcome]:
         """Authorize an exchange, reserve it against the grant's limits, and queue its receipt."""
         grant, dataset = self._preparer.get_usable_grant(grant_id)
         limits = grant.request.limits
         now_ms = self._node.ledger_clock.now_ms()
-        self._check_terms(grant, report, time_ms=now_ms)
-        access = resolve_report(grant, dataset, report, exchange_id)
-        amount = Counts(0, report.rows, report.size_bytes)
+        self._check_terms(grant, exchange, time_ms=now_ms)
+        access = resolve_access(grant, dataset, exchange, exchange_id)
+        amount = Counts(0, exchange.rows, exchange.size_bytes)
         charged = Counts()
         raise_if_refused(self._reservations.begin(grant, time_ms=now_ms))
         try:
@@ -115,15 +117,15 @@ class ReportChecker:
         )
         return submitted
 
-    def _check_terms(self, grant: Grant, report: Report, *, time_ms: int) -> None:
+    def _check_terms(self, grant: Grant, exchange: Report, *, time_ms: int) -> None:
         """Apply the rules that only an exchange which has yet to take place must pass."""
         limits = grant.request.limits
         if self._revocations.is_pending(grant.grant_id):
             raise ExchangeRefused(REVOCATION_PENDING.code, REVOCATION_PENDING.detail)
-        if report.application is None and grant.request.applications:
+        if exchange.application is None and grant.request.applications:
             raise ExchangeRefused("application-not-granted", "state the consumer's application")
-        if (limits.rows_max and not report.rows) or (
-            limits.size_bytes_max and not report.size_bytes
+        if (limits.rows_max and not exchange.rows) or (
+            limits.size_bytes_max and not exchange.size_bytes
         ):
             raise ExchangeRefused(
                 "not-enforceable", "the grant limits an amount that is not stated"

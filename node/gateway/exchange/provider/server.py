@@ -35,7 +35,7 @@ from node.gateway.exchange.provider.exchange_table import (
     ExchangeTable,
     ProviderExchange,
 )
-from node.gateway.exchange.provider.external_authorizer import ReportChecker
+from node.gateway.exchange.provider.external_authorizer import ExternalAuthorizer
 from node.gateway.exchange.provider.preparation import Preparation
 from node.gateway.exchange.provider.readiness import POLL_S, Readiness
 from node.gateway.exchange.provider.receipt_certifier import TIMED_OUT, ReceiptCertifier
@@ -176,7 +176,7 @@ class Provider:
         )
 
     @cached_property
-    def report_preparer(self) -> ReceiptPreparer:
+    def external_preparer(self) -> ReceiptPreparer:
         """Prepares receipts for the exchanges through the department's own gateway."""
         department = self._author.department
         return ReceiptPreparer(
@@ -184,13 +184,13 @@ class Provider:
         )
 
     @cached_property
-    def report_checker(self) -> ReportChecker:
+    def external_authorizer(self) -> ExternalAuthorizer:
         """Enforces grants for the department's own gateway."""
-        return ReportChecker(
+        return ExternalAuthorizer(
             node=self._node,
             author=self._author,
             vault=self._vault,
-            preparer=self.report_preparer,
+            preparer=self.external_preparer,
             revocations=self.revocations.pending,
             denials=self._denials,
         )
@@ -232,7 +232,7 @@ class Provider:
         await asyncio.gather(*waits, return_exceptions=True)
         self._table.stop_all(RpcError("out-of-service", STOPPING))
         await self._certifier.stop()
-        await self.report_checker.stop()
+        await self.external_authorizer.stop()
         await self._tasks.join()
         await self._denials.stop()
         await self._voids.stop()

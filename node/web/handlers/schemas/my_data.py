@@ -120,7 +120,7 @@ class AccessLogEntry(BaseModel):
         named_in_request: The provider states that the request identified the person. If false,
             she may appear only in the response. This is not proven.
         reported: The provider's own gateway carried out the exchange and reported it. The time is
-            that of the report, and the ledger cannot show that every such exchange was reported.
+            when it was reported, and the ledger cannot show that every such exchange was.
         fields: The requested fields that are about the person, sorted. For folded accesses, all
             fields that any of them requested.
         description, legal_reference: The grant's purpose in plain language, and its law. Empty if

@@ -17,7 +17,7 @@ from pydantic import BaseModel
 
 from common.error_codes import is_failure
 from contracts.catalogue import Dataset
-from contracts.external_exchanges import HexDigest, MessageId, Report, reported_exchange_id
+from contracts.external_exchanges import HexDigest, MessageId, Report, external_exchange_id
 from contracts.grants import get_grant
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.external.bulk import (
@@ -33,7 +33,7 @@ from node.replication.credentials.tokens import Token
 from node.web.handlers.catch_up import catch_up, catch_up_with_grant
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem, refusal_problem
-from node.web.handlers.scope import get_reportable_grant
+from node.web.handlers.scope import get_external_grant
 from node.web.http.authorization import DepartmentDep, Reporter
 from node.web.http.openapi_bodies import BYTES_TYPE, consumes
 from node.web.http.routing import StrictRoute
@@ -41,7 +41,7 @@ from node.web.http.routing import StrictRoute
 router = APIRouter(prefix="/reports", tags=["exchanges"], route_class=StrictRoute)
 
 ENTRY_BYTES_MAX = 16 * 1024
-"""Maximum size of one report or acknowledgement."""
+"""Maximum size of one exchange or acknowledgement."""
 
 ENTRY_BYTES_MIN = 64
 """An entry contains a grant id, so shorter lines are malformed."""
@@ -112,15 +112,15 @@ async def report_exchanges(
 ) -> ReportResult:
     """Record exchanges that this provider's gateway has carried out: one as JSON, or a stream.
 
-    A report has `grant_id`, and optionally `id`, `case`, `subjects`, `fields`, `mode`,
+    An exchange has `grant_id`, and optionally `id`, `case`, `subjects`, `fields`, `mode`,
     `application`, `official`, `time_ms`, `rows`, `size_bytes`, `request_sha256` and
     `response_sha256`. The node makes a receipt with subject tags for each.
 
-    Reports with an `id` are idempotent. If a request is interrupted, send it again: immediately to
-    this node, or after two minutes to another node of the department.
+    Exchanges with an `id` are recorded once. If a request is interrupted, send it again:
+    immediately to this node, or after two minutes to another node of the department.
     """
     return await _ingest(
-        department, department.bulk_imports.receipts, request, _parse_report, token
+        department, department.bulk_imports.receipts, request, _parse_exchange, token
     )
 
 
@@ -128,7 +128,7 @@ async def report_exchanges(
 async def acknowledge_reports(
     department: DepartmentDep, token: Reporter, request: Request
 ) -> ReportResult:
-    """Confirm that this consumer received reported exchanges: one as JSON, or a stream.
+    """Confirm that this consumer received external exchanges: one as JSON, or a stream.
 
     An entry has `grant_id`, and either the gateway's `id` or the `exchange_id`.
     """
@@ -149,10 +149,10 @@ async def check_report(
     if len(body) > ENTRY_BYTES_MAX:
         raise Problem("body-too-large", _TOO_LONG)
     try:
-        report = _REPORT.decode(body)
+        exchange = _EXCHANGE.decode(body)
     except (ValueError, RecursionError) as error:
         raise Problem("invalid-request", str(error)[:300]) from None
-    return await _check(department, token, report.grant_id, lambda _: report, response)
+    return await _check(department, token, exchange.grant_id, lambda _: exchange, response)
 
 
 @router.get("/check")
@@ -177,7 +177,7 @@ async def check_subrequest(
     It refuses the call with 403 if that would need a body.
     """
 
-    def build_report(dataset: Dataset) -> Report:
+    def build_exchange(dataset: Dataset) -> Report:
         path, _, query = x_original_uri.partition("?")
         original = HttpRequest(x_original_method, path, query, tuple(request.headers.items()), b"")
         call = parse_subrequest(dataset, original, has_body=x_original_length != "0")
@@ -195,20 +195,20 @@ async def check_subrequest(
         except msgspec.ValidationError as error:
             raise CallRefused("invalid-report", str(error)) from None
 
-    return await _check(department, token, concordat_grant, build_report, response)
+    return await _check(department, token, concordat_grant, build_exchange, response)
 
 
 async def _check(
     department: DepartmentContext,
     token: Token,
     grant_id: str,
-    build_report: Callable[[Dataset], Report],
+    build_exchange: Callable[[Dataset], Report],
     response: Response,
 ) -> CheckResult:
     await catch_up_with_grant(department, bytes.fromhex(grant_id))
     try:
-        grant, dataset = get_reportable_grant(department, token, bytes.fromhex(grant_id))
-        ids = await department.provider.report_checker.check(grant, build_report(dataset))
+        grant, dataset = get_external_grant(department, token, bytes.fromhex(grant_id))
+        ids = await department.provider.external_authorizer.check(grant, build_exchange(dataset))
     except (CallRefused, ExchangeRefused) as error:
         if is_failure(error.code):
             raise refusal_problem(ExchangeRefused(error.code, error.detail)) from None
@@ -283,7 +283,7 @@ async def _enforce_scope(
         await catch_up(department)
     for grant_id in grant_ids:
         try:
-            get_reportable_grant(department, token, grant_id)
+            get_external_grant(department, token, grant_id)
         except ExchangeRefused as error:
             refusals[grant_id] = error.code, error.detail
     return [
@@ -296,7 +296,7 @@ async def _enforce_scope(
 
 # Parsing: frames to entries.
 
-_REPORT = msgspec.json.Decoder(Report)
+_EXCHANGE = msgspec.json.Decoder(Report)
 _DELIVERY = msgspec.json.Decoder(ReportedDelivery)
 
 
@@ -312,18 +312,18 @@ def _parse_frames(first_position: int, frames: Sequence[bytes], parse: _Parse) -
     return entries
 
 
-def _parse_report(position: int, frame: bytes) -> StreamEntry:
-    report = _REPORT.decode(frame)
-    grant_id = bytes.fromhex(report.grant_id)
-    exchange_id = reported_exchange_id(grant_id, report.id or secrets.token_hex(32))
-    return StreamEntry(position, grant_id, exchange_id, report)
+def _parse_exchange(position: int, frame: bytes) -> StreamEntry:
+    exchange = _EXCHANGE.decode(frame)
+    grant_id = bytes.fromhex(exchange.grant_id)
+    exchange_id = external_exchange_id(grant_id, exchange.id or secrets.token_hex(32))
+    return StreamEntry(position, grant_id, exchange_id, exchange)
 
 
 def _parse_delivery(position: int, frame: bytes) -> StreamEntry:
     delivery = _DELIVERY.decode(frame)
     grant_id = bytes.fromhex(delivery.grant_id)
     if delivery.id is not None and delivery.exchange_id is None:
-        return StreamEntry(position, grant_id, reported_exchange_id(grant_id, delivery.id))
+        return StreamEntry(position, grant_id, external_exchange_id(grant_id, delivery.id))
     if delivery.id is None and delivery.exchange_id is not None:
         return StreamEntry(position, grant_id, bytes.fromhex(delivery.exchange_id))
     raise ValueError("an acknowledgement needs either id or exchange_id")

@@ -30,7 +30,7 @@ from system.faults.availability.traffic import Applications, count_errors, selec
 SUCCESS_RATIO_MIN = 0.999
 FAULT_DURATIONS_S = (10, 25)
 SAMPLE_INTERVAL_S = 2.0
-REPORT_COLUMNS = 10
+TABLE_COLUMNS = 10
 
 RESTARTING = (
     *("power-loss", "killed-node", "rolling-restart", "lost-leader", "clock-ahead", "clock-behind"),
@@ -157,8 +157,8 @@ def _read_resources(pid: int) -> Resources:
 
 
 def _tabulate(readings: Readings) -> Table:
-    step_s = max(series[-1][0] for series in readings.values()) / REPORT_COLUMNS
-    ends_s = [step_s * (number + 1) for number in range(REPORT_COLUMNS)]
+    step_s = max(series[-1][0] for series in readings.values()) / TABLE_COLUMNS
+    ends_s = [step_s * (number + 1) for number in range(TABLE_COLUMNS)]
     table = Table("node", "resource", title="lowest and highest use in the time up to each minute")
     for end_s in ends_s:
         table.add_column(f"{end_s / 60:.1f}", justify="right")

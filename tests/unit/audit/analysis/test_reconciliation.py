@@ -42,8 +42,8 @@ def test_exactly_five_discrepancies_are_found_among_1000_exchanges() -> None:
     for value, field in altered.items():
         book.acknowledge([value], **{field: bytes(32)})
     book.acknowledge([ghost])
-    report = Verifier(book.branch.genesis, book.branch).run()
-    assert [finding.code for finding in report.findings] == ["certificate-missing"]
+    result = Verifier(book.branch.genesis, book.branch).run()
+    assert [finding.code for finding in result.findings] == ["certificate-missing"]
     found = book.later()
     assert sorted(reported(found)) == sorted(
         [

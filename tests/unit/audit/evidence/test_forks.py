@@ -31,8 +31,8 @@ def trunk(consortium: InMemoryConsortium) -> Branch:
 
 
 def test_forged_test_branch_passes_verification(trunk: Branch) -> None:
-    report = Verifier(trunk.genesis, trunk).run()
-    assert report.findings == [] and report.height == 9 and len(report.signers) == 5
+    result = Verifier(trunk.genesis, trunk).run()
+    assert result.findings == [] and result.height == 9 and len(result.signers) == 5
 
 
 def test_equal_ledgers_compare_as_same(trunk: Branch) -> None:

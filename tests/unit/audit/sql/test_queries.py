@@ -274,9 +274,9 @@ def test_verification_counts_missing_attachments(
 ) -> None:
     target, data = stripped
     with DirectorySource(data) as source:
-        report = Verifier(target.branch.genesis, source).run()
-    assert [finding.code for finding in report.findings] == ["key-missing"]
-    assert "2 present, 3 missing" in report.failed_steps["leaves"].detail
+        result = Verifier(target.branch.genesis, source).run()
+    assert [finding.code for finding in result.findings] == ["key-missing"]
+    assert "2 present, 3 missing" in result.failed_steps["leaves"].detail
 
 
 def deny(target: TargetLedger, number: int) -> None:

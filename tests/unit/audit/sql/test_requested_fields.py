@@ -14,7 +14,7 @@ from audit.openings import OpenedGroup, Opening
 from audit.sql.requested_fields import REQUESTED_FIELDS_FILE
 from cli.main import main
 from cli.output import CommandError
-from contracts.external_exchanges import Report, encode_report
+from contracts.external_exchanges import Report, encode_external_exchange
 from node.gateway.exchange.openings import requested_fields
 from unit.audit.analysis.fake_provider import Provider, people
 
@@ -112,7 +112,9 @@ def test_damaged_file_is_reported(auditor: Auditor) -> None:
 
 @pytest.mark.parametrize(("reported", "expected"), [((), None), (("name",), ["name"])])
 def test_report_without_fields_states_none(reported: tuple[str, ...], expected: Any) -> None:
-    entry = Mock(fields=("name",), query=encode_report(Report(grant_id="0" * 64, fields=reported)))
+    entry = Mock(
+        fields=("name",), query=encode_external_exchange(Report(grant_id="0" * 64, fields=reported))
+    )
     assert requested_fields(Mock(offer=Mock(delivery="external")), entry) == expected
 
 

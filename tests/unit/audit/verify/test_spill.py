@@ -90,10 +90,10 @@ def test_verification_result_is_same_with_minimal_memory(tmp_path: Path) -> None
         branch.block(receipts(consortium, "health", asked.record_id, range(start, start + 1)))
     branch.certify(("health",))
     with LevelDbScratchStore(tmp_path / "scratch") as scratch:
-        report = Verifier(branch.genesis, branch, scratch=scratch).run()
+        result = Verifier(branch.genesis, branch, scratch=scratch).run()
         assert any(scratch.scan(b"n", b"o"))
-    assert report == Verifier(branch.genesis, branch).run()
-    assert report.is_valid
+    assert result == Verifier(branch.genesis, branch).run()
+    assert result.is_valid
 
 
 def test_temporary_scratch_store_is_removed(tmp_path: Path, monkeypatch) -> None:

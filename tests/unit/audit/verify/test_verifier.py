@@ -10,7 +10,7 @@ from support.leveldb_ledger import build_populated_store
 
 from audit.verify.findings import FINDINGS
 from audit.verify.trusted_checkpoint import CheckpointStoreCorrupt, TrustedCheckpointStore
-from audit.verify.verifier import Level, Report, SourceUnreadable, Verifier
+from audit.verify.verifier import AuditResult, Level, SourceUnreadable, Verifier
 from common import leveldb
 from ledger import store_keys
 from ledger.anchors import Anchor
@@ -62,7 +62,9 @@ def genesis(recorded: tuple[dict[bytes, bytes], InMemoryConsortium]) -> GenesisF
     return recorded[1].genesis_file
 
 
-def audited(store: MemoryStore, genesis: GenesisFile, seen: Checkpoint | None = None) -> Report:
+def audited(
+    store: MemoryStore, genesis: GenesisFile, seen: Checkpoint | None = None
+) -> AuditResult:
     return Verifier(genesis, store, trusted_checkpoint=seen).run()
 
 
@@ -238,9 +240,9 @@ CASES: dict[str, tuple[Callable[[MemoryStore], None], set[str]]] = {
 
 
 def test_untouched_store_is_valid(store: MemoryStore, genesis: GenesisFile) -> None:
-    report = audited(store, genesis)
-    assert report.findings == [] and report.is_valid
-    assert set(report.steps) >= {"genesis", "leaves", "blocks", "contracts", "store", "raft-log"}
+    result = audited(store, genesis)
+    assert result.findings == [] and result.is_valid
+    assert set(result.steps) >= {"genesis", "leaves", "blocks", "contracts", "store", "raft-log"}
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -249,19 +251,19 @@ def test_tampering_is_detected_with_expected_finding(
 ) -> None:
     tamper, codes = CASES[name]
     tamper(store)
-    report = audited(store, genesis)
-    found = {finding.code for finding in report.findings}
-    assert codes <= found, report.findings
-    assert report.findings[0].code in codes
-    assert all(finding.location and finding.explanation.remedy for finding in report.findings)
+    result = audited(store, genesis)
+    found = {finding.code for finding in result.findings}
+    assert codes <= found, result.findings
+    assert result.findings[0].code in codes
+    assert all(finding.location and finding.explanation.remedy for finding in result.findings)
 
 
 def test_each_level_performs_only_its_documented_checks(
     store: MemoryStore, genesis: GenesisFile
 ) -> None:
     def found(level: Level) -> set[str]:
-        report = Verifier(genesis, store, level=level).run()
-        return {finding.code for finding in report.findings}
+        result = Verifier(genesis, store, level=level).run()
+        return {finding.code for finding in result.findings}
 
     assert found("structure") == found("signatures") == found("full") == set()
     shallow, deep = (Verifier(genesis, store, level=level).run() for level in ("structure", "full"))
@@ -324,8 +326,8 @@ def test_source_failure_is_reported_as_finding(store: MemoryStore, genesis: Gene
         def get(self, key: bytes) -> bytes | None:
             raise SourceUnreadable("the disk is gone")
 
-    report = audited(Failing(store.values), genesis)
-    assert [f.code for f in report.findings] == ["store-unreadable"]
+    result = audited(Failing(store.values), genesis)
+    assert [f.code for f in result.findings] == ["store-unreadable"]
 
 
 def test_every_finding_code_has_test_case() -> None:

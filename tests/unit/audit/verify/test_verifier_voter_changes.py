@@ -15,7 +15,7 @@ from support.forged_ledgers import Branch, make_successor_genesis, write_store
 from audit.sources.directory import DirectorySource
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.findings import FINDINGS
-from audit.verify.verifier import Report, Verifier
+from audit.verify.verifier import AuditResult, Verifier
 from contracts.governance import Ballot, Propose
 from contracts.keys import KeyAdd, KeyRevoke
 from contracts.membership import Action, ChangeVoters
@@ -86,22 +86,22 @@ def certified(**changes: tuple[str, ...] | None) -> Branch:
     return branch
 
 
-def audited(branch: Branch) -> Report:
+def audited(branch: Branch) -> AuditResult:
     return Verifier(branch.genesis, branch).run()
 
 
-def codes(report: Report) -> list[str]:
-    return [finding.code for finding in report.findings]
+def codes(result: AuditResult) -> list[str]:
+    return [finding.code for finding in result.findings]
 
 
 def test_ledger_is_verified_against_voters_of_each_block(tmp_path) -> None:
     branch = certified()
-    report = audited(branch)
-    assert report.findings == []
-    assert report.certified is not None
-    assert report.certified.height == END
-    assert report.signers == (HOUSING, TOURISM)
-    assert "the voters changed 2 times" in report.steps["certificates"]
+    result = audited(branch)
+    assert result.findings == []
+    assert result.certified is not None
+    assert result.certified.height == END
+    assert result.signers == (HOUSING, TOURISM)
+    assert "the voters changed 2 times" in result.steps["certificates"]
     with DirectorySource(write_store(branch, tmp_path / "data")) as source:
         assert Verifier(branch.genesis, source).run().findings == []
 
@@ -135,9 +135,9 @@ INVALID: dict[str, dict[str, tuple[str, ...]]] = {
 def test_certificate_without_required_quorums_is_detected(
     changes: dict[str, tuple[str, ...]],
 ) -> None:
-    report = audited(certified(**changes))
+    result = audited(certified(**changes))
     [height] = [int(name[1:]) for name in changes]
-    assert (report.findings[0].code, report.findings[0].location) == (
+    assert (result.findings[0].code, result.findings[0].location) == (
         "certificate-invalid",
         f"certificate {height}",
     )
@@ -145,11 +145,11 @@ def test_certificate_without_required_quorums_is_detected(
 
 @pytest.mark.parametrize("height", [ENTERED, LEFT])
 def test_nothing_is_certified_after_uncertified_voter_change(height: int) -> None:
-    report = audited(certified(**{f"h{height}": None}))
-    assert codes(report) == ["voter-change-uncertified"]
-    assert report.findings[0].location == f"block {height}"
-    assert report.certified is not None
-    assert report.certified.height == height - 1
+    result = audited(certified(**{f"h{height}": None}))
+    assert codes(result) == ["voter-change-uncertified"]
+    assert result.findings[0].location == f"block {height}"
+    assert result.certified is not None
+    assert result.certified.height == height - 1
 
 
 def test_trailing_uncertified_voter_change_is_not_finding() -> None:
@@ -157,10 +157,10 @@ def test_trailing_uncertified_voter_change_is_not_finding() -> None:
     branch.certify((CIVIL, HOUSING))
     branch.block(steps=True)
     branch.block()
-    report = audited(branch)
-    assert report.findings == []
-    assert report.certified is not None
-    assert report.certified.height == DECIDED
+    result = audited(branch)
+    assert result.findings == []
+    assert result.certified is not None
+    assert result.certified.height == DECIDED
 
 
 @pytest.mark.parametrize(("height", "found"), [(ENTERED, True), (LEFT, True), (END, False)])
@@ -169,8 +169,8 @@ def test_predecessor_ledger_needs_certificate_for_each_change(height: int, found
     branch = certified(**{f"h{each}": None for each in range(height, END)})
     branch.is_full_store = False
     last = parse_certificate(branch.values.pop(store_keys.certificate_key(Height(END))))
-    report = Verifier(make_successor_genesis(branch, last), branch).run()
-    places = [each.location for each in report.findings if each.code == "voter-change-uncertified"]
+    result = Verifier(make_successor_genesis(branch, last), branch).run()
+    places = [each.location for each in result.findings if each.code == "voter-change-uncertified"]
     assert places == ([f"block {height}"] if found else [])
 
 
@@ -202,14 +202,14 @@ def test_self_certified_takeover_by_outsiders_is_rejected() -> None:
     branch.block()
     branch.certify((TOURISM, TRANSPORT))
     assert branch.replay.tip.voters == VoterSets(others)
-    report = audited(branch)
-    assert codes(report) == [
+    result = audited(branch)
+    assert codes(result) == [
         "certificate-invalid",
         "certificate-invalid",
         "voter-change-uncertified",
     ]
-    assert report.certified is not None
-    assert report.certified.height == 1
+    assert result.certified is not None
+    assert result.certified.height == 1
 
 
 # Ledgers whose voters or keys differ from what their records decided.
@@ -238,16 +238,16 @@ def test_header_with_undecided_voters_is_detected(forge) -> None:
     branch = grown(3)
     branch.certify((CIVIL, HEALTH))
     forge(branch)
-    report = audited(branch)
-    assert codes(report) == ["wrong-block"]
-    assert "voters" in report.findings[0].detail
+    result = audited(branch)
+    assert codes(result) == ["wrong-block"]
+    assert "voters" in result.findings[0].detail
 
 
 def test_header_that_omits_configuration_change_is_detected() -> None:
     branch = grown(ENTERED)
     replace_header_voters(branch, VoterSets(OLD))
-    report = audited(branch)
-    [finding] = [each for each in report.findings if each.code == "entry-invalid"]
+    result = audited(branch)
+    [finding] = [each for each in result.findings if each.code == "entry-invalid"]
     assert finding.location == f"Raft entry {ENTERED}"
     assert "applied a different voter change" in finding.detail
 
@@ -291,9 +291,9 @@ def test_record_signed_with_revoked_key_is_detected() -> None:
     branch.values[store_keys.leaf_key(LeafIndex(tip.tree_size))] = encode(
         msgspec.structs.replace(header, record_count=1)
     )
-    report = audited(branch)
-    assert codes(report)[0] == "record-refused"
-    assert "unknown-key" in report.findings[0].detail
+    result = audited(branch)
+    assert codes(result)[0] == "record-refused"
+    assert "unknown-key" in result.findings[0].detail
 
 
 def test_entry_by_node_not_yet_admitted_is_detected() -> None:
@@ -313,9 +313,9 @@ def test_compacted_log_is_valid_from_its_first_entry() -> None:
     for index in range(1, LEFT + 1):
         del branch.values[store_keys.entry_key(index)]
     branch.values[store_keys.FIRST_ENTRY_MARK] = encode((LEFT, 1, digest))
-    report = audited(branch)
-    assert report.findings == []
-    assert report.steps["raft-log"] == "1 entries signed by their leaders, starting at index 8"
+    result = audited(branch)
+    assert result.findings == []
+    assert result.steps["raft-log"] == "1 entries signed by their leaders, starting at index 8"
     branch.values[store_keys.FIRST_ENTRY_MARK] = encode((LEFT, 1, bytes(32)))
     assert codes(audited(branch)) == ["metadata-invalid", "entry-invalid"]
     branch.values[store_keys.FIRST_ENTRY_MARK] = b"words"

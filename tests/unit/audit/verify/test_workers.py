@@ -16,7 +16,7 @@ from support.requirements import needs_package
 from audit.verify import workers
 from audit.verify.segment_reader import SEGMENT_BYTES_MAX, verify_segments
 from audit.verify.segments import SegmentSubmitter, verify_inline
-from audit.verify.verifier import Report, Verifier
+from audit.verify.verifier import AuditResult, Verifier
 from audit.verify.workers import DaskCluster, LocalWorkerPool, WorkersUnavailable
 from contracts.exchanges import ReceiptLine, Receipts
 from contracts.grants import GrantApprove
@@ -57,7 +57,7 @@ def forged(branch: Branch) -> Branch:
     return other
 
 
-def audited(branch: Branch, judge: SegmentSubmitter) -> Report:
+def audited(branch: Branch, judge: SegmentSubmitter) -> AuditResult:
     return Verifier(branch.genesis, branch, submit=judge).run()
 
 

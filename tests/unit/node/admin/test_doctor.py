@@ -18,7 +18,7 @@ from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 from consensus.messages import PROTOCOL_VERSION
 from node.admin.commands import main
 from node.admin.doctor import run_checks
-from node.admin.doctor.output import format_report
+from node.admin.doctor.output import format_checks
 from node.admin.doctor.running_node import _check_http
 from node.config import load_config
 from node.replication.credentials.identity import load_genesis, load_identity
@@ -334,7 +334,7 @@ def test_non_http_server_on_http_port_is_reported(node_dir: Path) -> None:
 
 
 def test_report_contains_no_control_characters() -> None:
-    shown = format_report([HealthCheck("alarm", "ok", "a\x1b[2J\x07b\nFAILED", "c\u202ed")])
+    shown = format_checks([HealthCheck("alarm", "ok", "a\x1b[2J\x07b\nFAILED", "c\u202ed")])
     assert all(each.isprintable() for each in shown.splitlines()) and "\nFAILED" not in shown
 
 
@@ -388,7 +388,7 @@ def test_unreachable_identity_provider_is_named_but_does_not_fail_validation(
     path, issuer = bootstrap_single_node(tmp_path) / "node.toml", "https://127.0.0.1:1"
     with path.open("a", encoding="utf-8") as file:
         file.write(f'[console]\nissuer = "{issuer}"\nclient_id = "a"\npublic_url = "https://b"\n')
-    report = CliRunner().invoke(main, ["doctor", "--format=json", "--config", str(path)]).stdout
-    [check] = [check for check in json.loads(report)["checks"] if check["name"] == "issuers"]
+    output = CliRunner().invoke(main, ["doctor", "--format=json", "--config", str(path)]).stdout
+    [check] = [check for check in json.loads(output)["checks"] if check["name"] == "issuers"]
     assert (check["state"], issuer in check["text"]) == ("failed", True)
     assert "issuers" not in {check.name for check in run_checks(path, live=False)}

@@ -46,8 +46,8 @@ def test_state_root_is_independent_of_page_flush_timing(tmp_path: Path, late_max
     genesis = builder.consortium.genesis_file
     builder.close()
     with DirectorySource(tmp_path / "data") as source:
-        report = Verifier(genesis, source).run()
-    assert not report.findings
+        result = Verifier(genesis, source).run()
+    assert not result.findings
 
 
 def corrupt_store(

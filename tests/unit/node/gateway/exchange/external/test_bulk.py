@@ -12,7 +12,7 @@ from support.factories import START_MS
 from support.leveldb_ledger import GRANT_TERMS
 
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
-from contracts.external_exchanges import reported_exchange_id
+from contracts.external_exchanges import external_exchange_id
 from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.codec import encode
@@ -21,7 +21,7 @@ from node.gateway.exchange.batcher import ACTOR
 from node.gateway.exchange.external.bulk import (
     AcknowledgementImporter,
     ImportInterrupted,
-    ReportImporter,
+    ReceiptImporter,
 )
 from node.gateway.exchange.external.bulk_journal import BulkJournal
 from node.replication.credentials.identity import create_identity
@@ -54,7 +54,7 @@ class FakeLedger(dict[bytes, bytes]):
 
 
 def exchange(height: int) -> bytes:
-    return reported_exchange_id(ZERO, str(height))
+    return external_exchange_id(ZERO, str(height))
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def test_exchanges_are_journaled_once_block_is_certified(
             return committed
 
         node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=read_barrier)
-        bulk = ReportImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
+        bulk = ReceiptImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
         await bulk._sync_journal()
         assert journaled() == {exchange(1)}
         assert journal.next_leaf("r") == 4
@@ -137,7 +137,7 @@ def test_journal_does_not_skip_blocks_that_are_not_backfilled_yet(
         events = Notifier(height=2, certified_height=2)
         barrier = AsyncMock(return_value=2)
         node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=barrier)
-        bulk = ReportImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
+        bulk = ReceiptImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
         with pytest.raises(ImportInterrupted, match="backfilling"):
             await bulk._sync_journal()
         ledger.add(author, 1, "sidecar")
