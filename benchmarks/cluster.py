@@ -64,7 +64,7 @@ class BenchCluster:
         """Return the total resource usage of the node processes."""
         return usage(self.cluster.pids())
 
-    def syncs(self) -> float | None:
+    def fsyncs(self) -> float | None:
         """Return the total number of synced writes on all nodes."""
         return sum(self.metrics(name)["concordat_store_batches_total"] for name in self.names)
 

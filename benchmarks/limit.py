@@ -1,6 +1,6 @@
 """The theoretical throughput limit if nodes did only the unavoidable work.
 
-The model counts signing, signature verification, hashing and sequential synced writes. Decoding,
+The model counts signing, signature verification, hashing and sequential fsynced writes. Decoding,
 execution, storage, networking and clients are assumed to be free.
 """
 
@@ -18,8 +18,8 @@ tree nodes.
 RECEIPT_HASHES = 4
 """Hashes per receipt in a large record: a leaf and an inner node in both trees (ADR 0003)."""
 
-BLOCK_SYNCS = 2
-"""Sequential synced writes per block.
+BLOCK_FSYNCS = 2
+"""Sequential fsynced writes per block.
 
 A block is executed once its entry is durable on a majority, and signed once the block itself is
 durable.
@@ -28,12 +28,12 @@ durable.
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """The cost of one operation, summed over all nodes. `syncs` counts sequential syncs only."""
+    """The cost of one operation, summed over all nodes. `fsyncs` counts sequential fsyncs only."""
 
     checks: float
     signatures: float
     hashes: float
-    syncs: int
+    fsyncs: int
 
     def __add__(self, other: "Cost") -> "Cost":
         return Cost(*map(add, astuple(self), astuple(other)))
@@ -45,7 +45,7 @@ class Cost:
             + self.signatures * primitives.sign_us
             + self.hashes * primitives.hash_us
         ) / cores
-        return 1e6 / max(cpu_us, (self.syncs * primitives.sync_us + cpu_us) / in_flight)
+        return 1e6 / max(cpu_us, (self.fsyncs * primitives.sync_us + cpu_us) / in_flight)
 
 
 def records(nodes: int, in_flight: int) -> Cost:
@@ -54,7 +54,7 @@ def records(nodes: int, in_flight: int) -> Cost:
     For a certificate, each node signs once and verifies the other signatures of a majority.
     """
     share = nodes / min(in_flight, ReplicaSettings().block_records_max)
-    return Cost(nodes + share * (nodes // 2), share, nodes * RECORD_HASHES, BLOCK_SYNCS)
+    return Cost(nodes + share * (nodes // 2), share, nodes * RECORD_HASHES, BLOCK_FSYNCS)
 
 
 def receipts(nodes: int, in_record: int) -> Cost:
@@ -64,7 +64,7 @@ def receipts(nodes: int, in_record: int) -> Cost:
         record.checks / in_record,
         (1 + record.signatures) / in_record,
         record.hashes / in_record + nodes * RECEIPT_HASHES,
-        record.syncs,
+        record.fsyncs,
     )
 
 
@@ -74,7 +74,7 @@ def exchanges(nodes: int, in_flight: int) -> Cost:
     The response waits only for the receipt. Concurrent exchanges share their records.
     """
     receipt = receipts(nodes, in_flight)
-    return Cost(1, 1, 0, 0) + receipt + replace(receipt, syncs=0)
+    return Cost(1, 1, 0, 0) + receipt + replace(receipt, fsyncs=0)
 
 
 def approvals(nodes: int, in_flight: int) -> Cost:

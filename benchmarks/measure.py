@@ -13,13 +13,13 @@ from benchmarks.settings import Settings
 class System(Protocol):
     """A system under test.
 
-    `begin` is called once, after the warm-up. `syncs` and `wire_bytes` return running totals, or
+    `begin` is called once, after the warm-up. `fsyncs` and `wire_bytes` return running totals, or
     None if unknown.
     """
 
     def begin(self) -> None: ...
     def usage(self) -> Usage: ...
-    def syncs(self) -> float | None: ...
+    def fsyncs(self) -> float | None: ...
     def wire_bytes(self) -> int | None: ...
 
 
@@ -42,16 +42,16 @@ async def measure(
     await run(settings.warm_up_s)
     system.begin()
     runs: list[Run] = []
-    cpu_s, written, wire, syncs = 0.0, 0, 0, 0.0
-    has_sync_count = system.syncs() is not None
+    cpu_s, written, wire, fsyncs = 0.0, 0, 0, 0.0
+    has_fsync_count = system.fsyncs() is not None
     for _ in range(settings.runs):
         before_run()
-        before, synced, sent = system.usage(), system.syncs(), system.wire_bytes()
+        before, fsynced, sent = system.usage(), system.fsyncs(), system.wire_bytes()
         runs.append(await run(settings.seconds))
         after = system.usage()
         cpu_s += after.cpu_s - before.cpu_s
         written += after.written_bytes - before.written_bytes
-        syncs += (system.syncs() or 0) - (synced or 0)
+        fsyncs += (system.fsyncs() or 0) - (fsynced or 0)
         wire += (system.wire_bytes() or 0) - (sent or 0)
     operations = sum(each.operations for each in runs)
     for connection in connections:
@@ -63,7 +63,7 @@ async def measure(
         cpu_s_per_1000=cpu_s / operations * 1000,
         rss_max_mb=final_usage.rss_max_bytes / 1e6,
         own_max_mb=final_usage.own_max_bytes / 1e6,
-        syncs_per_s=syncs / sum(each.seconds for each in runs) if has_sync_count else None,
+        syncs_per_s=fsyncs / sum(each.seconds for each in runs) if has_fsync_count else None,
         disk_bytes_per_operation=written / operations,
         wire_bytes_per_operation=None if sent is None else wire / operations,
         limit_rate=limit_rate,

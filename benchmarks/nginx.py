@@ -70,7 +70,7 @@ class Proxies:
     def usage(self) -> Usage:
         return usage(self.pids)
 
-    def syncs(self) -> None:
+    def fsyncs(self) -> None:
         return None
 
     def wire_bytes(self) -> None:

@@ -25,5 +25,5 @@ def open_output_file(path: Path) -> Iterator[BinaryIO]:
     target = path.resolve()
     mode = stat.S_IMODE(target.stat().st_mode) if target.exists() else 0o666
     # The user may have chosen a directory that is writable but not readable.
-    with open_replacement(target, mode=mode, sync_parent=False) as file:
+    with open_replacement(target, mode=mode, fsync_parent=False) as file:
         yield file

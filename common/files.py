@@ -20,9 +20,9 @@ def replace_file(path: Path, content: bytes) -> None:
 
 @contextmanager
 def open_replacement(
-    path: Path, *, mode: int = 0o666, keep_owner: bool = False, sync_parent: bool = True
+    path: Path, *, mode: int = 0o666, keep_owner: bool = False, fsync_parent: bool = True
 ) -> Iterator[BinaryIO]:
-    """Yield a temporary file that is synced and atomically replaces `path` on a clean exit.
+    """Yield a temporary file that is fsynced and atomically replaces `path` on a clean exit.
 
     On failure the old file is left in place. A symbolic link at `path` is replaced, not followed.
 
@@ -30,7 +30,7 @@ def open_replacement(
         mode: Permissions of the new file. The umask applies.
         keep_owner: When run as root, give the file the owner of the file that it replaces, or else
             of its directory.
-        sync_parent: Make the replacement durable, which needs permission to read the directory.
+        fsync_parent: Make the replacement durable, which needs permission to read the directory.
     """
     temporary = path.with_name(_temporary_prefix(path) + secrets.token_hex(_RANDOM_DIGITS // 2))
     try:
@@ -45,8 +45,8 @@ def open_replacement(
                 copy_owner(temporary, like=path if path.exists() else path.parent)
             os.fsync(descriptor)
         temporary.replace(path)
-        if sync_parent:
-            sync_directory(path.parent)
+        if fsync_parent:
+            fsync_directory(path.parent)
     finally:
         temporary.unlink(missing_ok=True)
 
@@ -74,8 +74,8 @@ def copy_owner(path: Path, *, like: Path) -> None:
         os.chown(path, status.st_uid, status.st_gid, follow_symlinks=False)
 
 
-def sync_directory(directory: Path) -> None:
-    """Sync a directory, which makes creations and renames in it durable. Raises `OSError`."""
+def fsync_directory(directory: Path) -> None:
+    """Fsync a directory, which makes creations and renames in it durable. Raises `OSError`."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(descriptor)

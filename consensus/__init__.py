@@ -24,7 +24,7 @@ no random numbers. A *driver* does all of that and calls it, as outlined here
             fetch ready.snapshot          or a newer state; verify and load it, then
                                           raft.install(point, configuration)
         unwritten = raft.take_unwritten()
-            write it atomically and sync: hard state, entries, the log's start, and the removal of
+            write it atomically and fsync: hard state, entries, the log's start, and the removal of
             stored entries outside the log; then raft.persisted(). One write at a time.
 
     periodically            raft.compact(index) discards applied entries

@@ -20,7 +20,7 @@ class MemoryStorage:
     last: int = 0
 
     def write(self, unwritten: PendingWrite) -> None:
-        """Apply a write. Storage on disk must do this atomically and sync."""
+        """Apply a write. Storage on disk must do this atomically and fsync."""
         if unwritten.hard_state is not None:
             self.hard = unwritten.hard_state
         if unwritten.log_start is not None:

@@ -186,7 +186,7 @@ NOTHING = Ready((), (), (), (), None, None)
 
 
 class PendingWrite(msgspec.Struct, frozen=True):
-    """One atomic, synced write. Its entries replace all stored entries at or above their indexes.
+    """One atomic, fsynced write. Its entries replace all stored entries at or above their indexes.
 
     Attributes:
         hard_state: The new hard state, or None if unchanged.

@@ -39,7 +39,7 @@ from ledger.types import HASH_BYTES
 
 Evidence = Literal["proven", "stated", "everybody"]
 
-_SYNC = "run `concordat audit sync` and ask again"
+_SYNC_REMEDY = "run `concordat audit sync` and ask again"
 
 _TERMS_SQL = """
     SELECT grant_id, version, description, legal_reference, row_filter FROM grant_versions
@@ -153,7 +153,7 @@ class SubjectAudit:
                 gaps, is_valid = [f"its response is invalid: {error}"], False
             coverage.gaps += (f"period from {format_time(period.start_ms)}: {gap}" for gap in gaps)
         if any(number not in stored.retained for each in responses for number in each.periods):
-            coverage.gaps.append(f"it has a period that the mirror lacks ({_SYNC})")
+            coverage.gaps.append(f"it has a period that the mirror lacks ({_SYNC_REMEDY})")
         if not is_valid:
             coverage.proven_until_ms, coverage.is_finding = None, True
             coverage.gaps.append(f"these responses came from {url}")
@@ -196,7 +196,7 @@ class SubjectAudit:
             return ["it did not answer"]
         if period.number not in response.periods:
             self._check_may_have_expired(provider, period)
-            return [f"it says that the period has expired ({_SYNC})"]
+            return [f"it says that the period has expired ({_SYNC_REMEDY})"]
         if response.log is None:
             gaps = self._explain_missing_log(coverage, period)
         else:
@@ -209,7 +209,7 @@ class SubjectAudit:
             elif access_id not in self._accesses:
                 self._add_access(provider, grant_id, access_id, each.fields, "stated")
         if newer:
-            gaps.append(f"accesses newer than the mirror: {newer} ({_SYNC})")
+            gaps.append(f"accesses newer than the mirror: {newer} ({_SYNC_REMEDY})")
         if not response.is_unindexed_whole:
             gaps.append("it could not search all receipts that no index covers")
         return gaps
@@ -236,9 +236,9 @@ class SubjectAudit:
         if log.period != period.number:
             raise ProofMismatch("access log", "it is that of another period")
         if period.indexed_until_ms < until_ms:
-            return [f"its usage index is newer than the mirror ({_SYNC})"]
+            return [f"its usage index is newer than the mirror ({_SYNC_REMEDY})"]
         if self._may_have_expired_since_sync(log):
-            return [f"it left out accesses that may have expired ({_SYNC})"]
+            return [f"it left out accesses that may have expired ({_SYNC_REMEDY})"]
         index = get_index(self._view, provider, period.number, until_ms)
         is_whole = log.check(self._view, provider, [self._identifier], index)
         assert index is not None, "the log was verified"

@@ -107,7 +107,7 @@ class Etcd:
         """Return the total resource usage of the processes."""
         return usage(process.pid for process in self._processes.values())
 
-    def syncs(self) -> float | None:
+    def fsyncs(self) -> float | None:
         """Return None: the number of synced writes is unknown."""
         return None
 

@@ -69,7 +69,7 @@ class Download:
         return root_of_hashes([*self._hashes, self._chunk_hash.digest()])
 
     def commit(self) -> None:
-        """Sync the file to disk, and atomically replace `target` with it. Blocks."""
+        """Fsync the file to disk, and atomically replace `target` with it. Blocks."""
         with self._convert_errors():
             self._file.flush()
             os.fsync(self._file.fileno())

@@ -19,7 +19,7 @@ from audit.verify.segments import parse_verified_leaves
 from audit.verify.successor_ledger import OrphanedRecord, find_orphaned_records
 from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import LocalWorkerPool
-from common.files import sync_directory
+from common.files import fsync_directory
 from contracts.consortium import config_change_between, get_active_departments, get_member, get_node
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.state import View
@@ -261,7 +261,7 @@ def migrate(
         set_aside += _retire_store(data, suffix)
         keys = config.path(config.node.keys)
         (keys / "watermark").unlink(missing_ok=True)
-        sync_directory(keys)  # with the old watermark, the new store would look rolled back
+        fsync_directory(keys)  # with the old watermark, the new store would look rolled back
         staging.rename(data)
     for department_config in configs:
         write_atomically(department_config.path(department_config.node.genesis), genesis.to_json())

@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from common.files import sync_directory
+from common.files import fsync_directory
 from contracts.consortium import genesis_state, get_member, get_target_voters
 from contracts.state import View
 from ledger import store_keys
@@ -325,7 +325,7 @@ def move_aside(path: Path, suffix: str) -> tuple[Path, ...]:
         raise IdentityInvalid(f"{aside} already exists", remedy="Move it elsewhere.")
     try:
         path.rename(aside)
-        sync_directory(path.parent)
+        fsync_directory(path.parent)
     except OSError as error:
         raise Unavailable(
             f"{path} cannot be set aside: {error.strerror}",

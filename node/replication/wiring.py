@@ -1,4 +1,4 @@
-"""Sets up synchronization with the other nodes and with witnesses."""
+"""Sets up the workers and RPC handlers that deal with other nodes and with witnesses."""
 
 from functools import partial
 
@@ -12,7 +12,7 @@ from node.replication.sync.snapshot_transfer import SnapshotServer
 from node.replication.witness_client import WitnessClient
 
 
-def set_up_sync(lifecycle: Lifecycle, signer: RecordSigner) -> None:
+def set_up_replication(lifecycle: Lifecycle, signer: RecordSigner) -> None:
     """Announce the node, exchange blocks and snapshots, and watch for a successor ledger."""
     node = lifecycle.node
     lifecycle.add_worker(partial(announce, node, signer))

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from common.files import copy_owner, find_temporary_files, open_replacement, sync_directory
+from common.files import copy_owner, find_temporary_files, fsync_directory, open_replacement
 from common.permissions import is_private
 from node.errors import ConfigInvalid, NodeError, Unavailable
 
@@ -199,7 +199,7 @@ def make_directory(path: Path) -> None:
             make_directory(path.parent)
             path.mkdir(exist_ok=True)
             copy_owner(path, like=path.parent)
-            sync_directory(path.parent)
+            fsync_directory(path.parent)
     except OSError as error:
         raise unavailable(error, path) from None
 

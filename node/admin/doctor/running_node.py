@@ -24,7 +24,7 @@ from node.replication.peers.frames import abort
 from node.replication.runtime.clock_guard import read_saved_clock
 from node.replication.runtime.peer_monitor import PeerClocks
 from node.replication.storage.fsync_monitor import (
-    SLOW_SYNCS_MIN,
+    SLOW_FSYNCS_MIN,
     STALLED_S,
     SlowDisk,
     get_slow_threshold_s,
@@ -100,10 +100,10 @@ async def check_running_node(config: Config, *, live: bool = True) -> list[Healt
 
 
 async def _probe_disk(config: Config) -> list[HealthCheck]:
-    """Time syncs on the ledger store's disk, because a stalled sync can hang the node."""
+    """Time fsyncs on the ledger store's disk, because a stalled fsync can hang the node."""
     directory = config.path(config.node.data)
 
-    def time_sync() -> float:
+    def time_fsync() -> float:
         with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
             file.write(bytes(4_096))
             started_s = time.monotonic()
@@ -112,8 +112,8 @@ async def _probe_disk(config: Config) -> list[HealthCheck]:
 
     durations_s = []
     try:
-        for _ in range(SLOW_SYNCS_MIN):
-            durations_s.append(await asyncio.wait_for(run_in_daemon_thread(time_sync), STALLED_S))
+        for _ in range(SLOW_FSYNCS_MIN):
+            durations_s.append(await asyncio.wait_for(run_in_daemon_thread(time_fsync), STALLED_S))
             if durations_s[-1] < get_slow_threshold_s(config.rpc.election_timeout_s):
                 return []
     except TimeoutError:

@@ -35,7 +35,7 @@ from node.replication.credentials.tokens import TokenStore
 from node.replication.runtime.lifecycle import Lifecycle
 from node.replication.runtime.node import Node
 from node.replication.storage.leveldb import LedgerStore
-from node.replication.wiring import set_up_sync, set_up_witnesses
+from node.replication.wiring import set_up_replication, set_up_witnesses
 from node.web.handlers.context import DepartmentContext, SharedComponents
 from node.web.handlers.service_files import set_up_service_files
 from node.web.health.siblings import DIGESTS_METHOD, SiblingComparison
@@ -79,7 +79,7 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
         _set_up_department(lifecycle, shared, hosted_config=load_hosted_config(config, name))
         for name in config.hosted_departments
     )
-    set_up_sync(lifecycle, owner.signer)
+    set_up_replication(lifecycle, owner.signer)
     set_up_maintenance(lifecycle, owner)
     _set_up_notifications(lifecycle, owner)
     await set_up_key_monitor(lifecycle, [each.signer.identity for each in owner.departments])
@@ -121,7 +121,7 @@ def _set_up_department(
     comparison = SiblingComparison(node, signer.department, tokens, sources)
     lifecycle.add_rpc_handlers({DIGESTS_METHOD: comparison.serve}, department=signer.department)
     shared.health.add_department(
-        signer.department, indexer, retention, consent.sync, consumer.client.balancer, comparison
+        signer.department, indexer, retention, consent.fetcher, consumer.client.balancer, comparison
     )
 
     department = DepartmentContext(

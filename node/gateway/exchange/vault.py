@@ -63,7 +63,7 @@ from node.gateway.exchange.access_table import AccessTable
 from node.gateway.exchange.messages import SubjectProofs
 from node.replication.credentials.identity import Identity
 from node.replication.storage.group_commit import GroupCommitWriter
-from node.replication.storage.kv_store import KeyValueStore, SyncTimer
+from node.replication.storage.kv_store import FsyncTimer, KeyValueStore
 from node.replication.storage.scope_schedule import Scope as Scope
 from node.replication.storage.scoped_store import Cipher, ScopedStore
 from node.system.active_alarms import Alarms
@@ -297,7 +297,7 @@ def open_vault(
     *,
     keys: Path,
     alarms: Alarms,
-    measure_sync: SyncTimer = nullcontext,
+    measure_fsync: FsyncTimer = nullcontext,
 ) -> "Vault":
     """Open or create the node's vault, and write its marker file to the `keys` directory.
 
@@ -307,7 +307,7 @@ def open_vault(
     """
     marker = keys / MARKER_FILE
     check_vault_exists(path, keys=keys)
-    vault = Vault(path, identity, alarms, measure_sync)
+    vault = Vault(path, identity, alarms, measure_fsync)
     vault.lock_if_restored()
     if not marker.exists():
         write_atomically(marker, b"", mode=0o600)
@@ -354,7 +354,7 @@ class Vault:
         path: Path,
         identity: Identity,
         alarms: Alarms | None = None,
-        measure_sync: SyncTimer = nullcontext,
+        measure_fsync: FsyncTimer = nullcontext,
     ) -> None:
         """Open or create the vault.
 
@@ -374,7 +374,7 @@ class Vault:
             path,
             corruption_remedy=CORRUPTION_REMEDY,
             alarms=alarms,
-            measure_sync=measure_sync,
+            measure_fsync=measure_fsync,
             is_large=True,
         )
         self._scoped = ScopedStore(

@@ -49,7 +49,7 @@ def set_up_vault(lifecycle: Lifecycle, config: Config, identity: Identity) -> Va
         identity,
         keys=config.path(config.node.keys),
         alarms=node.alarms,
-        measure_sync=partial(node.syncs.measure, "vault"),
+        measure_fsync=partial(node.fsyncs.measure, "vault"),
     )
     lifecycle.resources.callback(vault.close)
     return vault

@@ -45,7 +45,7 @@ from node.system.threads import in_thread
 
 CONSENT_FETCH_METHOD = "consent-fetch"
 
-SYNC_INTERVAL_S = 30.0
+POLL_INTERVAL_S = 30.0
 """Interval at which a node checks the new consents, and those whose copy is damaged."""
 
 RETRY_INTERVAL_S = 3.0
@@ -131,7 +131,7 @@ class ConsentGaps(NamedTuple):
         return self.lost.from_ms <= until_ms and from_ms <= self.lost.until_ms
 
 
-class ConsentSync:
+class ConsentFetcher:
     """Keeps the consents in one department's vault complete.
 
     Attributes:
@@ -237,7 +237,7 @@ class ConsentSync:
 
     async def run(self) -> None:
         """Call `poll` until cancelled."""
-        await run_periodically(self.poll, interval_s=SYNC_INTERVAL_S)
+        await run_periodically(self.poll, interval_s=POLL_INTERVAL_S)
 
     async def poll(self) -> float:
         """Do one page of background work, and return the seconds until the next is due."""
@@ -245,7 +245,7 @@ class ConsentSync:
         is_exhaustive = await self._read_ledger()
         if not self._has_read_ledger:
             return RETRY_INTERVAL_S
-        if time.monotonic() - self._rechecked_s >= SYNC_INTERVAL_S:
+        if time.monotonic() - self._rechecked_s >= POLL_INTERVAL_S:
             self._rechecked_s = time.monotonic()
             await self._check(list(self._unsettled))
         await self._fetch_missing()
@@ -253,9 +253,9 @@ class ConsentSync:
         await in_thread(self._vault.put_progress, self._job, progress)
         if not is_exhaustive and self._seen_count > seen_count:
             return 0.0
-        return SYNC_INTERVAL_S if is_exhaustive and not self._missing else RETRY_INTERVAL_S
+        return POLL_INTERVAL_S if is_exhaustive and not self._missing else RETRY_INTERVAL_S
 
-    async def sync_now(self) -> bool:
+    async def fetch_now(self) -> bool:
         """Fetch consents for up to `WAIT_S`. Return True if `list_missing` is exhaustive.
 
         After a slow attempt, as when a peer hangs, it leaves the fetching to `poll`.
@@ -271,8 +271,8 @@ class ConsentSync:
         return is_exhaustive
 
     async def find_gaps(self) -> ConsentGaps:
-        """Sync, and return what the vault still lacks of the consents given at this portal."""
-        is_exhaustive = await self.sync_now()
+        """Fetch, and return what the vault still lacks of the consents given at this portal."""
+        is_exhaustive = await self.fetch_now()
         lacks_own = any(each.given.department == self.department for each in self.list_missing())
         return ConsentGaps(lacks_own or not is_exhaustive, await in_thread(self.losses.find_range))
 

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from contracts.calendars import DAY_MS
 from contracts.consents import ConsentSet, get_deregistered_ms
 from contracts.grants import Grant
-from node.privacy.consent.fetcher import ConsentSync
+from node.privacy.consent.fetcher import ConsentFetcher
 from node.privacy.consent.messages import ConsentEntry
 from node.privacy.consent.store import ConsentStore, index_by_grant
 from node.replication.peers.rpc import RpcError
@@ -16,10 +16,10 @@ from node.system.threads import in_thread
 class ConsentLookup:
     """Finds the active consents to the use of one provider's data."""
 
-    def __init__(self, *, node: Node, store: ConsentStore, sync: ConsentSync) -> None:
+    def __init__(self, *, node: Node, store: ConsentStore, fetcher: ConsentFetcher) -> None:
         self._node = node
         self._store = store
-        self._sync = sync
+        self._fetcher = fetcher
 
     async def find_active(self, grant: Grant, named: Collection[str]) -> ConsentSet | None:
         """Return an active consent for each named person, or None if any of them has none.
@@ -31,7 +31,7 @@ class ConsentLookup:
         values = {index_by_grant(grant, identifier) for identifier in named}
         active = await self._read_active(grant, values)
         if len(active) < len(values):  # this node may have missed some, or lag
-            has_all = await self._sync.sync_now() and not self._lacks_consent_to(grant)
+            has_all = await self._fetcher.fetch_now() and not self._lacks_consent_to(grant)
             active = await self._read_active(grant, values)
             if len(active) < len(values) and not has_all:
                 raise RpcError("not-ready", "the provider's node is still recovering consents")
@@ -50,7 +50,7 @@ class ConsentLookup:
             and state.withdrawn is None
             and not state.is_replaced
             and get_deregistered_ms(view, state) is None
-            for state in self._sync.list_missing()
+            for state in self._fetcher.list_missing()
         )
 
     async def _read_active(self, grant: Grant, values: Collection[str]) -> dict[str, ConsentEntry]:

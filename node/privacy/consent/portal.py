@@ -14,7 +14,7 @@ from contracts.grants import Grant, get_grant
 from ledger.codec import Format, encode
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
 from node.gateway.exchange.errors import ExchangeRefused
-from node.privacy.consent.fetcher import ConsentGaps, ConsentSync
+from node.privacy.consent.fetcher import ConsentFetcher, ConsentGaps
 from node.privacy.consent.messages import (
     CONSENT_STORE_METHOD,
     ConsentEntry,
@@ -43,12 +43,12 @@ class ConsentPortal:
     """
 
     def __init__(
-        self, *, node: Node, author: RecordSigner, store: ConsentStore, sync: ConsentSync
+        self, *, node: Node, author: RecordSigner, store: ConsentStore, fetcher: ConsentFetcher
     ) -> None:
         self._node = node
         self._author = author
         self._store = store
-        self._sync = sync
+        self._fetcher = fetcher
 
     def build_terms(self, grant_id: bytes, *, valid_until_ms: int | None = None) -> ConsentTerms:
         """Return new, single-use terms for a grant. They end with the grant at the latest."""
@@ -69,7 +69,7 @@ class ConsentPortal:
         Args:
             id_token: The person's ID token, with the nonce from `compute_nonce`.
         """
-        await self._sync.sync_now()  # to know which consents this one replaces
+        await self._fetcher.fetch_now()  # to know which consents this one replaces
         signed = SignedConsent(self._author.department, id_token, terms)
         stored, grant = await self._store.verify(signed)
         for department in dict.fromkeys((grant.request.provider, signed.portal)):
@@ -100,7 +100,7 @@ class ConsentPortal:
 
     async def list_for(self, person: VerifiedSubject) -> tuple[list[ConsentEntry], ConsentGaps]:
         """Return a data subject's consents, newest first, and what they may lack."""
-        gaps = await self._sync.find_gaps()
+        gaps = await self._fetcher.find_gaps()
         return await self._list_stored(person.identifiers), gaps
 
     async def _list_stored(self, identifiers: Sequence[str]) -> list[ConsentEntry]:
@@ -119,7 +119,7 @@ class ConsentPortal:
         The person's other unexpired consents to the same grant are withdrawn first, because a node
         of the provider may know only one of those.
         """
-        is_exhaustive = await self._sync.sync_now()
+        is_exhaustive = await self._fetcher.fetch_now()
         await self._require_copy(consent_id)
         listed = await self._list_stored(person.identifiers)
         entries = {entry.terms.consent_id: entry for entry in listed}
@@ -146,7 +146,7 @@ class ConsentPortal:
         Raises:
             ExchangeRefused: One of them may still be in force.
         """
-        gaps = await self._sync.find_gaps()
+        gaps = await self._fetcher.find_gaps()
         found = await in_thread(self._store.find, map(index_by_person, person.identifiers))
         consents = [each for each in found if each.signed.terms.grant_id == grant_id]
         entries = self._store.evaluate(consents, self._get_grant(grant_id)) if consents else []
@@ -171,12 +171,12 @@ class ConsentPortal:
             return
         if await in_thread(self._store.get, consent_id) is not None:
             return
-        if not await in_thread(self._sync.losses.contains, consent_id):
-            await self._sync.fetch(consent_id)
-        if await in_thread(self._sync.losses.contains, consent_id):
+        if not await in_thread(self._fetcher.losses.contains, consent_id):
+            await self._fetcher.fetch(consent_id)
+        if await in_thread(self._fetcher.losses.contains, consent_id):
             detail = "every copy of this consent was lost, and it is no longer in force"
             raise ExchangeRefused("consent-withdrawn", detail)
-        if any(each.consent_id == consent_id for each in self._sync.list_missing()):
+        if any(each.consent_id == consent_id for each in self._fetcher.list_missing()):
             detail = "the portal has not recovered this consent from its provider yet; try again"
             raise ExchangeRefused("provider-unavailable", detail)
 

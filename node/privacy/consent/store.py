@@ -199,7 +199,7 @@ class ConsentStore:
             index += (index_by_grant(grant, each) for each in stored.identifiers)
         if department == stored.signed.portal:
             index += map(index_by_person, stored.identifiers)
-        # One lock per consent, so that a batch shares its disk syncs.
+        # One lock per consent, so that a batch shares its fsyncs.
         async with self._store_locks.setdefault(terms.consent_id, asyncio.Lock()):
             if (known := await in_thread(self.get, terms.consent_id)) is not None:
                 return (

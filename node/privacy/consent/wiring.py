@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from node.gateway.exchange.vault import Vault
-from node.privacy.consent.fetcher import CONSENT_FETCH_METHOD, ConsentSync
+from node.privacy.consent.fetcher import CONSENT_FETCH_METHOD, ConsentFetcher
 from node.privacy.consent.lookup import ConsentLookup
 from node.privacy.consent.messages import CONSENT_STORE_METHOD
 from node.privacy.consent.portal import ConsentPortal
@@ -17,7 +17,7 @@ class ConsentComponents(NamedTuple):
     """The components that keep, recover, collect and enforce consents."""
 
     store: ConsentStore
-    sync: ConsentSync
+    fetcher: ConsentFetcher
     portal: ConsentPortal
     lookup: ConsentLookup
 
@@ -28,12 +28,12 @@ def set_up_consent(
     """Serve both sides of consents, since a vote can make any department the portal."""
     node = lifecycle.node
     store = ConsentStore(node, signer.department, vault, issuer_keys)
-    sync = ConsentSync(node, signer, vault, store)
-    portal = ConsentPortal(node=node, author=signer, store=store, sync=sync)
-    lookup = ConsentLookup(node=node, store=store, sync=sync)
+    fetcher = ConsentFetcher(node, signer, vault, store)
+    portal = ConsentPortal(node=node, author=signer, store=store, fetcher=fetcher)
+    lookup = ConsentLookup(node=node, store=store, fetcher=fetcher)
     lifecycle.add_rpc_handlers(
-        {CONSENT_STORE_METHOD: store.serve_store, CONSENT_FETCH_METHOD: sync.serve},
+        {CONSENT_STORE_METHOD: store.serve_store, CONSENT_FETCH_METHOD: fetcher.serve},
         department=signer.department,
     )
-    lifecycle.add_worker(sync.run)
-    return ConsentComponents(store, sync, portal, lookup)
+    lifecycle.add_worker(fetcher.run)
+    return ConsentComponents(store, fetcher, portal, lookup)

@@ -14,7 +14,7 @@ from pathlib import Path
 from threading import Lock
 from typing import NamedTuple
 
-from common.files import sync_directory
+from common.files import fsync_directory
 from contracts.periods import get_period
 from contracts.state import View
 from node.errors import Unavailable
@@ -99,7 +99,7 @@ class IndexStores:
                 store.close()
             if self._get_path(store_id).exists():
                 shutil.rmtree(self._get_path(store_id))
-                sync_directory(self.directory)
+                fsync_directory(self.directory)
 
     def close(self) -> None:
         """Close all stores."""

@@ -67,10 +67,10 @@ UPDATE_INTERVAL_S, DEFERRED_INTERVAL_S = 15.0, 60.0
 """Seconds between the starts of two updates, of the disclosed and of the deferred grants."""
 
 BATCH_PAUSE_S = 0.25
-"""The pause after each batch of an update that is spread. A batch costs a sync or two."""
+"""The pause after each batch of an update that is spread. A batch costs an fsync or two."""
 
 BATCH_LINES_MIN = 8
-"""The smallest batch, in receipt lines. It keeps a node with few lookups from syncing for each."""
+"""The smallest batch, in receipt lines. It keeps a node with few lookups from fsyncing for each."""
 
 RETRY_S = 2.0
 """The interval while the node catches up, or waits for its vault or an index, after a restore."""

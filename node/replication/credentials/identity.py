@@ -38,7 +38,7 @@ from typing import NamedTuple
 
 import structlog
 
-from common.files import copy_owner, sync_directory
+from common.files import copy_owner, fsync_directory
 from contracts.consortium import check_genesis
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, NodeDescription, parse_enrolment_file, parse_genesis_file
@@ -392,7 +392,7 @@ def activate_record_key(
     os.replace(paths[index], directory / "record.key")
     for path in paths[index + 1 :]:
         path.unlink()
-    sync_directory(directory)  # no file may name a destroyed key after a power loss
+    fsync_directory(directory)  # no file may name a destroyed key after a power loss
     for signer in (old, *signers[index + 1 :]):
         _destroy_in_token(signer)
     return old.public_key.hex(), keys[index].hex()

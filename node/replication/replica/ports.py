@@ -21,7 +21,7 @@ out.
 | effect           | the runtime must                                                          |
 |------------------|---------------------------------------------------------------------------|
 | `Send`           | queue the message, which may be lost, or delayed if `can_delay(effect)`   |
-| `Persist`        | write and sync the batch atomically, one at a time; call `on_persisted`   |
+| `Persist`        | write and fsync the batch atomically, one at a time; call `on_persisted`  |
 | `Verify`         | run the jobs, on any thread; call `on_verified`                           |
 | `RecordSettled`  | notify the clients that are waiting for the record                        |
 | `Executed`       | notify event streams and exchanges that the blocks are durable here       |
@@ -132,7 +132,7 @@ class Watermark(msgspec.Struct, frozen=True):
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """One atomic, synced write.
+    """One atomic, fsynced write.
 
     Attributes:
         number: 1, 2, 3 … over the store's lifetime.

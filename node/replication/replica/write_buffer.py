@@ -1,7 +1,7 @@
 """Buffers writes until they are durable, and overlays them on store reads.
 
 This implements group commit: one batch is in flight at a time, and writes that arrive meanwhile
-accumulate for the next one. An iteration of the replica thus costs one synced write, however much
+accumulate for the next one. An iteration of the replica thus costs one fsynced write, however much
 it does.
 """
 

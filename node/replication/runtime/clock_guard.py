@@ -118,14 +118,14 @@ class ClockGuard:
             if not self.clock.is_on_hold:
                 self._save_due_s = -math.inf
         if was_on_hold or time.monotonic() >= self._save_due_s:
-            await in_thread(self._sync_file)
+            await in_thread(self._adopt_or_save_time)
         reason = self.hold_reason
         if reason is None:
             self._alarms.clear("clock-unconfirmed")
         else:
             self._alarms.activate(Alarm("clock-unconfirmed", f"{reason}. {HOLD_REMEDY}"))
 
-    def _sync_file(self) -> None:
+    def _adopt_or_save_time(self) -> None:
         """Adopt a time that `confirm-time` has written, or else save this node's when it is due."""
         found_ms = self._file.read()
         if found_ms is not None and found_ms != self._saved_ms:

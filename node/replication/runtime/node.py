@@ -60,7 +60,7 @@ from node.replication.runtime.replica_settings import replica_settings
 from node.replication.runtime.store_writer import StoreWriter
 from node.replication.runtime.transport import ReplicaTransport
 from node.replication.storage import nonce_filter_file
-from node.replication.storage.fsync_monitor import SyncMonitor
+from node.replication.storage.fsync_monitor import FsyncMonitor
 from node.replication.storage.ledger_view import LedgerView
 from node.replication.storage.leveldb import LedgerStore, open_node_store
 from node.replication.storage.watermark import WatermarkFile
@@ -130,7 +130,7 @@ class Node:
         peer_monitor: Reachability and clock skew of the peers.
         events: Notifications of record outcomes and block heights.
         metrics: Counters and latencies since the start.
-        syncs: Recent durations of synced writes.
+        fsyncs: Recent durations of fsynced writes.
         elections: Recent leader elections.
         in_maintenance: While true, the node transfers leadership to another voter.
     """
@@ -194,12 +194,12 @@ class Node:
     def _assemble_runtime(self) -> None:
         config = self.config
         election_s = config.rpc.election_timeout_s
-        self.syncs = SyncMonitor(self.metrics.store_write, election_timeout_s=election_s)
+        self.fsyncs = FsyncMonitor(self.metrics.store_write, election_timeout_s=election_s)
         self.elections = ElectionMonitor(
             self.metrics.leader_changes, self.get_department, term=self.replica.raft.term
         )
         self.lag = LagMonitor(election_timeout_s=election_s)
-        writer = StoreWriter(self.store, self._watermark, self.syncs)
+        writer = StoreWriter(self.store, self._watermark, self.fsyncs)
         self._driver: ReplicaDriver = ReplicaDriver(
             self.replica,
             self.elections,
@@ -248,7 +248,7 @@ class Node:
             Unavailable: The peer port is in use.
         """
         self._effects.start()
-        self.syncs.start()
+        self.fsyncs.start()
         sys.setswitchinterval(THREAD_SWITCH_INTERVAL_S)
         network = PeerNetwork(
             ledger_id=self.ledger_id,
@@ -299,7 +299,7 @@ class Node:
         self.events.stop()
         await self._transport.stop()
         await self._effects.close()
-        self.syncs.stop()
+        self.fsyncs.stop()
         if not self.failed.done():
             nonce_filter_file.save(self.store, self.replica.nonces)
         self.store.close()

@@ -6,7 +6,7 @@ from functools import partial
 
 from node.replication.replica.ports import Batch
 from node.replication.storage.batch_writer import BatchWriter
-from node.replication.storage.fsync_monitor import SyncMonitor
+from node.replication.storage.fsync_monitor import FsyncMonitor
 from node.replication.storage.leveldb import LedgerStore
 from node.replication.storage.watermark import WatermarkFile
 from node.system.threads import in_thread
@@ -22,13 +22,13 @@ A larger batch comes from several concurrent records, so the loop has other work
 
 
 class StoreWriter:
-    """Syncs each batch, then writes its watermark, and measures how long that takes."""
+    """Fsyncs each batch, then writes its watermark, and measures how long that takes."""
 
-    def __init__(self, store: LedgerStore, watermark: WatermarkFile, syncs: SyncMonitor) -> None:
+    def __init__(self, store: LedgerStore, watermark: WatermarkFile, fsyncs: FsyncMonitor) -> None:
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._watermark = watermark
-        self._syncs = syncs
+        self._fsyncs = fsyncs
         self._writer = BatchWriter()
         self._started_s: float | None = None
 
@@ -43,7 +43,7 @@ class StoreWriter:
         """Start the writer thread. Both callbacks run on the event loop.
 
         Args:
-            on_durable: Receives the number of each batch after it has been synced.
+            on_durable: Receives the number of each batch after it has been fsynced.
             on_error: Receives the error of a failed write.
         """
 
@@ -66,7 +66,7 @@ class StoreWriter:
             write_batch = partial(self._store.write, batch)
 
         def write() -> None:
-            with self._syncs.measure("ledger"):
+            with self._fsyncs.measure("ledger"):
                 write_batch()
                 self._watermark.write(batch.watermark)
 

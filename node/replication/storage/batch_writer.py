@@ -1,4 +1,4 @@
-"""Runs the synced writes of the replica's batches, on the event loop or in a thread.
+"""Runs the fsynced writes of the replica's batches, on the event loop or in a thread.
 
 A thread costs two wake-ups per batch. That is more than a write to a fast disk takes, and under
 light load the loop has little else to do, so it writes small batches itself. Large batches, and all
@@ -18,7 +18,7 @@ WriteCallback = Callable[[int, BaseException | None], None]
 SLOW_WRITE_S = 0.002
 """Average write duration, in seconds, from which all writes go to the thread.
 
-If a sync takes about 1 ms, a single exchange is 3 % faster than with a threshold of 1 ms.
+If an fsync takes about 1 ms, a single exchange is 3 % faster than with a threshold of 1 ms.
 """
 
 
@@ -53,7 +53,7 @@ class BatchWriter:
         """Set the batch that `flush` writes. The previous batch must have finished.
 
         Args:
-            write: Writes the batch atomically and syncs it.
+            write: Writes the batch atomically and fsyncs it.
             small: True if the event loop may block on this write.
         """
         self._staged = (number, write, small)

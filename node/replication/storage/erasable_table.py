@@ -15,7 +15,7 @@ import threading
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from common.files import sync_directory
+from common.files import fsync_directory
 from node.system.files import make_private_directory, unavailable
 
 ROW_BYTES = 128
@@ -32,14 +32,14 @@ _FREE = bytes(ROW_BYTES)
 class ErasableTable:
     """A set of rows of `ROW_BYTES` each. Methods block, and raise `Unavailable` if the disk fails.
 
-    Any number of threads may read while one thread writes. Readers never wait for a sync.
+    Any number of threads may read while one thread writes. Readers never wait for an fsync.
     """
 
     def __init__(self, directory: Path) -> None:
         make_private_directory(directory)
         self.directory = directory
         self._lock = threading.Lock()  # a read must not see half of a row
-        self._is_directory_synced = False
+        self._is_directory_fsynced = False
 
     def find(self, digest: bytes) -> list[bytes]:
         """Return the rows that start with a hash of at least 3 bytes, in no particular order."""
@@ -58,18 +58,18 @@ class ErasableTable:
                     yield row
 
     def add(self, rows: Iterable[bytes]) -> None:
-        """Add rows durably. An existing row is written again, because its sync may have failed."""
+        """Add rows durably. An existing row is written again, because its fsync may have failed."""
         changed = set()
         for row in rows:
             assert len(row) == ROW_BYTES, "rows have a fixed size"
             name, offset = self._choose_slot(row)
             if offset == 0:  # the file may be new
-                self._is_directory_synced = False
+                self._is_directory_fsynced = False
             self._write(name, offset, row)
             changed.add(name)
             if offset + ROW_BYTES == BUCKET_BYTES:  # the next level is only reached through it
-                self._sync([name])
-        self._sync(changed)
+                self._fsync([name])
+        self._fsync(changed)
 
     def erase(self, prefixes: Iterable[bytes]) -> None:
         """Durably overwrite the rows that start with any of the prefixes."""
@@ -79,13 +79,13 @@ class ErasableTable:
                 offsets = list(_iter_offsets(content, prefix))
                 if not offsets and _FREE in content:
                     # An earlier attempt may have left its zeros only in the page cache. After a
-                    # failed sync, they reach the disk only if they are written again.
+                    # failed fsync, they reach the disk only if they are written again.
                     self._write(name, 0, content)
                     changed.add(name)
                 for offset in offsets:
                     self._write(name, offset, _FREE)
                     changed.add(name)
-        self._sync(changed)
+        self._fsync(changed)
 
     def _choose_slot(self, row: bytes) -> tuple[str, int]:
         buckets = list(self._iter_buckets(row))
@@ -123,14 +123,14 @@ class ErasableTable:
         except OSError as error:
             raise unavailable(error, self.directory / name) from None
 
-    def _sync(self, names: Iterable[str]) -> None:
+    def _fsync(self, names: Iterable[str]) -> None:
         try:
             for name in names:
                 with (self.directory / name).open("r+b") as file:
                     os.fsync(file.fileno())
-            if not self._is_directory_synced:
-                sync_directory(self.directory)
-                self._is_directory_synced = True
+            if not self._is_directory_fsynced:
+                fsync_directory(self.directory)
+                self._is_directory_fsynced = True
         except OSError as error:
             raise unavailable(error, self.directory) from None
 

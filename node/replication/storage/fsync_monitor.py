@@ -1,4 +1,4 @@
-"""Measures the synced writes of a node's stores, and logs those that are slow or never return."""
+"""Measures the fsynced writes of a node's stores, and logs those that are slow or never return."""
 
 import time
 from collections import deque
@@ -17,16 +17,16 @@ Store = Literal["ledger", "vault"]
 """A measured store. The vault stands for all stores in `node.spool`, which share its disk."""
 
 WINDOW_S = 60.0
-"""How long a slow sync counts towards the health checks."""
+"""How long a slow fsync counts towards the health checks."""
 
-SLOW_SYNCS_MIN = 3
-"""Number of slow syncs within the window from which a disk is slow. One alone is no pattern."""
+SLOW_FSYNCS_MIN = 3
+"""Number of slow fsyncs within the window from which a disk is slow. One alone is no pattern."""
 
-SLOW_SYNCS_MAX = 100
-"""Maximum number of slow syncs retained per store. The oldest are dropped."""
+SLOW_FSYNCS_MAX = 100
+"""Maximum number of slow fsyncs retained per store. The oldest are dropped."""
 
 STALLED_S = 5.0
-"""Duration from which a single sync is reported, even if it has not returned."""
+"""Duration from which a single fsync is reported, even if it has not returned."""
 
 WATCHDOG_INTERVAL_S = 2.0
 
@@ -34,17 +34,17 @@ log = structlog.get_logger("concordat")
 
 
 def get_slow_threshold_s(election_timeout_s: float) -> float:
-    """Return the duration from which a sync is slow: half of the election timeout, at most 1 s."""
+    """Return the duration from which an fsync is slow: half the election timeout, at most 1 s."""
     return min(election_timeout_s / 2, 1.0)
 
 
 class SlowDisk(NamedTuple):
-    """The recent slow syncs of one store.
+    """The recent slow fsyncs of one store.
 
     Attributes:
-        duration_s: Their median duration, or the age of the sync in progress if `is_stalled`.
-        is_stalled: A sync has been in progress for at least `STALLED_S`.
-        exceeds_timeout: Each of the last `SLOW_SYNCS_MIN` syncs outlasted the election timeout.
+        duration_s: Their median duration, or the age of the fsync in progress if `is_stalled`.
+        is_stalled: An fsync has been in progress for at least `STALLED_S`.
+        exceeds_timeout: Each of the last `SLOW_FSYNCS_MIN` fsyncs outlasted the election timeout.
     """
 
     duration_s: float
@@ -52,8 +52,8 @@ class SlowDisk(NamedTuple):
     exceeds_timeout: bool = False
 
 
-class SyncMonitor:
-    """The sync durations of one node. Thread-safe.
+class FsyncMonitor:
+    """The fsync durations of one node. Thread-safe.
 
     Args:
         histogram: Receives every duration in seconds, with the store as its label.
@@ -73,15 +73,15 @@ class SyncMonitor:
         self._lock = Lock()
         self._in_progress: dict[int, tuple[Store, float]] = {}
         self._slow: dict[Store, deque[tuple[float, float]]] = {
-            store: deque(maxlen=SLOW_SYNCS_MAX) for store in get_args(Store)
+            store: deque(maxlen=SLOW_FSYNCS_MAX) for store in get_args(Store)
         }
         self._timeouts_in_a_row = dict.fromkeys(get_args(Store), 0)
         self._log_limiter = LogRateLimiter()
         self._stopped = Event()
 
     def start(self) -> None:
-        """Start the watchdog. It is a thread, because a stalled sync may block the event loop."""
-        Thread(target=self._watch, name="sync watchdog", daemon=True).start()
+        """Start the watchdog. It is a thread, because a stalled fsync may block the event loop."""
+        Thread(target=self._watch, name="fsync watchdog", daemon=True).start()
 
     def stop(self) -> None:
         """Stop the watchdog."""
@@ -89,7 +89,7 @@ class SyncMonitor:
 
     @contextmanager
     def measure(self, store: Store) -> Iterator[None]:
-        """Measure the synced write that the calling thread performs in the context."""
+        """Measure the fsynced write that the calling thread performs in the context."""
         started_s = self._clock()
         with self._lock:
             self._in_progress[get_ident()] = store, started_s
@@ -116,8 +116,8 @@ class SyncMonitor:
             timeouts = self._timeouts_in_a_row[store]
         if max(ages_s, default=0) >= STALLED_S:
             return SlowDisk(max(ages_s), is_stalled=True)
-        if len(recent_s) >= SLOW_SYNCS_MIN or max(recent_s, default=0) >= STALLED_S:
-            return SlowDisk(median_high(recent_s), exceeds_timeout=timeouts >= SLOW_SYNCS_MIN)
+        if len(recent_s) >= SLOW_FSYNCS_MIN or max(recent_s, default=0) >= STALLED_S:
+            return SlowDisk(median_high(recent_s), exceeds_timeout=timeouts >= SLOW_FSYNCS_MIN)
         return None
 
     def _watch(self) -> None:

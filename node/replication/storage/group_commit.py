@@ -1,6 +1,6 @@
-"""Group commit: changes that arrive during one synced write are written together by the next.
+"""Group commit: changes that arrive during one fsynced write are written together by the next.
 
-Each write syncs the disk and occupies a thread. A busy node therefore makes one write for many
+Each write costs an fsync and occupies a thread. A busy node therefore makes one write for many
 exchanges, while an idle node writes at once.
 """
 

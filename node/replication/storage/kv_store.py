@@ -3,7 +3,7 @@
 A failed write may leave a partial record in LevelDB's log. LevelDB appends after it, and the
 database then fails to open (google/leveldb#1180). Writes are therefore serialized, and after a
 failure the database is reopened before the next write. Reopening truncates the torn record and
-moves the log's content into a new, synced file. While the disk has no space for that, writes fail
+moves the log's content into a new, fsynced file. While the disk has no space for that, writes fail
 and reads continue.
 
 The ledger store does not recover in this way: a failed write there stops the node.
@@ -39,14 +39,14 @@ SCAN_PAGE_KEYS = 500
 REOPEN_HEADROOM_BYTES = 256 * 1024
 """Free disk space required to reopen the store, in addition to the size of its logs."""
 
-SyncTimer = Callable[[], AbstractContextManager[None]]
-"""Returns a context in which one synced write runs."""
+FsyncTimer = Callable[[], AbstractContextManager[None]]
+"""Returns a context in which one fsynced write runs."""
 
 
 class KeyValueStore:
     """A thread-safe key-value store with blocking methods.
 
-    Every write is atomic and synced. Invariant: nothing is appended to the log after a failed
+    Every write is atomic and fsynced. Invariant: nothing is appended to the log after a failed
     write. Reads raise `Unavailable` or `StoreCorrupt` on failure.
     """
 
@@ -56,7 +56,7 @@ class KeyValueStore:
         *,
         corruption_remedy: str,
         alarms: Alarms | None = None,
-        measure_sync: SyncTimer = nullcontext,
+        measure_fsync: FsyncTimer = nullcontext,
         is_large: bool = False,
         **options: Any,
     ) -> None:
@@ -72,7 +72,7 @@ class KeyValueStore:
         self._read = seek_value if is_large else _get_value
         self.path = path
         self._alarms = alarms or Alarms()
-        self._measure_sync = measure_sync
+        self._measure_fsync = measure_fsync
         self._options = {"corruption_remedy": corruption_remedy, **options}
         self._db: Any = open_database(path, **self._options)
         self._generation = 0
@@ -145,7 +145,7 @@ class KeyValueStore:
                 if batch is None or generation != self._generation:
                     batch = self._build_batch(puts, deletes)
                 try:
-                    with self._measure_sync():
+                    with self._measure_fsync():
                         batch.write()
                 except DISK_ERRORS as error:
                     raise self._record_failure(error) from None

@@ -1,6 +1,6 @@
 """The ledger store on LevelDB, and the helpers shared by all of a node's LevelDB databases.
 
-Databases are opened with paranoid checks. Every write is a synced batch, because a power loss after
+Databases are opened with paranoid checks. Every write is fsynced, because a power loss after
 an unsynced write can leave a database that does not open. A write that a power loss interrupted is
 truncated before LevelDB sees it (`node.replication.storage.torn_write`).
 
@@ -220,7 +220,7 @@ class LedgerStore:
         return _scan(self._db, start, stop, self._reads, reverse=reverse)
 
     def write(self, batch: Batch) -> None:
-        """Write a batch atomically and sync it.
+        """Write a batch atomically and fsync it.
 
         Raises:
             Unavailable: The write failed. The node must stop (R42 in docs/internals/pitfalls.md).
@@ -267,7 +267,7 @@ class LedgerStore:
         """Close the store, after all writes have finished. Later reads raise `Unavailable`.
 
         If a read hangs, LevelDB stays open until the process exits. That loses nothing, because
-        every write is synced. When run as root, this hands the files to the directory's owner.
+        every write is fsynced. When run as root, this hands the files to the directory's owner.
         """
         if self._reads.close():
             self._db.close()

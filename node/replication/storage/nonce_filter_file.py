@@ -40,7 +40,7 @@ log = structlog.get_logger("concordat")
 def save(store: LedgerStore, nonces: NonceFilter) -> None:
     """Save the filter on shutdown if the ledger is large enough. No store write may follow.
 
-    The file is not synced, because a torn file fails its checksum and is ignored.
+    The file is not fsynced, because a torn file fails its checksum and is ignored.
     """
     tip, snapshot = store.get(store_keys.TIP_MARK), nonces.snapshot
     if tip is None or snapshot is None or parse_tip(tip).tree_size < LEAVES_MIN:

@@ -112,7 +112,7 @@ class ScopedStore:
 
     A destroyed scope reads as empty. Writes to it are discarded, as if they had come just before
     its destruction. Any other scope whose key is missing or damaged raises `StoreCorrupt`.
-    `prepare` and reads never sync the disk: `write` saves a new key before the first values that
+    `prepare` and reads never fsync: `write` saves a new key before the first values that
     depend on it.
 
     Attributes:
@@ -136,7 +136,7 @@ class ScopedStore:
         self._unsaved_keys: dict[Scope, bytes] = {}  # encrypted
         self._unsaved_terms: set[tuple[bytes, Scope]] = set()
         self._staged: dict[bytes, bytes] = {}
-        self._memory_lock = threading.Lock()  # never held during a sync: the event loop takes it
+        self._memory_lock = threading.Lock()  # never held during an fsync: the event loop takes it
         self._keyring_lock = threading.Lock()
         self._write_lock = threading.Lock()  # a staged value must not overwrite a newer one
 
@@ -151,7 +151,7 @@ class ScopedStore:
         """Encrypt values by name, and return the puts to pass to `write`.
 
         Args:
-            terms: Search terms for `locate`. Each one costs a sync.
+            terms: Search terms for `locate`. Each one costs an fsync.
         """
         cipher = self.get_cipher(scope, create=True)
         if cipher is None:
@@ -165,7 +165,7 @@ class ScopedStore:
         return puts
 
     def stage(self, puts: Mapping[bytes, bytes]) -> None:
-        """Add puts to the next `write`, to save a sync. `get` returns them at once. Blocking."""
+        """Add puts to the next `write`, to save an fsync. `get` returns them at once. Blocking."""
         if len(self._staged) + len(puts) > STAGED_PUTS_MAX:
             self.write(puts)
             return
@@ -349,7 +349,7 @@ class ScopedStore:
 
 
 def _hash_scope(scope: Scope, kind: bytes) -> bytes:
-    """Return the hash of a scope's rows of one kind. Both kinds share buckets, to save syncs."""
+    """Return the hash of a scope's rows of one kind. Both kinds share buckets, to save fsyncs."""
     return sha256(scope.to_bytes()).digest()[: _HASH_BYTES - 1] + kind
 
 

@@ -1,6 +1,6 @@
 """Crash recovery: detects a write torn by a power loss, saves a copy of it and truncates it.
 
-Every write is synced before it is acknowledged, and before the next one starts. At most one record
+Every write is fsynced before it is acknowledged, and before the next one starts. At most one record
 can therefore be incomplete: the last one in the newest log or in the manifest. LevelDB either
 reports that as corruption or skips it silently. This module distinguishes it from damage to
 acknowledged data (R43 and A7 in docs/internals/pitfalls.md):
@@ -19,7 +19,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from common.files import sync_directory
+from common.files import fsync_directory
 from common.leveldb_files import (
     BLOCK_BYTES,
     FIRST,
@@ -104,11 +104,11 @@ def _repair_file(path: Path) -> Truncation | None:
         raise StoreCorrupt(f"{path}: at {offset}: {damage.description}, followed by intact records")
     end = damage.record_offset
     saved_to = path.with_name(f"{path.name}.torn-{end}")
-    _write_synced(saved_to, content[end:])
+    _write_durably(saved_to, content[end:])
     with path.open("r+b") as file:
         file.truncate(end)
         os.fsync(file.fileno())
-    sync_directory(path.parent)
+    fsync_directory(path.parent)
     return Truncation(path.name, end, len(content) - end, saved_to)
 
 
@@ -129,7 +129,7 @@ def _has_record_after(content: bytes, offset: int) -> bool:
     return False
 
 
-def _write_synced(path: Path, content: bytes) -> None:
+def _write_durably(path: Path, content: bytes) -> None:
     with path.open("wb") as file:
         os.fchmod(file.fileno(), 0o600)
         file.write(content)

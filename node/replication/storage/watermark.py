@@ -7,7 +7,7 @@ torn write leaves the other one intact:
     slot = SHA-256 of the rest (32) ‖ batch number ‖ term ‖ signed height (8 bytes each)
            ‖ 1 and the vote (32), or 33 zero bytes
 
-It is written, without a sync, after each batch is durable. It may therefore lag behind the store,
+It is written, without an fsync, after each batch is durable. It may therefore lag behind the store,
 but is never ahead of it.
 """
 

@@ -1,6 +1,6 @@
 """Health checks for slow disks and frequent elections, each with the evidence and a remedy.
 
-Raft needs syncs, round trips and pauses to be much shorter than the election timeout (Raft §5.6).
+Raft needs fsyncs, round trips and pauses to be much shorter than the election timeout (Raft §5.6).
 """
 
 import math
@@ -20,7 +20,7 @@ LEADERLESS_TIMEOUTS_MIN = 10
 TIMEOUT_PER_DELAY = 5
 """Suggested ratio of the election timeout to a delay.
 
-The candidate and then the voter each finish the sync in progress, and sync their vote.
+The candidate and then the voter each finish the fsync in progress, and fsync their vote.
 """
 
 SUGGESTED_TIMEOUT_S_MAX = 10.0
@@ -70,16 +70,16 @@ def check_disk_latency(config: Config, disks: Mapping[Store, SlowDisk]) -> list[
     return checks or [HealthCheck("disk-latency", "ok", passed)]
 
 
-def check_peer_disks(rpc: RpcSection, syncs_ms: Mapping[str, int]) -> list[HealthCheck]:
-    """Return a warning if other voters report slow syncs. `syncs_ms` is by node description."""
-    if not syncs_ms:
+def check_peer_disks(rpc: RpcSection, fsyncs_ms: Mapping[str, int]) -> list[HealthCheck]:
+    """Return a warning if other voters report slow fsyncs. `fsyncs_ms` is by node description."""
+    if not fsyncs_ms:
         return []
-    names = [LocalizedText("%(who)s (%(ms)s ms)", who=who, ms=ms) for who, ms in syncs_ms.items()]
+    names = [LocalizedText("%(who)s (%(ms)s ms)", who=who, ms=ms) for who, ms in fsyncs_ms.items()]
     text = LocalizedText(
         "other voters report slow disk syncs: %(names)s", names=format_names(names)
     )
     remedy: str = LocalizedText("Ask their operators to run `concordat-node doctor`.")
-    remedy = _suggest_timeout(remedy, rpc, max(syncs_ms.values()) / 1000)
+    remedy = _suggest_timeout(remedy, rpc, max(fsyncs_ms.values()) / 1000)
     return [HealthCheck("peer-disks", "warning", text, remedy)]
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from node.errors import LocalizedText
-from node.privacy.consent.fetcher import ConsentSync
+from node.privacy.consent.fetcher import ConsentFetcher
 from node.web.health.checks import HealthCheck, format_names
 
 _REMEDY = LocalizedText(
@@ -12,22 +12,22 @@ _REMEDY = LocalizedText(
 )
 
 
-def check_missing_consents(syncs: Sequence[ConsentSync]) -> Iterator[HealthCheck]:
+def check_missing_consents(fetchers: Sequence[ConsentFetcher]) -> Iterator[HealthCheck]:
     """Yield a warning for each department with missing consents or a backlog."""
-    for sync in syncs:
-        if missing := sync.list_missing():
-            parties = {party for consent in missing for party in sync.get_parties(consent)}
+    for fetcher in fetchers:
+        if missing := fetcher.list_missing():
+            parties = {party for consent in missing for party in fetcher.get_parties(consent)}
             text = LocalizedText(
                 "%(who)s lacks %(count)s of its consents; the nodes of %(names)s may have copies",
-                who=sync.department,
+                who=fetcher.department,
                 count=len(missing),
                 names=format_names(sorted(parties)),
             )
             yield HealthCheck("consents", "warning", text, _REMEDY)
-        if sync.has_backlog():
+        if fetcher.has_backlog():
             text = LocalizedText(
                 "%(who)s has yet to check %(count)s of its consents",
-                who=sync.department,
-                count=sync.count_unread(),
+                who=fetcher.department,
+                count=fetcher.count_unread(),
             )
             yield HealthCheck("consents", "warning", text, _REMEDY)

@@ -23,7 +23,7 @@ from node.alarms import ALARMS
 from node.errors import LocalizedText, NodeError, join_localized
 from node.gateway.exchange.consumer.balancer import LoadBalancer
 from node.gateway.exchange.provider.readiness import find_clock_skew_reason
-from node.privacy.consent.fetcher import ConsentSync
+from node.privacy.consent.fetcher import ConsentFetcher
 from node.privacy.oidc.issuer_keys import IssuerKeys, list_issuer_urls, list_portal_issuers
 from node.privacy.retention.enforcer import RetentionEnforcer
 from node.privacy.usage_index.indexer import UsageIndexer
@@ -75,8 +75,8 @@ PEER_TIMEOUT_S = 2.0
 
 PEER_RESPONSE_BYTES_MAX = 4_096
 
-SYNC_MS_MAX = 86_400_000
-"""The longest sync that a node reports to others."""
+FSYNC_MS_MAX = 86_400_000
+"""The longest fsync that a node reports to others."""
 
 _REPORTED_BY_OTHER_CHECKS = frozenset(
     {"peer-unreachable", "clock-skew", "clock-wrong", "ledger-ahead", "source-incompatible"}
@@ -108,12 +108,12 @@ class HealthResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """A node's Unix time and, only for its own operator, its health checks.
 
     Attributes:
-        slow_sync_ms: Duration of the ledger store's syncs if its disk is slow, and otherwise 0.
+        slow_sync_ms: Duration of the ledger store's fsyncs if its disk is slow, and otherwise 0.
     """
 
     time_ms: Annotated[int, Meta(ge=0, le=LATEST_MS)]
     checks: list[HealthCheck]
-    slow_sync_ms: Annotated[int, Meta(ge=0, le=SYNC_MS_MAX)] = 0
+    slow_sync_ms: Annotated[int, Meta(ge=0, le=FSYNC_MS_MAX)] = 0
 
 
 class NotReadyReason(NamedTuple):
@@ -140,11 +140,11 @@ class Health:
         self.local_stats = LocalStats(None, {}, None, ())
         self.lateness = LatenessMonitor(node)
         self.source_load = SourceLoadMonitor(node.metrics)
-        self._consent_syncs: list[ConsentSync] = []
+        self._consent_fetchers: list[ConsentFetcher] = []
         self._balancers: list[LoadBalancer] = []
         self._comparisons: list[SiblingComparison] = []
         self._installed = VERSION
-        self._peer_syncs_ms: dict[str, int] = {}
+        self._peer_fsyncs_ms: dict[str, int] = {}
         self._is_healthy = False
         self._cache_expires_s = 0.0
 
@@ -153,13 +153,13 @@ class Health:
         name: str,
         indexer: UsageIndexer,
         retention: RetentionEnforcer,
-        consents: ConsentSync,
+        consents: ConsentFetcher,
         balancer: LoadBalancer,
         comparison: SiblingComparison,
     ) -> None:
         """Include the background work of a department that this node serves in the checks."""
         self.lateness.departments.append(ServedDepartment(name, indexer, retention))
-        self._consent_syncs.append(consents)
+        self._consent_fetchers.append(consents)
         self._balancers.append(balancer)
         self._comparisons.append(comparison)
 
@@ -209,16 +209,16 @@ class Health:
             refreshes = [asyncio.wait_for(step(), PEER_TIMEOUT_S) for step in self.refreshers]
             await asyncio.gather(self._query_peer_disks(), *refreshes, return_exceptions=True)
             checks = self.checks
-        disk = node.syncs.get_slow_disk("ledger")
-        sync_ms = 0 if disk is None else min(round(disk.duration_s * 1000), SYNC_MS_MAX)
-        response = HealthResponse(node.clock.read().system_ms, checks, sync_ms)
+        disk = node.fsyncs.get_slow_disk("ledger")
+        fsync_ms = 0 if disk is None else min(round(disk.duration_s * 1000), FSYNC_MS_MAX)
+        response = HealthResponse(node.clock.read().system_ms, checks, fsync_ms)
         yield msgspec.json.encode(response, enc_hook=str)
 
     async def watch_peers(self) -> None:
         """Poll the siblings, and the voters' disks while elections repeat or one is slow."""
 
         async def poll() -> None:
-            if self._peer_syncs_ms or self._check_elections(has_slow_disk=False).state != "ok":
+            if self._peer_fsyncs_ms or self._check_elections(has_slow_disk=False).state != "ok":
                 await self._query_peer_disks()
             await asyncio.gather(*(each.compare() for each in self._comparisons))
 
@@ -239,7 +239,7 @@ class Health:
 
         voters = [voter for voter in self._node.tip().voters.voters if voter in network.connected]
         results = zip(voters, await asyncio.gather(*map(query, voters)), strict=True)
-        self._peer_syncs_ms = {self.describe_node(voter): ms for voter, ms in results if ms}
+        self._peer_fsyncs_ms = {self.describe_node(voter): ms for voter, ms in results if ms}
 
     def live_checks(self) -> list[HealthCheck]:
         """Check the latency, ledger, peers, clocks, version, issuers, alarms and late work."""
@@ -266,20 +266,20 @@ class Health:
             *self.source_load.iter_checks(),
             *self._check_alarms(),
             *self.lateness.latest.checks,
-            *check_missing_consents(self._consent_syncs),
+            *check_missing_consents(self._consent_fetchers),
         ]
 
     def _check_latency(self) -> list[HealthCheck]:
         node = self._node
         disks = {}
         for name in get_args(Store):
-            disk = node.syncs.get_slow_disk(name)
+            disk = node.fsyncs.get_slow_disk(name)
             if disk:
                 disks[name] = disk
         return [
             *check_disk_latency(node.config, disks),
-            *check_peer_disks(node.config.rpc, self._peer_syncs_ms),
-            self._check_elections(has_slow_disk="ledger" in disks or bool(self._peer_syncs_ms)),
+            *check_peer_disks(node.config.rpc, self._peer_fsyncs_ms),
+            self._check_elections(has_slow_disk="ledger" in disks or bool(self._peer_fsyncs_ms)),
         ]
 
     def _check_elections(self, *, has_slow_disk: bool) -> HealthCheck:

@@ -54,7 +54,7 @@ class RestorableCluster:
 
     async def back_up(self, name: str) -> None:
         """Back up a running node, including its current position in the list of consents."""
-        await self[name].consent.sync.poll()
+        await self[name].consent.fetcher.poll()
         paths = self._folder / name / "node.toml", self._folder / f"{name}.backup"
         await asyncio.to_thread(create_backup, *paths)
 
@@ -91,7 +91,7 @@ class RestorableCluster:
         grant = get_grant(provider.node.view(), self.grant_id)
         assert grant is not None
         lookup = ConsentLookup(
-            node=provider.node, store=provider.consent.store, sync=provider.consent.sync
+            node=provider.node, store=provider.consent.store, fetcher=provider.consent.fetcher
         )
         return await lookup.find_active(grant, [number]) is not None
 

@@ -65,14 +65,14 @@ def test_restored_portal_waits_for_the_provider_and_then_has_everything(tmp_path
         with pytest.raises(Problem, match="has not recovered this consent"):
             await withdraw(cluster[DESK], consent_id, ADA)
         assert await get_withdrawal_reason(cluster, consent_id) is None
-        [consents] = check_missing_consents([cluster[DESK].consent.sync])
+        [consents] = check_missing_consents([cluster[DESK].consent.fetcher])
         assert "lacks 1 of its consents" in consents.text
 
         await cluster.start(REGISTRY)
         assert await cluster.list_statuses(ADA) == ["active"]
         listed = await cluster.list_consents(ADA)
         assert not listed.incomplete and listed.lost is None
-        assert not list(check_missing_consents([cluster[DESK].consent.sync]))
+        assert not list(check_missing_consents([cluster[DESK].consent.fetcher]))
         await withdraw(cluster[DESK], consent_id, ADA)
         assert not await cluster.would_release(ADA)
 
@@ -107,7 +107,7 @@ def test_provider_that_is_its_own_portal_has_no_second_copy(tmp_path: Path) -> N
         await cluster.pass_proposal(AddIssuer(REGISTRY, id_tokens.issuer()))
         consent_id = await give(cluster[REGISTRY], cluster.grant_id, ADA)
         await cluster.restore(REGISTRY)
-        gaps = await cluster[REGISTRY].consent.sync.find_gaps()
+        gaps = await cluster[REGISTRY].consent.fetcher.find_gaps()
         assert gaps.lost is not None and not gaps.is_recovering
         assert await get_withdrawal_reason(cluster, consent_id) == "lost"
 
@@ -130,11 +130,11 @@ def test_consent_under_a_rotated_key_needs_renewal(
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(issuer_keys, "fetch_keys", refuse)
             await cluster.restore(restored)
-            await cluster[restored].consent.sync.poll()
-            assert len(cluster[restored].consent.sync.list_missing()) == 3
+            await cluster[restored].consent.fetcher.poll()
+            assert len(cluster[restored].consent.fetcher.list_missing()) == 3
             assert await get_withdrawal_reason(cluster, ids[CLEO]) is None
 
-        await cluster[restored].consent.sync.poll()
+        await cluster[restored].consent.fetcher.poll()
         assert await cluster.would_release(CLEO) and not await cluster.would_release(ADA)
         assert await cluster.list_statuses(ADA) == ["needs-renewal"]
         page = await read_page(cluster, ADA)
@@ -170,7 +170,7 @@ def test_other_party_cannot_substitute_the_person(
             forged[signed.terms.consent_id] = replace(stored, signed=signed, identifiers=(BEN,))
         monkeypatch.setattr(store, "get", forged.get)
         await cluster.restore(restored)
-        await cluster[restored].consent.sync.poll()
+        await cluster[restored].consent.fetcher.poll()
 
         reasons = [await get_withdrawal_reason(cluster, each) for each in forged]
         assert reasons == [None, "unverifiable", "unverifiable"]
@@ -190,7 +190,7 @@ def test_provider_does_not_deny_a_consent_that_it_has_yet_to_fetch(tmp_path: Pat
         await give(cluster[DESK], cluster.grant_id, ADA)
         await cluster.stop(DESK)
         await cluster.restore(REGISTRY)
-        assert list(check_missing_consents([cluster[REGISTRY].consent.sync]))
+        assert list(check_missing_consents([cluster[REGISTRY].consent.fetcher]))
         with pytest.raises(RpcError, match="still recovering"):
             await cluster.would_release(ADA)
         assert await cluster.would_release(BEN)
@@ -218,7 +218,7 @@ def test_empty_vault_is_filled_in_pages_and_a_restart_reads_nothing(
         await _submit(cluster[REGISTRY], "grant.approve", GrantApprove(grant_id, 2), None)
         await cluster.stop(REGISTRY)
         await cluster.restore(SIBLING)
-        while await cluster[SIBLING].consent.sync.poll() != fetcher.SYNC_INTERVAL_S:
+        while await cluster[SIBLING].consent.fetcher.poll() != fetcher.POLL_INTERVAL_S:
             await asyncio.sleep(0.05)
 
         await cluster.stop(DESK)
@@ -243,7 +243,7 @@ def test_consent_past_its_retention_is_not_fetched_back(
         monkeypatch.setattr(recovery, "get_consent_retention_ms", lambda _: 0)
         for name in (REGISTRY, DESK):
             await cluster.restore(name)
-            assert await cluster[name].consent.sync.find_gaps() == (False, None)
+            assert await cluster[name].consent.fetcher.find_gaps() == (False, None)
             store = cluster[name].consent.store
             assert store.get(ended_id) is None and store.get(active_id) is not None
 

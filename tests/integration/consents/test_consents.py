@@ -172,7 +172,9 @@ async def check_guardian_and_amendment(pair: Pair, grant_id: bytes) -> None:
     grant = get_grant(pair.provider.node.view(), grant_id)
     assert grant is not None
     lookup = ConsentLookup(
-        node=pair.provider.node, store=pair.provider.consent.store, sync=pair.provider.consent.sync
+        node=pair.provider.node,
+        store=pair.provider.consent.store,
+        fetcher=pair.provider.consent.fetcher,
     )
     found = await lookup.find_active(grant, [BEN])
     assert found is not None and found.valid_until_ms == until_s * 1_000
@@ -245,7 +247,7 @@ def test_every_node_learns_of_consents_and_withdrawals(tmp_path: Path) -> None:
             grant = get_grant(one.node.view(), grant_id)
             async with start("registry-2") as other:
                 lookup = ConsentLookup(
-                    node=other.node, store=other.consent.store, sync=other.consent.sync
+                    node=other.node, store=other.consent.store, fetcher=other.consent.fetcher
                 )
                 while await other.node.read_barrier(timeout_s=1) is None:
                     await asyncio.sleep(0.05)  # until it has connected and caught up
@@ -254,7 +256,7 @@ def test_every_node_learns_of_consents_and_withdrawals(tmp_path: Path) -> None:
         await withdraw(desk, consent_id, "SYN-0007")
         async with start("registry-2") as other:
             lookup = ConsentLookup(
-                node=other.node, store=other.consent.store, sync=other.consent.sync
+                node=other.node, store=other.consent.store, fetcher=other.consent.fetcher
             )
             while await other.node.read_barrier(timeout_s=1) is None:
                 pass

@@ -112,7 +112,7 @@ def test_provider_that_missed_the_votes_or_is_restored_revives_nothing(tmp_path:
 
         await cluster.restore(REGISTRY)
         assert not await cluster.would_release(ADA) and not await cluster.would_release(BEN)
-        assert not cluster[REGISTRY].consent.sync.list_missing()
+        assert not cluster[REGISTRY].consent.fetcher.list_missing()
         assert await cluster.list_statuses(BEN) == ["ended"]
 
     run(tmp_path, scenario)
@@ -137,7 +137,7 @@ def test_allowing_representatives_ends_a_consent_and_does_not_transfer_it(tmp_pa
         await cluster.pass_proposal(REGISTER)
         assert not await cluster.would_release(ADA)
         await cluster.restore(REGISTRY)
-        await cluster[REGISTRY].consent.sync.poll()
+        await cluster[REGISTRY].consent.fetcher.poll()
         assert not await cluster.would_release(BEN)
 
     run(tmp_path, scenario)

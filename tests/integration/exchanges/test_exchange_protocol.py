@@ -285,7 +285,9 @@ def test_pending_revocation_survives_restart_during_outage(
             access_log=department.access_logs.service,
             bulkheads=department.shared.bulkheads,
             consents=ConsentLookup(
-                node=department.node, store=department.consent.store, sync=department.consent.sync
+                node=department.node,
+                store=department.consent.store,
+                fetcher=department.consent.fetcher,
             ),
         )
         assert again.revocations.pending.is_pending(grant_id)

@@ -28,8 +28,8 @@ def is_traced(node: Department) -> bool:
 
 
 @contextmanager
-def slow_syncs(cluster: Cluster) -> Iterator[None]:
-    """Delay every sync of every node by 700 ms, which exceeds the default election timeout."""
+def slow_fsyncs(cluster: Cluster) -> Iterator[None]:
+    """Delay every fsync of every node by 700 ms, which exceeds the default election timeout."""
     with ExitStack() as stack:
         for node in cluster.departments.values():
             stack.enter_context(inject_fault(node, "inject=fdatasync,fsync:delay_enter=700000"))
@@ -57,7 +57,7 @@ def test_slow_disks_are_named_and_the_suggested_timeout_helps(tmp_path: Path) ->
         bootstrap_cluster(cluster)
         cluster.start()
         node = cluster.leader()
-        with slow_syncs(cluster):
+        with slow_fsyncs(cluster):
             load.start()
             wait_for(lambda: get_check(node, "elections")["state"] != "ok", "frequent elections")
             wait_for(lambda: get_check(node, "peer-disks")["state"] != "ok", "the peers' reports")
@@ -80,7 +80,7 @@ def test_slow_disks_are_named_and_the_suggested_timeout_helps(tmp_path: Path) ->
             path.write_text(path.read_text().replace("[rpc]", f"[rpc]\n{setting}"))
             department.kill()
         cluster.start()
-        with slow_syncs(cluster):
+        with slow_fsyncs(cluster):
             assert node.client("steward").post("/v1/datasets", offer("after"))["certified"]
             assert node.client("operator").get("/v1/status")["healthy"]
     finally:

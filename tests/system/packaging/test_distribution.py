@@ -156,7 +156,7 @@ def test_documented_command_installs_the_server(
     run(python, "-c", USE_BUNDLED_CLIENT, cwd=tmp_path)
 
 
-def test_generated_sync_client_is_up_to_date(project: Path) -> None:
+def test_generated_synchronous_client_is_up_to_date(project: Path) -> None:
     made = runpy.run_path(str(project / "client" / "generate.py"))
     text = made["to_synchronous"](made["SOURCE"].read_text(encoding="utf-8"))
     assert made["TARGET"].read_text(encoding="utf-8") == text, "run `python client/generate.py`"

@@ -271,7 +271,7 @@ class BulkImporter(ABC):
         """Record the entries that arrive within `TIME_SLICE_S`."""
         await in_thread(self._journal.load)
         await self._journal.ready()
-        await self._sync_journal()
+        await self._update_journal()
         await self._recover()
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + TIME_SLICE_S
@@ -443,7 +443,7 @@ class BulkImporter(ABC):
         location = find_record(self._node.store.get, record_id)
         return location is not None and location.height <= self._node.events.certified_height
 
-    async def _sync_journal(self) -> None:
+    async def _update_journal(self) -> None:
         """Add the exchanges that the department's other nodes have imported to the journal.
 
         With a new journal this scans the whole ledger, sleeping half of the time to limit the load.

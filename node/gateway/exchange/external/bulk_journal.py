@@ -1,6 +1,6 @@
 """LevelDB journal of the exchanges that a department has imported in bulk.
 
-Every write is synced, and all of the content can be rebuilt from the ledger. A side is "r" for
+Every write is fsynced, and all of the content can be rebuilt from the ledger. A side is "r" for
 receipts or "a" for acknowledgements.
 
 | key                       | value                                                         |
@@ -11,7 +11,7 @@ receipts or "a" for acknowledgements.
 | `g` grant id              | number of the grant's receipt lines that are indexed          |
 
 A record that is being submitted is stored in a file beside the database, to avoid LevelDB's write
-amplification. The file is synced before submission, so a file that a power loss left incomplete
+amplification. The file is fsynced before submission, so a file that a power loss left incomplete
 belongs to a record that was never submitted.
 
 Nearly every exchange in a stream is new, and a database lookup would take longer than all other
@@ -25,7 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from common.files import sync_directory
+from common.files import fsync_directory
 from contracts.exchanges import Acknowledgement, parse_item
 from ledger.codec import encode
 from node.replication.storage.kv_store import KeyValueStore
@@ -134,7 +134,7 @@ class BulkJournal:
                 file.write(raw)
                 file.flush()
                 os.fsync(file.fileno())
-            sync_directory(self._pending_directory)
+            fsync_directory(self._pending_directory)
         except OSError as error:
             path.unlink(missing_ok=True)
             raise unavailable(error, path) from None
@@ -162,7 +162,7 @@ class BulkJournal:
         write()
         try:
             pending.unlink(missing_ok=True)
-            sync_directory(self._pending_directory)
+            fsync_directory(self._pending_directory)
         except OSError as error:
             raise unavailable(error, pending) from None
 

@@ -52,12 +52,12 @@ def test_init_can_be_retried_after_full_disk(
     with monkeypatch.context() as full:
         capacity = [None] * writes
 
-        def sync(_: int) -> None:
+        def fsync(_: int) -> None:
             if not capacity:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             capacity.pop()
 
-        full.setattr(os, "fsync", sync)
+        full.setattr(os, "fsync", fsync)
         refused = init(tmp_path / "node")
     assert refused.exit_code == 1, refused.output
     assert str(tmp_path / "node") in refused.output and "Free disk space" in refused.output

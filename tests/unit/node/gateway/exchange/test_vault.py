@@ -119,14 +119,14 @@ def test_subject_is_refunded_only_if_none_of_its_exchanges_has_a_receipt(
             vault.tag_subjects(KEY, ["own"], proofs=False, subjects_max=len(kept) + 1)
 
 
-def test_tags_and_their_count_are_synced_together_with_the_batch_of_receipts(
+def test_tags_and_their_count_are_fsynced_together_with_the_batch_of_receipts(
     tmp_path: Path,
 ) -> None:
     identity, people = create_identity(tmp_path / "keys"), [f"SYN-{n}" for n in range(20)]
-    measure_sync = Mock(side_effect=nullcontext)
-    vault = Vault(tmp_path / "vault", identity, measure_sync=measure_sync)
+    measure_fsync = Mock(side_effect=nullcontext)
+    vault = Vault(tmp_path / "vault", identity, measure_fsync=measure_fsync)
     asyncio.run(store_tag_key(vault))
-    measure_sync.reset_mock()
+    measure_fsync.reset_mock()
 
     async def serve_lookups() -> list[SubjectTag]:
         tags = [vault.tag_subjects(KEY, [person], proofs=True)[0] for person in people]
@@ -134,7 +134,7 @@ def test_tags_and_their_count_are_synced_together_with_the_batch_of_receipts(
         return tags
 
     tags = asyncio.run(serve_lookups())
-    assert measure_sync.call_count == 1
+    assert measure_fsync.call_count == 1
     shutil.copytree(tmp_path / "vault", tmp_path / "after-crash")
     vault.close()
     with closing(Vault(tmp_path / "after-crash", identity)) as restarted:

@@ -94,12 +94,12 @@ def test_key_generation_is_atomic(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     with monkeypatch.context() as full:
         capacity = [None] * 3
 
-        def sync(_: int) -> None:
+        def fsync(_: int) -> None:
             if not capacity:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             capacity.pop()
 
-        full.setattr(os, "fsync", sync)
+        full.setattr(os, "fsync", fsync)
         with pytest.raises(Unavailable, match="No space left") as raised:
             create_identity(tmp_path / "keys")
     assert "Free disk space" in raised.value.remedy

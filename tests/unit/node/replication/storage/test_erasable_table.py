@@ -52,7 +52,7 @@ def test_failed_append_is_overwritten(table: ErasableTable) -> None:
     assert list(table.scan()) == [b"b" * ROW_BYTES]
 
 
-def test_erasure_is_written_and_synced_again_after_a_failed_sync(table: ErasableTable) -> None:
+def test_erasure_is_written_and_fsynced_again_after_a_failed_fsync(table: ErasableTable) -> None:
     row = b"b" * ROW_BYTES
     table.add([row])
     with patch("os.fsync", side_effect=OSError), pytest.raises(Unavailable):

@@ -1,4 +1,4 @@
-"""Slow syncs and elections: their log lines, and the cause and remedy that the checks name."""
+"""Slow fsyncs and elections: their log lines, and the cause and remedy that the checks name."""
 
 import threading
 from pathlib import Path
@@ -14,7 +14,13 @@ from node.config import RpcSection, load_config
 from node.replication.runtime.election_monitor import BURST_LINES, LINE_INTERVAL_S, ElectionMonitor
 from node.replication.runtime.metrics import Metrics
 from node.replication.storage import fsync_monitor
-from node.replication.storage.fsync_monitor import STALLED_S, WINDOW_S, SlowDisk, Store, SyncMonitor
+from node.replication.storage.fsync_monitor import (
+    STALLED_S,
+    WINDOW_S,
+    FsyncMonitor,
+    SlowDisk,
+    Store,
+)
 from node.system.logs import LINES_PER_MINUTE_MAX
 from node.web.health.latency_checks import check_disk_latency, check_elections
 
@@ -27,7 +33,7 @@ class Monitors:
     def __init__(self) -> None:
         self.now_s = 0.0
         self.metrics = Metrics()
-        self.syncs = SyncMonitor(
+        self.fsyncs = FsyncMonitor(
             self.metrics.store_write, election_timeout_s=0.5, clock=lambda: self.now_s
         )
         departments = {HOUSING: "housing", HEALTH: "health"}
@@ -35,33 +41,33 @@ class Monitors:
             self.metrics.leader_changes, departments.__getitem__, term=0, clock=lambda: self.now_s
         )
 
-    def sync(self, *durations_s: float, store: Store = "ledger") -> SlowDisk | None:
+    def fsync(self, *durations_s: float, store: Store = "ledger") -> SlowDisk | None:
         for duration_s in durations_s:
-            with self.syncs.measure(store):
+            with self.fsyncs.measure(store):
                 self.now_s += duration_s
-        return self.syncs.get_slow_disk(store)
+        return self.fsyncs.get_slow_disk(store)
 
 
-def test_disk_is_slow_after_repeated_slow_syncs_until_they_age_out() -> None:
+def test_disk_is_slow_after_repeated_slow_fsyncs_until_they_age_out() -> None:
     monitors = Monitors()
-    assert monitors.sync(0.125, 0.75, 0.75) is None
-    assert monitors.sync(0.75) == SlowDisk(0.75, exceeds_timeout=True)
-    assert monitors.sync(0.125) == SlowDisk(0.75)
-    assert monitors.sync(0.125, store="vault") is None
+    assert monitors.fsync(0.125, 0.75, 0.75) is None
+    assert monitors.fsync(0.75) == SlowDisk(0.75, exceeds_timeout=True)
+    assert monitors.fsync(0.125) == SlowDisk(0.75)
+    assert monitors.fsync(0.125, store="vault") is None
     monitors.now_s += WINDOW_S
-    assert monitors.sync() is None
+    assert monitors.fsync() is None
     count = "concordat_store_write_seconds_count"
     assert monitors.metrics.registry.get_sample_value(count, {"store": "ledger"}) == 5
 
 
-def test_log_of_slow_syncs_is_rate_limited() -> None:
+def test_log_of_slow_fsyncs_is_rate_limited() -> None:
     with capture_logs() as lines:
-        Monitors().sync(*[0.5] * 121)
+        Monitors().fsync(*[0.5] * 121)
     assert len(lines) == LINES_PER_MINUTE_MAX + 1
     assert (lines[-1]["duration_ms"], lines[-1]["suppressed"]) == (500, 110)
 
 
-def test_sync_that_has_not_returned_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fsync_that_has_not_returned_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monitors, logged, events = Monitors(), threading.Event(), []
 
     def warning(event: str, **_: object) -> None:
@@ -70,13 +76,13 @@ def test_sync_that_has_not_returned_is_reported(monkeypatch: pytest.MonkeyPatch)
 
     monkeypatch.setattr(fsync_monitor, "WATCHDOG_INTERVAL_S", 0.001)
     monkeypatch.setattr(fsync_monitor, "log", SimpleNamespace(warning=warning))
-    monitors.syncs.start()
-    with monitors.syncs.measure("vault"):
+    monitors.fsyncs.start()
+    with monitors.fsyncs.measure("vault"):
         monitors.now_s += STALLED_S
         assert logged.wait(60) and events[0] == "disk sync has stalled"
-        assert monitors.syncs.get_slow_disk("vault") == SlowDisk(STALLED_S, is_stalled=True)
-        monitors.syncs.stop()
-    assert monitors.sync(store="vault") == SlowDisk(STALLED_S)
+        assert monitors.fsyncs.get_slow_disk("vault") == SlowDisk(STALLED_S, is_stalled=True)
+        monitors.fsyncs.stop()
+    assert monitors.fsync(store="vault") == SlowDisk(STALLED_S)
 
 
 def test_elections_are_logged_with_term_and_department() -> None:

@@ -90,12 +90,12 @@ def test_exchanges_are_journaled_once_block_is_certified(
 
         node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=read_barrier)
         bulk = ReceiptImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
-        await bulk._sync_journal()
+        await bulk._update_journal()
         assert journaled() == {exchange(1)}
         assert journal.next_leaf("r") == 4
         committed = 3
         asked.clear()
-        catching_up = asyncio.create_task(bulk._sync_journal())
+        catching_up = asyncio.create_task(bulk._update_journal())
         await asked.wait()
         events.notify_certified(3)
         await catching_up
@@ -139,10 +139,10 @@ def test_journal_does_not_skip_blocks_that_are_not_backfilled_yet(
         node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=barrier)
         bulk = ReceiptImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
         with pytest.raises(ImportInterrupted, match="backfilling"):
-            await bulk._sync_journal()
+            await bulk._update_journal()
         ledger.add(author, 1, "sidecar")
         del ledger[store_keys.BACKFILL_MARK]
-        await bulk._sync_journal()
+        await bulk._update_journal()
 
     asyncio.run(scenario())
     assert journal.find_recorded("r", [exchange(1), exchange(2)]) == {exchange(1), exchange(2)}
