@@ -24,8 +24,8 @@ from cli.write_options import DryRunOption, exit_with_dry_run
 from common.click_help import SectionedGroup
 from common.id_prefix import normalize_id
 from contracts.catalogue import INTEGER
-from contracts.refusals import format_count
 from contracts.row_filters import NULL_KEYWORDS
+from contracts.text_formatting import format_count
 from ledger.timestamps import format_time
 
 

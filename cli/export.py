@@ -31,7 +31,7 @@ from common.click_types import ExistingFile
 from common.client import concordat_client
 from common.id_prefix import normalize_id
 from contracts.catalogue import INTEGER
-from contracts.refusals import format_count
+from contracts.text_formatting import format_count
 
 FORMATS = ("parquet", "csv")
 

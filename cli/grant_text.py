@@ -19,7 +19,7 @@ from common.terms.grants import LIMITS_RESET, GrantDescriber
 from common.terms.rows import Row
 from contracts.calendars import DAY_MS
 from contracts.grants import GrantRequest, PartialApproval, intersect_approval
-from contracts.refusals import format_count
+from contracts.text_formatting import format_count
 from ledger.timestamps import format_time
 
 HOUR_MS = 3_600_000

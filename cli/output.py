@@ -24,7 +24,7 @@ from cli.cells import flatten, format_times, is_timestamp, to_csv, to_json
 from cli.files import open_output_file
 from common import terminal
 from common.csv_text import format_csv_row
-from contracts.refusals import escape_control_characters
+from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import term_title
 from ledger.timestamps import format_time
 

@@ -8,7 +8,7 @@ from cli.client import connect, node_options, parse_dataset_name
 from cli.output import CommandError, Output, console, output_options, print_table
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
-from contracts.refusals import format_count
+from contracts.text_formatting import format_count
 from contracts.vocabularies import term_title
 from ledger.text_files import normalize_text
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import click
 
 from cli.output import CommandError, collapse_whitespace, error_console
-from contracts.refusals import escape_control_characters
+from contracts.text_formatting import escape_control_characters
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from contracts.refusals import escape_control_characters
+from contracts.text_formatting import escape_control_characters
 
 WIDTH_MAX = 1_000
 """The width of output that goes to a pipe or a file, unless COLUMNS is set."""

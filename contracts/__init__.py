@@ -9,6 +9,7 @@ computes the same result. Start reading at `contracts.state_machine`.
     registry           the contract for each record kind
     state              state keys, the write overlay, and the context passed to a contract
     refusals           refusal codes with their meanings and remedies
+    text_formatting    counts and untrusted text in messages
 
     consortium         departments, nodes, keys, voters, settings and the rules version
     governance         proposals and ballots

@@ -24,10 +24,10 @@ from contracts.exchanges import (
     verify_opening,
 )
 from contracts.grants import Grant, GrantRequest
-from contracts.refusals import escape_control_characters
 from contracts.registry import decode_body
 from contracts.services import CALL_MEDIA_TYPE
 from contracts.state import dataset_key
+from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import explain_term
 from ledger.codec import encode
 from ledger.timestamps import format_time

@@ -7,8 +7,8 @@ file identifies the person. `client/concordat_client/browser/verify.js` derives 
 from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import ConsentStatement, InvalidProof
 from contracts.consents import Consent, ConsentTerms, get_consent, get_deregistered_ms
-from contracts.refusals import escape_control_characters
 from contracts.state import consent_key, registration_key
+from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import explain_term
 from ledger.codec import Decoder
 from ledger.records import HEADER_BYTES_MAX

@@ -41,11 +41,11 @@ from audit.proofs.format import (
 from audit.proofs.omission import check_covered, check_omitted
 from audit.proofs.trust import TrustRoot, UnconfirmedProof
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
-from contracts.refusals import format_count
 from contracts.row_filters import format_row_filter
 from contracts.state import (
     index_key,
 )
+from contracts.text_formatting import format_count
 from contracts.usage_index import parse_index
 from contracts.vocabularies import explain_term
 from ledger.anchors import Anchor

@@ -8,7 +8,7 @@ from audit.report.content import BULK_LOOKUP_ROWS, Access, Emergency
 from audit.sql.time_zones import to_local
 from common.error_codes import ERROR_CODES
 from common.i18n import N_, Language
-from contracts.refusals import escape_control_characters
+from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import term_title
 from ledger.translations import Translations
 

@@ -19,7 +19,7 @@ from common.charts import Cell, render_heatmap, render_time_series
 from common.i18n import LOCALES, N_, Language, load_translations
 from common.statistics.metrics import compute_figures
 from common.workbook import Sheet, Value, render_workbook
-from contracts.refusals import escape_control_characters
+from contracts.text_formatting import escape_control_characters
 from ledger.timestamps import format_rfc3339, to_datetime
 
 PRINTED_ROWS_MAX = 40

@@ -29,7 +29,7 @@ from cli.output import (
 from cli.proof_files import write_new_file
 from common.click_types import ExistingFile, translation_option
 from contracts.consortium import SETTINGS, check_genesis
-from contracts.refusals import format_count
+from contracts.text_formatting import format_count
 from ledger.checkpoints import signatures_needed
 from ledger.codec import encode
 from ledger.errors import LedgerError

@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 
 import click
 
-from contracts.refusals import escape_control_characters
+from contracts.text_formatting import escape_control_characters
 from ledger.errors import LedgerError
 from node.config import INSTALLED_CONFIG, default_config_path
 from node.errors import NodeError

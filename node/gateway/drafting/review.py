@@ -17,8 +17,8 @@ import tomlkit
 from msgspec.structs import replace
 
 from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Description
-from contracts.refusals import escape_control_characters
 from contracts.services import OPERATIONS_MAX, Operation, SubjectLocator
+from contracts.text_formatting import escape_control_characters
 from ledger.codec import encode
 from ledger.records import DOCUMENT_BYTES_MAX
 from node.gateway.drafting.interfaces import InvalidDescription, to_title
