@@ -213,7 +213,7 @@ def print_reviews(proposal: ServiceProposal, reviews: Mapping[str, OperationRevi
     _print_entries("persons in the response", {n: r.response for n, r in published.items()})
     _print_lines([f"skipped operation {label}: {reason}" for label, reason in proposal.skipped])
     _print_lines([f"warning: {warning}" for warning in proposal.warnings])
-    _print_lines(list(_iter_advice(proposal, published)))
+    _print_lines(list(_iter_suggestions(proposal, published)))
 
 
 def _print_operations(proposal: ServiceProposal, reviews: Mapping[str, OperationReview]) -> None:
@@ -248,7 +248,7 @@ def _print_lines(lines: Sequence[str]) -> None:
         console.print(f"and {len(lines) - LINES_MAX} more")
 
 
-def _iter_advice(
+def _iter_suggestions(
     proposal: ServiceProposal, published: Mapping[str, OperationReview]
 ) -> Iterator[str]:
     operations = [each for each in proposal.service.operations if each.name in published]

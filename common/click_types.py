@@ -29,8 +29,8 @@ class _ExistingPath(click.Path):
         except OSError:
             is_denied = False  # click reports that the path does not exist
         if is_denied:
-            advice = "Copy it to a location that you can read, or run the command with `sudo`."
-            self.fail(f"{os.fspath(value)}: Permission denied. {advice}", param, ctx)
+            remedy = "Copy it to a location that you can read, or run the command with `sudo`."
+            self.fail(f"{os.fspath(value)}: Permission denied. {remedy}", param, ctx)
         return super().convert(value, param, ctx)
 
 

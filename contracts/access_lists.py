@@ -133,7 +133,7 @@ def iter_period_grants(
             yield grant, used
 
 
-def iter_grant_receipts(
+def iter_pending_receipts(
     ledger: Get, grant: Grant, used: GrantPeriod, start: GrantProgress, end_ms: int
 ) -> Iterator[tuple[PendingReceipt | None, GrantProgress]]:
     """Yield a grant's receipts from `start` and before `end_ms`, each with the progress after it.
@@ -329,7 +329,7 @@ class VerifiableAccessLog(Format, frozen=True):
         self.covered.check(root)
         self._check_shape()
         grants = {each: _get_covered_grant(view, provider, each) for each in self.grant_ids}
-        keys, is_whole = self.tag_keys, True
+        keys, is_exhaustive = self.tag_keys, True
         for identifier, entries in zip(identifiers, self.accesses, strict=True):
             proofs = {(entry.grant_id, entry.epoch): entry for entry in entries}
             if len(proofs) < len(entries) or not proofs.keys() <= keys.keys():
@@ -344,10 +344,10 @@ class VerifiableAccessLog(Format, frozen=True):
                 elif has_expired:
                     continue
                 elif epoch < grant.subjects_epoch:
-                    is_whole = False
+                    is_exhaustive = False
                 else:
                     raise ProofMismatch("access log", f"grant {grant_id.hex()} is omitted")
-        return is_whole
+        return is_exhaustive
 
     def _check_shape(self) -> None:
         proofs = list(chain(*self.accesses))

@@ -20,7 +20,7 @@ from contracts.access_lists import (
     GrantProgress,
     SubjectAccesses,
     VerifiableAccessLog,
-    iter_grant_receipts,
+    iter_pending_receipts,
     iter_period_grants,
     iter_providers,
     read_access,
@@ -240,7 +240,7 @@ class SubjectAudit:
         if self._may_have_expired_since_sync(log):
             return [f"it left out accesses that may have expired ({_SYNC_REMEDY})"]
         index = get_index(self._view, provider, period.number, until_ms)
-        is_whole = log.check(self._view, provider, [self._identifier], index)
+        is_exhaustive = log.check(self._view, provider, [self._identifier], index)
         assert index is not None, "the log was verified"
         self._check_covered_grants(provider, period, log)
         for grant_id, accesses in log.list_accesses():
@@ -251,7 +251,7 @@ class SubjectAudit:
         lacks_disclosure = period.has_disclosure_between(until_ms, self._mirror_ms)
         consumers = {self._grants[x].consumer for x in log.unopened_grant_ids if x in self._grants}
         gaps = {
-            "a tag key is lost, or on a node that is down": not is_whole,
+            "a tag key is lost, or on a node that is down": not is_exhaustive,
             f"accesses that it cannot attribute: {index.index.unopened}": index.index.unopened,
             f"they were made by {', '.join(sorted(consumers))}": consumers,
             "it did not use its newest index": until_ms < period.indexed_until_ms,
@@ -284,7 +284,9 @@ class SubjectAudit:
         for grant, used in iter_period_grants(ledger, self._view, provider, period.number):
             if grant.grant_id in covered or not is_disclosed(grant, log.until_ms):
                 continue
-            steps = iter_grant_receipts(ledger, grant, used, GrantProgress(used.first_line), end_ms)
+            steps = iter_pending_receipts(
+                ledger, grant, used, GrantProgress(used.first_line), end_ms
+            )
             if any(reached.epochs for _, reached in steps):
                 raise ProofMismatch("access log", f"the index omits grant {grant.grant_id.hex()}")
         for (grant_id, epoch), key in log.tag_keys.items():

@@ -610,7 +610,7 @@ class Prover:
         event_ids = []
         if line.version != grant.version:
             event_ids = self._read_list_items(grant_events_list(grant.grant_id), grant.events)
-        acknowledgement, void, outcome = self._find_replies(receipt, grant, leaves_max)
+        acknowledgement, void, outcome = self._find_follow_ups(receipt, grant, leaves_max)
         return BundleStatement(
             receipt=receipt,
             block=self._containing_block_part(record.record_id),
@@ -629,7 +629,7 @@ class Prover:
         index = self._header_index(location.height)
         return BlockPart(self._read_leaf(index), self._inclusion_path(index))
 
-    def _find_replies(
+    def _find_follow_ups(
         self, part: ItemPart, grant: Grant, leaves_max: int | None
     ) -> tuple[ItemPart | None, ItemPart | None, RecordPart | None]:
         """Find the acknowledgement, the void and the write outcome that follow a receipt."""

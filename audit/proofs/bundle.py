@@ -61,17 +61,17 @@ def verify_bundle(
     dataset = get_dataset(certified, terms.provider, terms.dataset)
     assert dataset is not None, "the dataset of a grant exists"
 
-    def verify_reply(part: ItemPart | None, kind: str) -> Any:
+    def verify_follow_up(part: ItemPart | None, kind: str) -> Any:
         if part is None:
             return None
-        _, reply_line, item = certified.verify_item(part, kind)
-        named = (reply_line.grant_id, item.receipt_record, item.exchange_id)
+        _, follow_up_line, item = certified.verify_item(part, kind)
+        named = (follow_up_line.grant_id, item.receipt_record, item.exchange_id)
         _require(named == (grant.grant_id, record.record_id, receipt.exchange_id))
         return item
 
-    ack = verify_reply(statement.acknowledgement, "exchange.acknowledgements")
+    ack = verify_follow_up(statement.acknowledgement, "exchange.acknowledgements")
     _require(not ack or ack == build_acknowledgement(receipt, record.record_id, ack.outcome_record))
-    void = verify_reply(statement.void, "exchange.voids")
+    void = verify_follow_up(statement.void, "exchange.voids")
     write = _verify_outcome(statement, certified, (grant.grant_id, receipt.exchange_id), ack)
     first_ledger_id, response = certified.first_ledger_id, (write or receipt).response
     facts = {

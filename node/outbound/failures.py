@@ -14,11 +14,11 @@ class UpstreamUnavailable(Exception):
     Attributes:
         may_have_arrived: Whether the upstream may have received the request.
         retry_after_s: How long it has asked its clients to wait, if it has.
-        advice: What the operator should do. Empty if the cause is unknown.
+        operator_remedy: What the operator should do. Empty if the cause is unknown.
         public_detail: The cause in words that another department may see, if it is known.
     """
 
-    advice = ""
+    operator_remedy = ""
     public_detail = ""
 
     def __init__(

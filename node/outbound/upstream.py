@@ -391,7 +391,7 @@ class _AccessTokenCache:
             f"the token endpoint sent status {response.status_code} and no access token{reason}"
         )
         if response.status_code < 500:
-            failure.advice = "Check the source's oauth_ settings."
+            failure.operator_remedy = "Check the source's oauth_ settings."
         raise failure
 
 
@@ -469,7 +469,7 @@ def _translate_error(error: httpx2.HTTPError, *, is_token_request: bool) -> Upst
         failure = UpstreamUnavailable(f"the token endpoint failed: {message}")
     else:
         failure = UpstreamUnavailable(message, cause=_classify(error))
-    failure.advice = fault.remedy
+    failure.operator_remedy = fault.remedy
     if fault is not ConnectionFault.UNKNOWN and failure.cause != "timeout":
         server = "the source's token endpoint" if is_token_request else "the source"
         failure.public_detail = f"the provider's node cannot connect to {server}: {fault.reason}"

@@ -24,7 +24,7 @@ def doctor(config_path: Path, output_format: str) -> None:
     \b
     concordat-node doctor
     """
-    _run_checks_and_exit(config_path, output_format, live=True)
+    _run_checks_and_exit(config_path, output_format, probe_all=True)
 
 
 @click.command()
@@ -37,11 +37,11 @@ def check(config_path: Path, output_format: str) -> None:
     the owner of the node's directory. It also reads a sample from each source and, if the node is
     running, reports the node's own checks. Exits with 1 if a check failed.
     """
-    _run_checks_and_exit(config_path, output_format, live=False)
+    _run_checks_and_exit(config_path, output_format, probe_all=False)
 
 
 @handle_errors
-def _run_checks_and_exit(config_path: Path, output_format: str, *, live: bool) -> None:
+def _run_checks_and_exit(config_path: Path, output_format: str, *, probe_all: bool) -> None:
     from common.terminal import get_width
     from node.admin.doctor import run_checks
     from node.admin.doctor.output import format_checks
@@ -49,7 +49,7 @@ def _run_checks_and_exit(config_path: Path, output_format: str, *, live: bool) -
 
     config_path = config_path.absolute()
     drop_privileges(config_path)
-    checks = run_checks(config_path, live=live)
+    checks = run_checks(config_path, probe_all=probe_all)
     healthy = is_healthy(checks)
     if output_format == "json":
         result = {"healthy": healthy, "checks": [asdict(check) for check in checks]}

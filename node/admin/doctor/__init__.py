@@ -25,29 +25,29 @@ EXTERNAL_TIMEOUT_S = 60.0
 """Timeout of one `ExternalCheck`, in case its own timeouts do not end it."""
 
 
-def run_checks(path: Path, *, live: bool = True) -> list[HealthCheck]:
+def run_checks(path: Path, *, probe_all: bool = True) -> list[HealthCheck]:
     """Run all health checks for a configuration file. Takes several seconds if the node is hung.
 
     Args:
-        live: If False, a stopped node is no failure, and most external systems are not contacted.
+        probe_all: If False, a stopped node is no failure, and most external systems are skipped.
     """
     failed: list[HealthCheck] = []
     with catch_as_failed_check("configuration", failed):
         config = load_config(path)
         Outgoing.from_config(config)
         hosted_configs = [load_hosted_config(config, name) for name in config.hosted_departments]
-    return failed or asyncio.run(_run_checks(config, hosted_configs, live=live))
+    return failed or asyncio.run(_run_checks(config, hosted_configs, probe_all=probe_all))
 
 
 async def _run_checks(
-    config: Config, hosted_configs: Sequence[Config], *, live: bool
+    config: Config, hosted_configs: Sequence[Config], *, probe_all: bool
 ) -> list[HealthCheck]:
     now_ms = read_guarded_time_ms(config)
     sources, external, local, running = await asyncio.gather(
         _catch_errors("sources", in_thread(check_all_sources, config, hosted_configs)),
-        _check_external_systems(config, hosted_configs, live=live),
+        _check_external_systems(config, hosted_configs, probe_all=probe_all),
         in_thread(run_local_checks, config, now_ms=now_ms),
-        _catch_errors("node", check_running_node(config, live=live)),
+        _catch_errors("node", check_running_node(config, probe_all=probe_all)),
     )
     # Opening a store would never finish on a disk that has stalled.
     has_stalled = not is_healthy(check for check in running if check.name == "disk-latency")
@@ -55,7 +55,7 @@ async def _run_checks(
     errors = await in_thread(find_setup_errors, config, is_stopped=is_stopped)
     configuration = HealthCheck("configuration", "ok", str(config.file))
     own = _merge([*sources, *external, configuration, *local], errors)
-    if is_stopped and not live:
+    if is_stopped and not probe_all:
         return own
     return _merge(own, running, prefix="the running node reports: ")
 
@@ -87,7 +87,7 @@ def _merge(
 
 
 async def _check_external_systems(
-    config: Config, hosted_configs: Sequence[Config], *, live: bool
+    config: Config, hosted_configs: Sequence[Config], *, probe_all: bool
 ) -> list[HealthCheck]:
     """Run the applicable checks in parallel. A hosted department's results start with its name."""
 
@@ -106,7 +106,7 @@ async def _check_external_systems(
         run(check, subject)
         for check in EXTERNAL_CHECKS
         for subject in (config, *hosted_configs)
-        if (live or check.before_start)
+        if (probe_all or check.before_start)
         and (check.per_department or (subject is config and not is_hosted(config)))
     ]
     return [result for results in await asyncio.gather(*runs) for result in results]

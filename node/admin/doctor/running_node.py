@@ -60,11 +60,11 @@ _OTHER_KEY_REMEDY = (
 NOT_RUNNING = HealthCheck("node", "failed", "it is not running", _START_REMEDY)
 
 
-async def check_running_node(config: Config, *, live: bool = True) -> list[HealthCheck]:
+async def check_running_node(config: Config, *, probe_all: bool = True) -> list[HealthCheck]:
     """Return the checks of the running node, or why it does not respond.
 
     Args:
-        live: Also probe its HTTP port or, if it does not respond, its disk and peers.
+        probe_all: Also probe its HTTP port or, if it does not respond, its disk and peers.
     """
     if is_hosted(config):
         text = "not queried: this department is served by its host's node"
@@ -79,7 +79,7 @@ async def check_running_node(config: Config, *, live: bool = True) -> list[Healt
     own_key = identity.description(rpc_address="").tls_key
     response = await probe.request(config.rpc.listen, own_key, HealthResponse, method=HEALTH_METHOD)
     if isinstance(response, HealthResponse):
-        return [await _check_http(config), *response.checks] if live else response.checks
+        return [await _check_http(config), *response.checks] if probe_all else response.checks
     if response is NO_RESPONSE:
         node = HealthCheck("node", "failed", "it is running but does not respond", _RESTART_REMEDY)
     elif response is KEY_MISMATCH:
@@ -91,7 +91,7 @@ async def check_running_node(config: Config, *, live: bool = True) -> list[Healt
         node = HealthCheck("node", "failed", text, remedy)
     else:
         node = NOT_RUNNING
-    if not live:
+    if not probe_all:
         return [node]
     disk, peers = await asyncio.gather(
         _probe_disk(config), _check_peers(config, probe, identity.node_id)

@@ -112,7 +112,7 @@ def _check_service(service: ServiceSource) -> list[HealthCheck]:
     try:
         service.check_connection()
     except SourceUnavailable as error:
-        return [HealthCheck("sources", "failed", f"sources.{error}", error.advice)]
+        return [HealthCheck("sources", "failed", f"sources.{error}", error.operator_remedy)]
     return []
 
 

@@ -71,7 +71,7 @@ def find_source_errors(
         is_accessible = True
         mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
     except (SourceUnavailable, SourceDataError) as error:
-        remedy = error.advice
+        remedy = error.operator_remedy
         if is_accessible and isinstance(error, SourceDataError):
             remedy = _PROBE_REMEDY
         return [ConfigInvalid(f"sources.{error}", remedy=remedy)]

@@ -16,12 +16,12 @@ class SourceCheck(NamedTuple):
     Attributes:
         errors: Publishing could certify wrong answers, so the API refuses it.
         warnings: Other mismatches. The commands and the console stop at these too.
-        advice: No reason to stop.
+        suggestions: No reason to stop.
     """
 
     errors: Sequence[str] = ()
     warnings: Sequence[str] = ()
-    advice: Sequence[str] = ()
+    suggestions: Sequence[str] = ()
 
 
 def examine_source(
@@ -48,10 +48,12 @@ def examine_source(
     except _SOURCE_ERRORS as error:
         outage = f"the source could not be checked ({error}); try again when the node can read it"
         return SourceCheck(errors=[outage if isinstance(error, SourceUnavailable) else str(error)])
-    return SourceCheck(errors, warnings, [] if mismatches else list(_find_advice(source, fields)))
+    return SourceCheck(
+        errors, warnings, [] if mismatches else list(_iter_suggestions(source, fields))
+    )
 
 
-def _find_advice(source: Source, fields: Sequence[SourceField]) -> Iterator[str]:
+def _iter_suggestions(source: Source, fields: Sequence[SourceField]) -> Iterator[str]:
     if not source.list_sample_queries(fields, 1):
         yield "the fields could not be checked; set sample for the source in node.toml"
     subjects = [field for field in fields if field.is_subject]

@@ -181,16 +181,16 @@ def _find_competing_path(
     still_matches = has_own_length and operation.path in _rank_templates(service, parts[: len(own)])
     has_extra_slash = segments[-1] == "" and not operation.path.endswith("/")
     for length in _group_by_length(_list_paths(service)):
-        is_whole = length == len(parts)
+        is_full_path = length == len(parts)
         matches = _rank_templates(service, parts[:length]) if length <= len(parts) else {}
         for path, ranks in matches.items():
-            if path == operation.path or not (is_whole or path.rstrip("/").endswith("}")):
+            if path == operation.path or not (is_full_path or path.rstrip("/").endswith("}")):
                 continue
             if still_matches and length <= len(own):
                 is_more_specific = any(a > b for a, b in zip(ranks, own, strict=False))
                 competes = is_more_specific or (has_extra_slash and path.endswith("/"))
             else:
-                competes = is_whole or length >= len(own) or _may_take_slashes(service, path)
+                competes = is_full_path or length >= len(own) or _may_take_slashes(service, path)
             if competes:
                 return path
     return None

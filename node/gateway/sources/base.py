@@ -72,12 +72,12 @@ class SourceUnavailable(Exception):
     """The source is down, too slow, or rejects the login.
 
     Attributes:
-        advice: What the provider's operator should do. Empty if the cause is unknown.
+        operator_remedy: What the provider's operator should do. Empty if the cause is unknown.
         public_detail: What the consumer is told instead of the usual explanation of `cause`.
         retry_after_s: How long the source has asked its clients to wait, if it has.
     """
 
-    advice = ""
+    operator_remedy = ""
     remedy = "Try again later. The provider's operator can find the cause in the node's log."
 
     def __init__(
@@ -107,7 +107,7 @@ def translate_upstream_error(
     """Convert an HTTP client's error. `has_response` refers to the read's earlier requests."""
     kind = SourceUnavailable if has_response or error.may_have_arrived else SourceNotReached
     failure = kind(f"{name}: {error}", cause=error.cause, retry_after_s=error.retry_after_s)
-    failure.advice, failure.public_detail = error.advice, error.public_detail
+    failure.operator_remedy, failure.public_detail = error.operator_remedy, error.public_detail
     return failure
 
 
@@ -127,14 +127,14 @@ class SourceDataError(Exception):
     """The source returned data that does not match its dataset's description.
 
     Attributes:
-        advice: See `SourceUnavailable`.
+        operator_remedy: See `SourceUnavailable`.
         public_detail: The explanation that the consumer may see. It reveals neither the row nor the
             configuration.
         row: Identifies the row, possibly by a personal identifier. It may be shown to the operator,
             but must never be logged.
     """
 
-    advice = ""
+    operator_remedy = ""
     remedy = "The provider's steward must compare the source with the dataset's description."
 
     def __init__(

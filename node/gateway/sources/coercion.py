@@ -128,9 +128,9 @@ def to_value(field: SourceField, raw: object, notation: Notation | None = None) 
     except locale_formats.AmbiguousNotation as error:
         raise AmbiguousValue(f"{field.name} is ambiguous: {error}") from None
     except ValueError as error:
-        advice = _suggest_remedy(field.type, raw)
+        remedy = _suggest_remedy(field.type, raw)
         raise CoercionError(
-            f"{field.name} is published as {field.type}: {error}; {advice}"
+            f"{field.name} is published as {field.type}: {error}; {remedy}"
         ) from None
 
 

@@ -48,8 +48,8 @@ def load_csv(path: Path, *, encoding: str, delimiter: str, layout: Layout) -> Fi
             batches = encode_batches(TextRow(row.number, row.cells) for row in rows)
             stored = store_table(names, range(len(names)), batches, has_typed_cells=False)
     except UnicodeError:
-        advice = "set encoding to the one that `concordat dataset propose` suggests"
-        raise InvalidFile(f"it is not {encoding}; {advice}") from None
+        remedy = "set encoding to the one that `concordat dataset propose` suggests"
+        raise InvalidFile(f"it is not {encoding}; {remedy}") from None
     return stored if all(names) else _without_blank_columns(stored)
 
 
@@ -153,15 +153,15 @@ def _check_widths(
                 f"line {number}: it has a DOS end-of-file marker; set footer_lines to skip it"
             )
         elif record.filled:
-            advice = (
+            remedy = (
                 "for notes below the table, increase footer_lines. Otherwise, put cells with a "
                 "delimiter into quotation marks, and a column without empty cells last, because "
                 "Excel leaves out empty ones at the end of a row"
             )
             if index == 0:
-                advice = "if there are lines above the header, set header_lines"
-                advice += advise_delimiter(names, delimiter)
-            raise InvalidFile(f"line {number}: {len(cells)} cells under {width} columns; {advice}")
+                remedy = "if there are lines above the header, set header_lines"
+                remedy += advise_delimiter(names, delimiter)
+            raise InvalidFile(f"line {number}: {len(cells)} cells under {width} columns; {remedy}")
 
 
 def advise_delimiter(names: Iterable[str], delimiter: str) -> str:

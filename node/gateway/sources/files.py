@@ -285,10 +285,10 @@ class FileSource(Source):
                 raise
         # The names are not listed: they are somebody's values if an edition has lost its header.
         similar = difflib.get_close_matches(column, table.names, n=1, cutoff=0.8)
-        advice = f"; did you mean {similar[0]}?" if similar else "; compare columns with the file"
+        remedy = f"; did you mean {similar[0]}?" if similar else "; compare columns with the file"
         if self._kind == "csv":
-            advice += csv_files.advise_delimiter(table.names, self._delimiter)
-        raise SourceDataError(f"{self.name}: there is no column {column}{advice}")
+            remedy += csv_files.advise_delimiter(table.names, self._delimiter)
+        raise SourceDataError(f"{self.name}: there is no column {column}{remedy}")
 
     def _describe_position(self, number: object) -> str:
         if self._kind == "csv":
@@ -363,13 +363,13 @@ class FileSource(Source):
             self._lock.release()
 
     def _translate_os_error(self, error: OSError) -> SourceNotReached:
-        problem, advice = f"cannot be read: {error.strerror or 'unknown error'}", ""
+        problem, remedy = f"cannot be read: {error.strerror or 'unknown error'}", ""
         if isinstance(error, FileNotFoundError):
-            problem, advice = "is missing", "Restore the file, or correct `path`."
+            problem, remedy = "is missing", "Restore the file, or correct `path`."
         elif isinstance(error, PermissionError):
-            advice = "Let the node's user read the file and enter its directories."
+            remedy = "Let the node's user read the file and enter its directories."
         failure = SourceNotReached(f"{self.name}: {self._path.name} {problem}")
-        failure.advice = advice
+        failure.operator_remedy = remedy
         return failure
 
     def _get_cache_key(self, version: object) -> object:

@@ -381,7 +381,9 @@ class HttpReader:
             failure = SourceUnavailable(
                 message, public_detail="the source rejects the node's login"
             )
-            failure.advice = "The API rejects the node's credentials. Correct them in `[sources]`."
+            failure.operator_remedy = (
+                "The API rejects the node's credentials. Correct them in `[sources]`."
+            )
             raise failure
         if status in (502, 503, 504):
             raise SourceUnavailable(message)

@@ -72,13 +72,13 @@ def check_unambiguous(field: SourceField, cell: str) -> None:
     """
     if field.type in ("integer", "decimal"):
         is_local = bool(_GROUPED.fullmatch(cell) or _LOCAL_NUMBER.search(cell))
-        notations, advice = NUMBERS, 'is a comma its decimal sign? Set decimal_sign = "," or "."'
+        notations, remedy = NUMBERS, 'is a comma its decimal sign? Set decimal_sign = "," or "."'
     else:
         is_local = not ((cell[4:5] == cell[7:8] == "-" and cell[8:10].isdigit()) or cell.isdigit())
         notations = DATES
-        advice = 'which part comes first? Set dates = "day-first", "month-first" or "year-first"'
+        remedy = 'which part comes first? Set dates = "day-first", "month-first" or "year-first"'
     if is_local and any(_COMPILED[notation].fullmatch(cell) for notation in notations):
-        raise AmbiguousNotation(f"{advice} in the source's configuration")
+        raise AmbiguousNotation(f"{remedy} in the source's configuration")
 
 
 def expand_iso_8601(cell: str) -> str:

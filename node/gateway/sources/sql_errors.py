@@ -47,7 +47,7 @@ _CONNECTION_FAILURES: dict[FailureCause, str] = {
 }
 """Patterns of the drivers' messages, in order of precedence. libpq has no codes for these."""
 
-_ADVICE = {
+_REMEDIES = {
     "[Tt]oo many (conn|clients)|connection slots|max_(user_conn|client_conn|connections)": (
         "The database has too many connections. Raise its limit or the login's, or close others."
     ),
@@ -72,7 +72,7 @@ _ADVICE = {
     "Connection refused": "Nothing accepts connections there. Start the database or correct `url`.",
     "unable to open database": "Check that the file exists, and that the node's user may read it.",
 }
-"""Advice by pattern of a driver's message, in order of precedence. Other errors get none."""
+"""Remedies by pattern of a driver's message, in order of precedence. Other errors get none."""
 
 _SQLITE_INVALID = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH)
 
@@ -81,7 +81,7 @@ _SQLITE_UNWRITABLE = (sqlite3.SQLITE_READONLY_DIRECTORY, sqlite3.SQLITE_READONLY
 
 
 def translate_error(name: str, error: Exception, *, is_reached: bool = True) -> Exception:
-    """Translate a database error, and add advice if its cause is known.
+    """Translate a database error, and add the operator's remedy if its cause is known.
 
     Args:
         is_reached: Whether the failed operation reads rows.
@@ -100,8 +100,8 @@ def translate_error(name: str, error: Exception, *, is_reached: bool = True) -> 
         kind = _classify_failure(text)
         detail = "the database stopped responding" if kind == "timeout" else ""
         failure = unavailable(f"{name}: {text}", cause=kind, public_detail=detail)
-    matching = (advice for pattern, advice in _ADVICE.items() if re.search(pattern, text))
-    failure.advice = next(matching, failure.advice)
+    matching = (remedy for pattern, remedy in _REMEDIES.items() if re.search(pattern, text))
+    failure.operator_remedy = next(matching, failure.operator_remedy)
     return failure
 
 
@@ -114,7 +114,9 @@ def _find_statement_error(
     if sqlstate == "55P03" or code == _MYSQL_LOCKED or sqlite_code & 0xFF == sqlite3.SQLITE_BUSY:
         detail = "the table is locked by another session of the database"
         locked = unavailable(f"{name}: {detail}", cause="timeout", public_detail=detail)
-        locked.advice = "Have the database's administrator end the transaction that holds the lock."
+        locked.operator_remedy = (
+            "Have the database's administrator end the transaction that holds the lock."
+        )
         return locked
     if sqlstate == "57014" or code in _MYSQL_TIMEOUT or sqlite_code == sqlite3.SQLITE_INTERRUPT:
         return unavailable(f"{name}: the query timed out", cause="timeout")

@@ -65,7 +65,7 @@ class FoundAccesses:
     unsearched: set[bytes] = field(default_factory=set)
 
     @property
-    def is_whole(self) -> bool:
+    def is_exhaustive(self) -> bool:
         """Whether no access can be missing."""
         return not self.unopened and not self.unsearched
 
@@ -125,7 +125,7 @@ class AccessHistory:
             UnindexedAccess(each.grant_id.hex(), each.access_id.hex(), each.terms.fields)
             for each in found.accesses
         ]
-        return SubjectAccesses(provider, list(periods), number, log, unindexed, found.is_whole)
+        return SubjectAccesses(provider, list(periods), number, log, unindexed, found.is_exhaustive)
 
     def _encode_log(self, number: int, query: _Query) -> bytes | None:
         period = get_period(self._node.view(), self._department, number)

@@ -98,7 +98,7 @@ class RecentAccessFinder:
         self._is_named = is_named
         self._tags: set[bytes] = set()
         self._newest: list[_Match] = []
-        self._is_whole = False
+        self._is_exhaustive = False
         self._has_more = False
 
     def find(
@@ -109,7 +109,7 @@ class RecentAccessFinder:
         period = get_period(self._node.view(), provider, number)
         if period is None:
             return RecentAccesses()  # this node lags behind the portal
-        self._is_whole = asyncio.run_coroutine_threadsafe(self._update(period), loop).result()
+        self._is_exhaustive = asyncio.run_coroutine_threadsafe(self._update(period), loop).result()
         with (
             self._updater.open_index(period) as index,
             closing(self._node.store.snapshot()) as ledger,
@@ -123,7 +123,7 @@ class RecentAccessFinder:
         for time_ms, grant_id, row in self._newest:
             is_named = self._is_named(grant_id, row.access, self._tags)
             accesses.append(RecentAccess(grant_id, row.access, time_ms, row.terms, is_named))
-        return RecentAccesses(tuple(accesses), self._is_whole, self._has_more)
+        return RecentAccesses(tuple(accesses), self._is_exhaustive, self._has_more)
 
     async def _update(self, period: Period) -> bool:
         try:
@@ -138,7 +138,7 @@ class RecentAccessFinder:
         grant_id = grant.grant_id
         table = self._vault.get_access_table(self._node.ledger_id, used.number)
         cursor = table.get_cursor(grant_id)
-        self._is_whole &= cursor.complete_from_line <= first_line
+        self._is_exhaustive &= cursor.complete_from_line <= first_line
         if cursor.local_position <= (first_line, 0):
             return
         lines = range(first_line, grant.receipts.count)
@@ -152,7 +152,7 @@ class RecentAccessFinder:
             except RpcError:
                 key = None
             if key is None:
-                self._is_whole = False
+                self._is_exhaustive = False
                 continue
             for identifier in sorted(identifiers):
                 tag = subject_tag(key, grant_id, identifier)

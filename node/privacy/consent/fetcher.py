@@ -113,7 +113,7 @@ class Attempt:
     rejected: list[bytes] = field(default_factory=list)
 
 
-class ConsentGaps(NamedTuple):
+class MissingConsents(NamedTuple):
     """What a list for a person may lack. Nobody knows whose a missing or lost consent is.
 
     Attributes:
@@ -270,11 +270,13 @@ class ConsentFetcher:
                     await self._fetch_missing()
         return is_exhaustive
 
-    async def find_gaps(self) -> ConsentGaps:
+    async def summarize_missing(self) -> MissingConsents:
         """Fetch, and return what the vault still lacks of the consents given at this portal."""
         is_exhaustive = await self.fetch_now()
         lacks_own = any(each.given.department == self.department for each in self.list_missing())
-        return ConsentGaps(lacks_own or not is_exhaustive, await in_thread(self.losses.find_range))
+        return MissingConsents(
+            lacks_own or not is_exhaustive, await in_thread(self.losses.find_range)
+        )
 
     async def fetch(self, consent_id: bytes) -> None:
         """Make one attempt to fetch a consent that the vault lacks, ahead of any backlog."""

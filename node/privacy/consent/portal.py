@@ -14,7 +14,7 @@ from contracts.grants import Grant, get_grant
 from ledger.codec import Format, encode
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
 from node.gateway.exchange.errors import ExchangeRefused
-from node.privacy.consent.fetcher import ConsentFetcher, ConsentGaps
+from node.privacy.consent.fetcher import ConsentFetcher, MissingConsents
 from node.privacy.consent.messages import (
     CONSENT_STORE_METHOD,
     ConsentEntry,
@@ -98,10 +98,10 @@ class ConsentPortal:
             raise ExchangeRefused("consent-exists", "these terms cannot be used again")
         return entries[0]
 
-    async def list_for(self, person: VerifiedSubject) -> tuple[list[ConsentEntry], ConsentGaps]:
+    async def list_for(self, person: VerifiedSubject) -> tuple[list[ConsentEntry], MissingConsents]:
         """Return a data subject's consents, newest first, and what they may lack."""
-        gaps = await self._fetcher.find_gaps()
-        return await self._list_stored(person.identifiers), gaps
+        missing = await self._fetcher.summarize_missing()
+        return await self._list_stored(person.identifiers), missing
 
     async def _list_stored(self, identifiers: Sequence[str]) -> list[ConsentEntry]:
         values = [index_by_person(identifier) for identifier in identifiers]
@@ -146,7 +146,7 @@ class ConsentPortal:
         Raises:
             ExchangeRefused: One of them may still be in force.
         """
-        gaps = await self._fetcher.find_gaps()
+        missing = await self._fetcher.summarize_missing()
         found = await in_thread(self._store.find, map(index_by_person, person.identifiers))
         consents = [each for each in found if each.signed.terms.grant_id == grant_id]
         entries = self._store.evaluate(consents, self._get_grant(grant_id)) if consents else []
@@ -157,7 +157,7 @@ class ConsentPortal:
         for entry in remaining:
             body = ConsentWithdraw(entry.terms.consent_id)
             await self._certify("consent.withdraw", body, unless="consent-withdrawn")
-        if gaps.is_recovering:
+        if missing.is_recovering:
             raise ExchangeRefused("busy", "the portal is still recovering consents; try again")
         recorded = [entry.stored for entry in entries]
         since_ms = self._node.clock.now_ms() - RECORDING_MS_MAX

@@ -48,7 +48,7 @@ from contracts.access_lists import (
     OpenedTags,
     PendingReceipt,
     SubjectAccessProof,
-    iter_grant_receipts,
+    iter_pending_receipts,
     iter_period_grants,
     list_terms_digests,
 )
@@ -156,7 +156,7 @@ def iter_pending_batches(
         if not is_disclosed(grant, until_ms):
             continue
         start = get_progress(store, grant.grant_id, used)
-        for pending, reached in iter_grant_receipts(ledger, grant, used, start, end_ms):
+        for pending, reached in iter_pending_receipts(ledger, grant, used, start, end_ms):
             progress[grant.grant_id] = reached
             steps += 1
             if pending is not None:

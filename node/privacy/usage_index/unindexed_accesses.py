@@ -37,7 +37,7 @@ from contracts.access_lists import (
     GrantProgress,
     OpenedTags,
     PendingReceipt,
-    iter_grant_receipts,
+    iter_pending_receipts,
     iter_period_grants,
 )
 from contracts.grants import Grant
@@ -293,7 +293,7 @@ class AccessTableUpdater:
         def iter_steps() -> Iterator[_Step]:
             for grant, used in grants:
                 start = starts[grant.grant_id]
-                for each in iter_grant_receipts(ledger, grant, used, start, period.end_ms):
+                for each in iter_pending_receipts(ledger, grant, used, start, period.end_ms):
                     yield _Step(grant, *each)
 
         steps = iter_steps()

@@ -252,11 +252,11 @@ def explain_dial_error(error: Exception) -> DialFailure:
     """Translate a connection error into a reason and a remedy for the operator."""
     fault = diagnose(error)
     if isinstance(error, socket.gaierror | TimeoutError) or fault is ConnectionFault.NO_TLS:
-        advice = LocalizedText(
+        remedy = LocalizedText(
             "%(remedy)s [peers] in the node's configuration can override the address.",
             remedy=LocalizedText(fault.remedy),
         )
-        return DialFailure(LocalizedText(fault.reason), advice)
+        return DialFailure(LocalizedText(fault.reason), remedy)
     match error:
         case ssl.SSLError():
             return KEY_MISMATCH

@@ -74,7 +74,7 @@ class PeerPromises:
     peer requests them at startup (`RollbackCheck`) and recognizes them by their MACs.
 
     Changed promises are written with the next batch, or trigger their own after FLUSH_TICKS. This
-    costs a busy node no extra fsync, and an idle node a rare one. Promises from the last FLUSH_TICKS
+    costs a busy node no extra fsync, and an idle one only a few. Promises from the last FLUSH_TICKS
     before a stop may be lost, which matters only if every node that received them stopped as soon.
 
     Args:

@@ -33,7 +33,7 @@ async def catch_up(department: DepartmentContext) -> bool:
     return await node.read_barrier(timeout_s=CATCH_UP_S) is not None
 
 
-async def read_caught_up(
+async def read_with_catch_up(
     department: DepartmentContext,
     read: Callable[[], Result],
     is_stale: Callable[[Result], bool] = lambda _: False,
@@ -94,7 +94,7 @@ async def get_usable_grant(department: DepartmentContext, token: Token, prefix: 
         check_may_use(department.name, token, grant)
         return grant
 
-    return await read_caught_up(department, read, lambda grant: is_invalid(department, grant))
+    return await read_with_catch_up(department, read, lambda grant: is_invalid(department, grant))
 
 
 async def resolve_grant_id(
@@ -113,7 +113,7 @@ async def resolve_grant_id(
     """
     resolve = partial(resolve_id, department, prefix, what="grant", token=token)
     try:
-        grant = await read_caught_up(
+        grant = await read_with_catch_up(
             department,
             lambda: get_visible_grant(department, token, resolve()),
             lambda grant: is_read and (grant.pending is not None or grant.status == "suspended"),

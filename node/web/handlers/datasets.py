@@ -50,7 +50,8 @@ async def draft_dataset(department: DepartmentContext, token: Token, name: str) 
         draft = await sources.run_in_thread(infer_draft, source, name, columns)
     except (SourceUnavailable, SourceDataError) as error:
         raise Problem(
-            "source-failed", f"{error}. {error.advice}" if error.advice else str(error)
+            "source-failed",
+            f"{error}. {error.operator_remedy}" if error.operator_remedy else str(error),
         ) from None
     return DatasetDraft(offer=draft.offer, columns=draft.columns, skipped_columns=draft.left_out)
 
@@ -108,7 +109,7 @@ async def _examine_source(
     if source is None:
         if description.subject_field and description.service is None:
             return SourceCheck(warnings=[_NO_SOURCE])
-        return SourceCheck(advice=[_NO_SOURCE])
+        return SourceCheck(suggestions=[_NO_SOURCE])
     if description.service is not None:
         return SourceCheck(warnings=await _service_warnings(department, name, description.service))
     current = catalogue.get_dataset(department.node.view(), department.name, name)
@@ -206,4 +207,4 @@ async def _write_dataset(
     warnings = [*check.errors, *check.warnings]
     if isinstance(result, DryRunResult):  # the commands refuse to publish if it has warnings
         return PublishDryRunResult(**result.model_dump(), warnings=warnings)
-    return PublishResult(**result.model_dump(), warnings=[*warnings, *check.advice])
+    return PublishResult(**result.model_dump(), warnings=[*warnings, *check.suggestions])

@@ -1,7 +1,7 @@
-"""Finds the replies to receipts: acknowledgements, voids and the outcomes of writes.
+"""Finds the follow-ups of receipts: acknowledgements, voids and the outcomes of writes.
 
-The ledger has no index of replies. They usually follow their receipt within seconds, so the leaves
-after it are scanned, up to a limit.
+The ledger has no index of follow-ups. They usually arrive within seconds, so the leaves after
+the receipt are scanned, up to a limit.
 """
 
 from collections import defaultdict
@@ -21,13 +21,13 @@ COST_MAX = 100_000
 RECORD_COST = 20
 """The cost of reading and decoding a record."""
 
-REPLY_LEAVES_MAX = BUNDLE_LEAVES_MAX
-"""How many leaves after a receipt are searched for its replies."""
+FOLLOW_UP_LEAVES_MAX = BUNDLE_LEAVES_MAX
+"""How many leaves after a receipt are searched for its follow-ups."""
 
 CHUNK_LEAVES = 64
 """How many leaves are scanned at a time."""
 
-_REPLY_KINDS = ("exchange.acknowledgements", "exchange.voids", "write.outcome")
+_FOLLOW_UP_KINDS = ("exchange.acknowledgements", "exchange.voids", "write.outcome")
 
 _Item = TypeVar("_Item")
 
@@ -41,23 +41,23 @@ class ScanBudget:
 
 
 @dataclass(frozen=True, slots=True)
-class Reply(Generic[_Item]):
-    """A reply, and the record that contains it."""
+class FollowUp(Generic[_Item]):
+    """A follow-up, and the record that contains it."""
 
     record: StoredRecord
     item: _Item
 
 
-class Replies(NamedTuple):
-    """The first reply of each kind that was found for a receipt.
+class FollowUps(NamedTuple):
+    """The first follow-up of each kind that was found for a receipt.
 
     Attributes:
         is_search_complete: Whether the ledger is known to have no others.
     """
 
-    acknowledgement: Reply[Acknowledgement] | None = None
-    void: Reply[Void] | None = None
-    write: Reply[WriteOutcome] | None = None
+    acknowledgement: FollowUp[Acknowledgement] | None = None
+    void: FollowUp[Void] | None = None
+    write: FollowUp[WriteOutcome] | None = None
     is_search_complete: bool = True
 
 
@@ -70,8 +70,8 @@ def iter_line_items(
         yield line, items
 
 
-class ReplyFinder:
-    """Finds the replies under one grant in the first `tree_size` leaves, scanning each once."""
+class FollowUpFinder:
+    """Finds the follow-ups under one grant in the first `tree_size` leaves, scanning each once."""
 
     def __init__(
         self, view: LedgerView, grant_id: bytes, tree_size: int, budget: ScanBudget
@@ -83,16 +83,18 @@ class ReplyFinder:
         self._tree_size = tree_size
         self._budget = budget
         self._scanned_chunks: set[int] = set()
-        self._replies: defaultdict[bytes, list[Reply[Any]]] = defaultdict(list)
+        self._follow_ups: defaultdict[bytes, list[FollowUp[Any]]] = defaultdict(list)
         self._last_unreadable_leaf = -1
 
-    def find(self, receipts: StoredRecord, exchange_ids: Collection[bytes]) -> dict[bytes, Replies]:
-        """Return the replies to receipts of one record. Each call may spend the budget's limit."""
+    def find(
+        self, receipts: StoredRecord, exchange_ids: Collection[bytes]
+    ) -> dict[bytes, FollowUps]:
+        """Return the follow-ups of one record's receipts. Each call may spend the whole budget."""
         has_writes = any(line.mode == "write" for line in receipts.body.lines)
         if not (self._grant.acknowledged or self._grant.voided or has_writes):
-            return dict.fromkeys(exchange_ids, Replies())
+            return dict.fromkeys(exchange_ids, FollowUps())
         start = position = receipts.leaf_index + 1
-        stop = min(self._tree_size, start + REPLY_LEAVES_MAX)
+        stop = min(self._tree_size, start + FOLLOW_UP_LEAVES_MAX)
         spent_max = self._budget.spent + self._budget.limit
         unsettled = list(exchange_ids)
         while position < stop and self._scan_chunk(position // CHUNK_LEAVES, spent_max):
@@ -105,23 +107,23 @@ class ReplyFinder:
         found = {}
         for exchange_id in exchange_ids:
             first = self._select(exchange_id, start)
-            found[exchange_id] = Replies(
+            found[exchange_id] = FollowUps(
                 first.get(Acknowledgement), first.get(Void), first.get(WriteOutcome), is_complete
             )
         return found
 
-    def _select(self, exchange_id: bytes, start: int) -> dict[type, Reply[Any]]:
-        """Return an exchange's first known reply of each type from the leaf `start` on."""
-        first: dict[type, Reply[Any]] = {}
-        replies = self._replies.get(exchange_id, [])
-        self._budget.spent += len(replies)
-        for reply in sorted(replies, key=lambda each: each.record.leaf_index):
-            if reply.record.leaf_index >= start:
-                first.setdefault(type(reply.item), reply)
+    def _select(self, exchange_id: bytes, start: int) -> dict[type, FollowUp[Any]]:
+        """Return an exchange's first known follow-up of each type from the leaf `start` on."""
+        first: dict[type, FollowUp[Any]] = {}
+        follow_ups = self._follow_ups.get(exchange_id, [])
+        self._budget.spent += len(follow_ups)
+        for follow_up in sorted(follow_ups, key=lambda each: each.record.leaf_index):
+            if follow_up.record.leaf_index >= start:
+                first.setdefault(type(follow_up.item), follow_up)
         return first
 
     def _scan_chunk(self, number: int, spent_max: int) -> bool:
-        """Collect the replies in a chunk. Return False if the budget did not suffice."""
+        """Collect the follow-ups in a chunk. Return False if the budget did not suffice."""
         if self._budget.spent >= spent_max:
             return False
         if number in self._scanned_chunks:
@@ -129,7 +131,7 @@ class ReplyFinder:
         leaves = range(number * CHUNK_LEAVES, min(self._tree_size, (number + 1) * CHUNK_LEAVES))
         self._budget.spent += len(leaves)
         grant_id = self._grant.grant_id
-        for record in self._view.iter_records(leaves, kinds=_REPLY_KINDS, containing=grant_id):
+        for record in self._view.iter_records(leaves, kinds=_FOLLOW_UP_KINDS, containing=grant_id):
             if self._budget.spent >= spent_max:
                 return False
             self._collect(record)
@@ -140,7 +142,9 @@ class ReplyFinder:
         if isinstance(record.body, WriteOutcome):
             self._budget.spent += RECORD_COST
             if record.body.request.grant_id == self._grant.grant_id:
-                self._replies[record.body.request.exchange_id].append(Reply(record, record.body))
+                self._follow_ups[record.body.request.exchange_id].append(
+                    FollowUp(record, record.body)
+                )
             return
         for line, items in iter_line_items(self._view, record, self._budget):
             if line.grant_id != self._grant.grant_id:
@@ -149,4 +153,4 @@ class ReplyFinder:
                 if item is None:
                     self._last_unreadable_leaf = max(self._last_unreadable_leaf, record.leaf_index)
                 else:
-                    self._replies[item.exchange_id].append(Reply(record, item))
+                    self._follow_ups[item.exchange_id].append(FollowUp(record, item))

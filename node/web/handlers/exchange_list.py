@@ -26,12 +26,12 @@ from ledger.attachments import ITEMS_MAX
 from ledger.timestamps import LATEST_MS
 from node.errors import StatsNotReady
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
-from node.web.handlers.exchange_replies import (
+from node.web.handlers.exchange_follow_ups import (
     CHUNK_LEAVES,
     COST_MAX,
     RECORD_COST,
-    Replies,
-    ReplyFinder,
+    FollowUpFinder,
+    FollowUps,
     ScanBudget,
     iter_line_items,
 )
@@ -41,7 +41,7 @@ from node.web.statistics.reader import UsageStatsReader
 OUTCOMES = ("served", "denied", "failed")
 """What the usage statistics count a request as."""
 
-ALL_TIME = (range(LATEST_MS),)
+ALL_PERIODS = (range(LATEST_MS),)
 
 JUMP_COST = 500
 """The cost of querying the statistics and finding the resulting blocks, in units of `COST_MAX`."""
@@ -64,7 +64,7 @@ class ExchangeFilter:
 
     provider: str
     grant: Grant | None
-    periods: Sequence[range] = ALL_TIME
+    periods: Sequence[range] = ALL_PERIODS
     outcome: str = ""
     application: str | None = None
     people_min: int = 0
@@ -83,16 +83,16 @@ class ListedExchange(NamedTuple):
     time_ms: int
     item: Receipt | Denial | None
     mode: str = ""
-    replies: Replies = Replies()
+    follow_ups: FollowUps = FollowUps()
 
     @property
     def outcome(self) -> str | None:
         """Which of `OUTCOMES` it counts as. None if it is unreadable, or a denial counts for it."""
         if not isinstance(self.item, Receipt):
             return None if self.item is None else classify_unserved(self.item)
-        acknowledgement, void, write, _ = self.replies
+        acknowledgement, void, write, _ = self.follow_ups
         if acknowledgement and void and acknowledgement.record.leaf_index < void.record.leaf_index:
-            void = None  # only the first reply counts
+            void = None  # only the first follow-up counts
         voided_as = None if void is None else classify_unserved(void.item)
         if write is not None and write.item.outcome != "completed":
             return classify_unserved(write.item) or voided_as
@@ -103,7 +103,7 @@ class ListedExchange(NamedTuple):
         """What the ledger says about it. A receipt alone does not mean that data was released."""
         if not isinstance(self.item, Receipt):
             return self.outcome or "unreadable"
-        acknowledgement, void, write, is_search_complete = self.replies
+        acknowledgement, void, write, is_search_complete = self.follow_ups
         if acknowledgement is not None:
             outcome_record = acknowledgement.item.outcome_record
             expected = build_acknowledgement(self.item, self.record.record_id, outcome_record)
@@ -191,7 +191,7 @@ class ExchangeSearch:
         if selected.outcome == "exports":
             return exchange.mode == "export"
         if selected.outcome == "unconfirmed":
-            return not (exchange.replies.acknowledgement or exchange.replies.void)
+            return not (exchange.follow_ups.acknowledgement or exchange.follow_ups.void)
         return selected.outcome in ("", "receipts", exchange.outcome)
 
     def _iter_receipts(self) -> Iterator[_Step]:
@@ -205,7 +205,7 @@ class ExchangeSearch:
             "people": selected.people_min > 0,
         }
         read_record = cache(partial(self._view.read_listed_record, receipts_list(grant.grant_id)))
-        finder = ReplyFinder(self._view, grant.grant_id, self._tree_size, self._budget)
+        finder = FollowUpFinder(self._view, grant.grant_id, self._tree_size, self._budget)
         count = grant.receipts.count
         for leaves in self._iter_leaf_ranges([name for name in applies if applies[name]]):
             yield _reached(leaves.stop)
@@ -243,19 +243,19 @@ class ExchangeSearch:
                     if record.header.department == selected.provider:
                         yield from self._iter_items(record, None)
 
-    def _iter_items(self, record: StoredRecord, finder: ReplyFinder | None) -> Iterator[_Step]:
+    def _iter_items(self, record: StoredRecord, finder: FollowUpFinder | None) -> Iterator[_Step]:
         """Yield a record's items under the grant, last first. Receipts need a `finder`."""
         time_ms = self._view.read_block_header(record.height).time_ms
         for line, items in reversed(list(iter_line_items(self._view, record, self._budget))):
             if not self._is_selected(line.grant_id):
                 continue
             exchange_ids = {item.exchange_id for item in items.values() if item is not None}
-            mode, replies = "", {}
+            mode, follow_ups = "", {}
             if finder is not None:
-                mode, replies = line.mode, finder.find(record, exchange_ids)
+                mode, follow_ups = line.mode, finder.find(record, exchange_ids)
             for index, item in reversed(items.items()):
                 assert item is None or isinstance(item, Receipt | Denial), "by the record's kind"
-                found = replies[item.exchange_id] if isinstance(item, Receipt) else Replies()
+                found = follow_ups[item.exchange_id] if isinstance(item, Receipt) else FollowUps()
                 position = record.leaf_index * _POSITIONS_PER_LEAF + index
                 yield position, ListedExchange(record, time_ms, item, mode, found)
 

@@ -19,7 +19,7 @@ from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import InvalidRowFilter, RowCondition, RowFilter, normalize_row_filter
 from contracts.vocabularies import get_current_terms
 from node.replication.credentials.tokens import Token
-from node.web.handlers.catch_up import catch_up, read_caught_up
+from node.web.handlers.catch_up import catch_up, read_with_catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import (
@@ -96,7 +96,7 @@ async def approve_grant(
 
     approved_part = None
     if part is not None:
-        grant_state = await read_caught_up(department, read_grant)
+        grant_state = await read_with_catch_up(department, read_grant)
         request = get_requested_terms(grant_state)
         approved_part = build_partial_approval(department, request, part)
     body = contract.GrantApprove(bytes.fromhex(grant_id), version, approved_part)

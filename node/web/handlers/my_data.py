@@ -434,7 +434,7 @@ async def _query_provider(
         finally:
             received.close()
         cancellation = CancellationToken()
-        response, is_whole = await in_thread(
+        response, is_exhaustive = await in_thread(
             _verify_response,
             department,
             provider,
@@ -454,7 +454,7 @@ async def _query_provider(
     except (ArithmeticError, LedgerError, LookupError, ValueError) as error:
         return _failed_result(provider, "malformed-response", str(error))
     return await in_thread(
-        _build_result, department, provider, period, response, is_whole, executor=REQUEST_POOL
+        _build_result, department, provider, period, response, is_exhaustive, executor=REQUEST_POOL
     )
 
 
@@ -463,15 +463,15 @@ def _build_result(
     provider: str,
     period: Period,
     response: AccessLogResponse,
-    is_whole: bool,
+    is_exhaustive: bool,
 ) -> _ProviderResult:
     """Return the accesses and the gaps of a verified response. Blocks."""
     log, recent = response.log, _select_recent(department, provider, period, response)
     if log is None:
         missing = _index_late(f"{provider} responded without a usage index")
         return _ProviderResult(provider, missing=missing, recent=recent)
-    gap = _find_gap(department, provider, period, log.until_ms, is_whole=is_whole)
-    if gap is None or not is_whole:
+    gap = _find_gap(department, provider, period, log.until_ms, is_exhaustive=is_exhaustive)
+    if gap is None or not is_exhaustive:
         gap = _find_unopened(department, provider, log, response.unopened_grants) or gap
     return _ProviderResult(provider, log, gap, frozenset(response.named), recent)
 
@@ -483,7 +483,7 @@ def _select_recent(
     view, now_ms = department.node.view(), department.node.clock.now_ms()
     cutoff_ms = 0 if response.log is None else response.log.until_ms
     selected = []
-    is_whole = response.recent.is_whole
+    is_exhaustive = response.recent.is_whole
     for each in dict.fromkeys(response.recent.accesses):
         grant = get_grant(view, each.grant_id)
         if grant is None or grant.request.provider != provider or not is_disclosed(grant, now_ms):
@@ -493,8 +493,10 @@ def _select_recent(
             selected.append(each)
             # No proof would reveal that an access was skipped, for example because this node lags.
             access = IndexedAccess(each.access, each.time_ms, each.terms)
-            is_whole = is_whole and any(_iter_accesses(view, each.grant_id, [access], None))
-    return replace(response.recent, accesses=tuple(selected), is_whole=is_whole)
+            is_exhaustive = is_exhaustive and any(
+                _iter_accesses(view, each.grant_id, [access], None)
+            )
+    return replace(response.recent, accesses=tuple(selected), is_whole=is_exhaustive)
 
 
 def _find_unopened(
@@ -519,10 +521,15 @@ def _find_unopened(
 
 
 def _find_gap(
-    department: DepartmentContext, provider: str, period: Period, until_ms: int, *, is_whole: bool
+    department: DepartmentContext,
+    provider: str,
+    period: Period,
+    until_ms: int,
+    *,
+    is_exhaustive: bool,
 ) -> MissingView | None:
     """Return why a valid log with the cutoff `until_ms` may lack accesses, or None."""
-    if not is_whole:
+    if not is_exhaustive:
         detail = f"{provider} has omitted the accesses under a tag key that has not expired"
         remedy = (
             "Try again later: the node with the key may be down. Otherwise ask the provider's "
@@ -593,11 +600,11 @@ def _verify_response(
         raise ValueError(f"the response is for period {log.period} instead of {period}")
     _check_not_superseded(view, provider, log, department.node.ledger_clock.now_ms())
     index = get_index(view, provider, log.period, log.until_ms)
-    is_whole = log.check(view, provider, identifiers, index, cancellation.check)
+    is_exhaustive = log.check(view, provider, identifiers, index, cancellation.check)
     for (grant_id, epoch), tag_key in log.tag_keys.items():
         if get_subject_tag_key(view, grant_id, epoch) != tag_key:
             raise ValueError(f"grant {grant_id.hex()} has a different tag key")
-    return response, is_whole
+    return response, is_exhaustive
 
 
 def _check_not_superseded(view: View, provider: str, log: VerifiableAccessLog, now_ms: int) -> None:

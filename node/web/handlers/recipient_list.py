@@ -105,6 +105,6 @@ def _list_notes(found: FoundAccesses, _: Language) -> list[str]:
             "before you name the person."
         ),
     ]
-    if not found.is_whole:
+    if not found.is_exhaustive:
         notes.append(_("The search was incomplete, so recipients may be listed as a precaution."))
     return notes

@@ -10,7 +10,7 @@ from contracts.state import consumer_grants_list
 from node.replication.credentials.tokens import Token
 from node.replication.runtime.node import Node
 from node.system.threads import in_thread
-from node.web.handlers.catch_up import is_invalid, read_caught_up
+from node.web.handlers.catch_up import is_invalid, read_with_catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem
@@ -71,7 +71,7 @@ async def find_call_grant(
         grants = list_grants(department, token, dataset, named)
         return select_grant(department.node, grants, service, operation)
 
-    return await read_caught_up(department, read, lambda grant: is_invalid(department, grant))
+    return await read_with_catch_up(department, read, lambda grant: is_invalid(department, grant))
 
 
 def select_grant(node: Node, grants: list[Grant], service: str, operation: str) -> Grant:
@@ -135,7 +135,7 @@ class XRoadIndex:
             Problem: There is no such service, or several publishers claim the identifier.
         """
         find = partial(self._find, department, token, xroad_id, named_grant)
-        found = await read_caught_up(department, find, lambda found: not found)
+        found = await read_with_catch_up(department, find, lambda found: not found)
         if not found or time.monotonic() - self._scanned_s > XROAD_INDEX_AGE_S_MAX:
             await self._refresh(department.node)
             found = find()

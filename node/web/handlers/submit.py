@@ -20,7 +20,7 @@ from node.replication.credentials.tokens import Token, principal_key
 from node.replication.replica import ports
 from node.replication.runtime.node import OutcomeUnknown, Wait
 from node.system import tracing
-from node.web.handlers.catch_up import read_caught_up
+from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
@@ -104,7 +104,7 @@ async def _build_and_submit(
         ) from None
     except (Malformed, ValueError) as error:
         raise Problem("invalid-request", str(error)) from None
-    await read_caught_up(department, lambda: check_write_scope(department, token, record))
+    await read_with_catch_up(department, lambda: check_write_scope(department, token, record))
     try:
         return await submit(
             department, record, draft.actor, wait=options.wait, dry_run=options.dry_run
@@ -136,7 +136,7 @@ async def submit_signed(
     is_own = record.header.department == department.name
     if not is_own and (contract is None or contract.by_host):
         raise Problem("wrong-role", f"this node only accepts records of {department.name}")
-    await read_caught_up(department, lambda: check_write_scope(department, token, record))
+    await read_with_catch_up(department, lambda: check_write_scope(department, token, record))
     return await submit(department, record, token.name, wait=wait, dry_run=dry_run)
 
 

@@ -25,7 +25,7 @@ from node.system.threads import run_in_daemon_thread
 from node.web.health.checks import HealthCheck, State, format_names
 
 DIGESTS_METHOD = "digests"
-"""The RPC method. It returns JSON: a `Copy` by dataset name, and that of the tokens under ""."""
+"""The RPC method. It returns JSON: a `FileCopy` by dataset name, with the tokens under ""."""
 
 GRACE_S = 60.0
 """Time to copy a changed file to the other nodes."""
@@ -39,28 +39,28 @@ _REMEDY = LocalizedText(
 )
 
 
-class Copy(NamedTuple):
+class FileCopy(NamedTuple):
     """One node's copy of a file. Its digest is None while it is being computed."""
 
     path: str
     digest: str | None
 
 
-_NOT_CONFIGURED = Copy("", "")
+_NOT_CONFIGURED = FileCopy("", "")
 
 
 class Difference(NamedTuple):
     """Two copies, as they were when they began to differ."""
 
-    own: Copy
-    other: Copy
+    own: FileCopy
+    other: FileCopy
     since_s: float
     is_lasting: bool = False
 
 
 def find_differences(
-    own_copies: Mapping[str, Copy],
-    other_copies: Mapping[str, Copy],
+    own_copies: Mapping[str, FileCopy],
+    other_copies: Mapping[str, FileCopy],
     previous: Mapping[str, Difference],
     *,
     now_s: float,
@@ -119,7 +119,7 @@ class SiblingComparison:
         self._responding = []
         for sibling, response in zip(siblings, responses, strict=True):
             if isinstance(response, bytes):
-                copies = msgspec.json.decode(response, type=dict[str, Copy])
+                copies = msgspec.json.decode(response, type=dict[str, FileCopy])
                 self._differences[sibling] = find_differences(
                     self._list_copies(), copies, self._differences[sibling], now_s=time.monotonic()
                 )
@@ -150,10 +150,10 @@ class SiblingComparison:
         for digest in self._digests.values():
             digest.refresh()
 
-    def _list_copies(self) -> dict[str, Copy]:
-        copies = {"": Copy(str(self._tokens.path), self._tokens.compute_digest())}
+    def _list_copies(self) -> dict[str, FileCopy]:
+        copies = {"": FileCopy(str(self._tokens.path), self._tokens.compute_digest())}
         for dataset, source in self._sources:
             if file := source.local_file:
                 digest = self._digests.get(file)
-                copies[dataset] = Copy(str(file.path), digest.value if digest else None)
+                copies[dataset] = FileCopy(str(file.path), digest.value if digest else None)
         return copies

@@ -86,7 +86,7 @@ async def check_services(folder: Path, facts: dict[str, Any]) -> None:
             while await each.node.read_barrier(timeout_s=1) is None:
                 await asyncio.sleep(0.05)
         registry, desk = nodes
-        while not (found := await registry.access_logs.history.find([ADA])).is_whole:
+        while not (found := await registry.access_logs.history.find([ADA])).is_exhaustive:
             await asyncio.sleep(0.05)
         assert any("name" in each.terms.fields for each in found.accesses)
         page = await Caller(desk, "steward").get("/v1/exchanges?case=A-17&reason=test")

@@ -55,7 +55,7 @@ async def find(department: DepartmentContext, person: str) -> tuple[list[bytes],
     """Return the exchange ids of a person's accesses, and whether they are said to be all."""
     found = await department.access_logs.history.find([person])
     receipts = (read_receipt(department.node.store.get, x.access_id) for x in found.accesses)
-    return sorted(receipt.exchange_id for receipt in receipts), found.is_whole
+    return sorted(receipt.exchange_id for receipt in receipts), found.is_exhaustive
 
 
 def scan(nodes: Sequence[DepartmentContext], grants: Sequence[bytes], person: str) -> list[bytes]:
@@ -156,7 +156,7 @@ async def record(department: DepartmentContext, receipts: Sequence[PreparedRecei
         assert isinstance(outcome, CertifiedItem)
 
 
-def test_search_is_whole_only_if_every_receipt_was_opened(tmp_path: Path) -> None:
+def test_search_is_exhaustive_only_if_every_receipt_was_opened(tmp_path: Path) -> None:
     titles = {"desk": "Desk", "registry": "Registry", "registry-2": "its second node"}
     cluster = Cluster(tmp_path, titles)
     bootstrap_cluster(cluster, voters={"desk"}, second_nodes={"registry-2": "registry"})

@@ -219,7 +219,9 @@ def test_second_node_takes_over_indexes_and_reports(tmp_path: Path) -> None:
     async def scenario(city: RestorablePair) -> None:
         await city.look_up(ADA)
         second = await city.start(SECOND)
-        while not (await second.access_logs.history.find([ADA])).is_whole:  # until it has connected
+        while not (
+            await second.access_logs.history.find([ADA])
+        ).is_exhaustive:  # until it has connected
             await asyncio.sleep(0.05)
         await city.stop(REGISTRY)
 

@@ -112,7 +112,7 @@ def test_only_disclosed_accesses_count_towards_the_limit(
         deferred = await create_deferred_grant(pair)
         for _ in range(3):
             await exchange_for_case(pair, ADA, case="secret", by=deferred)
-        assert (await pair.provider.access_logs.history.find([ADA])).is_whole
+        assert (await pair.provider.access_logs.history.find([ADA])).is_exhaustive
         after = await fetch(pair)
         assert after.model_dump(exclude={"proof"}) == before.model_dump(exclude={"proof"})
         assert not after.recent.has_more

@@ -69,7 +69,7 @@ def test_officer_finds_unindexed_lookups_of_a_sibling_or_is_told_of_the_gap(tmp_
         await nodes.start(SECOND)
         history = nodes[SECOND].access_logs.history
         found = await history.find([ADA])
-        assert len(found.accesses) == 1 and found.is_whole
+        assert len(found.accesses) == 1 and found.is_exhaustive
 
         await nodes.stop(SECOND)
         await look_up(nodes)
@@ -83,7 +83,7 @@ def test_officer_finds_unindexed_lookups_of_a_sibling_or_is_told_of_the_gap(tmp_
         await nodes.start(FIRST)
         for name in (FIRST, SECOND):
             found = await nodes[name].access_logs.history.find([ADA])
-            assert len(found.accesses) == 3 and found.is_whole
+            assert len(found.accesses) == 3 and found.is_exhaustive
 
     run(tmp_path, scenario)
 
@@ -112,7 +112,7 @@ def test_lookup_starts_one_new_epoch_while_the_node_with_the_key_is_down(tmp_pat
                 key = get_subject_tag_key(nodes[DESK].node.view(), nodes.grant_id, epoch)
                 assert key is not None and nodes[name].vault.get_tag_key(key)
             found = await nodes[name].access_logs.history.find([ADA])
-            assert len(found.accesses) == 2 and found.is_whole
+            assert len(found.accesses) == 2 and found.is_exhaustive
 
     run(tmp_path, scenario)
 

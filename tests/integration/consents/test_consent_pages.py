@@ -28,7 +28,7 @@ from integration.consents.portal_browser import (
 )
 from node.gateway.exchange.errors import ExchangeRefused
 from node.privacy.consent import portal as consent_portal
-from node.privacy.consent.fetcher import ConsentFetcher, ConsentGaps
+from node.privacy.consent.fetcher import ConsentFetcher, MissingConsents
 from node.privacy.consent.lookup import ConsentLookup
 from node.web.console.app import Console
 
@@ -107,8 +107,8 @@ def test_application_is_told_of_a_refusal_only_if_no_consent_can_be_in_force(
     async def time_out(*_: Any, **__: Any) -> None:
         raise ExchangeRefused("unknown-outcome", "not certified yet")
 
-    async def find_gaps(_: Any) -> ConsentGaps:
-        return ConsentGaps(is_recovering=True, lost=None)
+    async def summarize_missing(_: Any) -> MissingConsents:
+        return MissingConsents(is_recovering=True, lost=None)
 
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
@@ -118,7 +118,7 @@ def test_application_is_told_of_a_refusal_only_if_no_consent_can_be_in_force(
         pages = httpx2.ASGITransport(Console(pair.consumer))
         async with httpx2.AsyncClient(transport=pages, base_url=PORTAL) as browser:
             with monkeypatch.context() as patch:
-                patch.setattr(ConsentFetcher, "find_gaps", find_gaps)
+                patch.setattr(ConsentFetcher, "summarize_missing", summarize_missing)
                 assert_unknown(await decide(browser, url, "decline"), "still in force")
 
             await decide(browser, url, "agree")

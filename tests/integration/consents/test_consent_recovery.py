@@ -107,8 +107,8 @@ def test_provider_that_is_its_own_portal_has_no_second_copy(tmp_path: Path) -> N
         await cluster.pass_proposal(AddIssuer(REGISTRY, id_tokens.issuer()))
         consent_id = await give(cluster[REGISTRY], cluster.grant_id, ADA)
         await cluster.restore(REGISTRY)
-        gaps = await cluster[REGISTRY].consent.fetcher.find_gaps()
-        assert gaps.lost is not None and not gaps.is_recovering
+        missing = await cluster[REGISTRY].consent.fetcher.summarize_missing()
+        assert missing.lost is not None and not missing.is_recovering
         assert await get_withdrawal_reason(cluster, consent_id) == "lost"
 
     run(tmp_path, scenario)
@@ -243,7 +243,7 @@ def test_consent_past_its_retention_is_not_fetched_back(
         monkeypatch.setattr(recovery, "get_consent_retention_ms", lambda _: 0)
         for name in (REGISTRY, DESK):
             await cluster.restore(name)
-            assert await cluster[name].consent.fetcher.find_gaps() == (False, None)
+            assert await cluster[name].consent.fetcher.summarize_missing() == (False, None)
             store = cluster[name].consent.store
             assert store.get(ended_id) is None and store.get(active_id) is not None
 

@@ -20,8 +20,8 @@ from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.roles import READER_ROLES
 from node.web.console.views import exchange_list
+from node.web.handlers.exchange_follow_ups import FollowUp, FollowUps
 from node.web.handlers.exchange_list import ExchangeList, ExchangeSearch, ListedExchange
-from node.web.handlers.exchange_replies import Replies, Reply
 from node.web.handlers.problems import Problem
 from node.web.http.availability import check_backfilled
 
@@ -159,16 +159,23 @@ def test_receipts_without_acknowledgement_are_not_shown_as_received(
         assert record is not None
         receipt = Receipt(zero, zero, zero, zero, 10, 0, 0, zero)
         cases = {
-            "Delivery not confirmed": (receipt, Replies()),
-            "Delivery unknown": (receipt, Replies(is_search_complete=False)),
-            "not sent": (receipt, Replies(void=Reply(record, Void(zero, zero, 0, "source-error")))),
-            "Sent in part": (receipt, Replies(void=Reply(record, Void(zero, zero, 1, "other")))),
-            "Details unavailable": (None, Replies()),
+            "Delivery not confirmed": (receipt, FollowUps()),
+            "Delivery unknown": (receipt, FollowUps(is_search_complete=False)),
+            "not sent": (
+                receipt,
+                FollowUps(void=FollowUp(record, Void(zero, zero, 0, "source-error"))),
+            ),
+            "Sent in part": (
+                receipt,
+                FollowUps(void=FollowUp(record, Void(zero, zero, 1, "other"))),
+            ),
+            "Details unavailable": (None, FollowUps()),
         }
         async with console_session(pair.provider, "auditor") as visit:
-            for label, (item, replies) in cases.items():
+            for label, (item, follow_ups) in cases.items():
                 listed = [
-                    ListedExchange(record, 0, item, mode, replies) for mode in get_args(ReceiptMode)
+                    ListedExchange(record, 0, item, mode, follow_ups)
+                    for mode in get_args(ReceiptMode)
                 ]
                 monkeypatch.setattr(
                     ExchangeSearch, "read_page", Mock(return_value=ExchangeList(listed, None))

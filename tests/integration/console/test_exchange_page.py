@@ -16,7 +16,7 @@ from node.web.console.page_context import PageContext
 from node.web.console.pseudonyms import Pseudonyms
 from node.web.console.sessions import Sessions
 from node.web.console.views import exchange
-from node.web.handlers import exchange_replies
+from node.web.handlers import exchange_follow_ups
 from node.web.handlers.exchange_history import search_exchanges
 
 pytestmark = pytest.mark.slow
@@ -50,7 +50,10 @@ def test_search_for_exchange_outcome_is_bounded(
             await asyncio.sleep(0.05)
         assert found.receipt_ms and found.certified_ms
         assert found.certified_ms <= found.end_ms
-        for module, limit in ((exchange_replies, "REPLY_LEAVES_MAX"), (exchange, "COST_MAX")):
+        for module, limit in (
+            (exchange_follow_ups, "FOLLOW_UP_LEAVES_MAX"),
+            (exchange, "COST_MAX"),
+        ):
             with monkeypatch.context() as limited:
                 limited.setattr(module, limit, 0)
                 found = await course()

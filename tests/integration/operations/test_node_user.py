@@ -62,9 +62,11 @@ def reload(node: Department) -> None:
     node.process.send_signal(signal.SIGHUP)
 
 
-def get_failures(config: Path, *, live: bool = False) -> str:
+def get_failures(config: Path, *, probe_all: bool = False) -> str:
     """Run the checks with more permissions than the node has, as outside its sandbox."""
-    return " ".join(each.text for each in run_checks(config, live=live) if each.state == "failed")
+    return " ".join(
+        each.text for each in run_checks(config, probe_all=probe_all) if each.state == "failed"
+    )
 
 
 def test_check_reads_files_as_the_owner_of_the_directory() -> None:
@@ -90,8 +92,8 @@ def test_source_that_only_the_node_cannot_read_fails_the_checks(
     source = f'[sources.x]\nkind = "csv"\ndataset = "x"\npath = "{tmp_path}/x.csv"\n'
     config.write_text(f"{config.read_text()}\n{source}")
     node.client("steward").post("/v1/sources/reload")
-    for live in (False, True):
-        failures = get_failures(config, live=live)
+    for probe_all in (False, True):
+        failures = get_failures(config, probe_all=probe_all)
         assert "the running node reports" in failures and "Permission denied" in failures
 
 
@@ -101,20 +103,22 @@ def test_failed_reload_fails_the_checks_until_one_succeeds(node: Department, con
     reload(node)
     wait_for(lambda: node.client("operator").get("/v1/status")["alarms"], "the alarm")
     config.write_text(text)
-    for live in (False, True):
-        assert "reload-failed" in get_failures(config, live=live)
+    for probe_all in (False, True):
+        assert "reload-failed" in get_failures(config, probe_all=probe_all)
 
 
 def test_running_node_that_cannot_be_queried_is_reported(node: Department, config: Path) -> None:
     config.write_text(config.read_text().replace(f":{node.rpc_port}", ":1"))
-    for live in (False, True):
-        assert "cannot be queried at" in get_failures(config, live=live)
+    for probe_all in (False, True):
+        assert "cannot be queried at" in get_failures(config, probe_all=probe_all)
 
 
 def test_every_check_of_the_node_is_reported(node: Department) -> None:
     own = {check["name"] for check in node.client("operator").get("/v1/status")["checks"]}
-    for live in (False, True):
-        assert own <= {check.name for check in run_checks(node.folder / "node.toml", live=live)}
+    for probe_all in (False, True):
+        assert own <= {
+            check.name for check in run_checks(node.folder / "node.toml", probe_all=probe_all)
+        }
 
 
 @pytest.mark.parametrize(

@@ -139,8 +139,8 @@ def prepare_pod(folder: Path, settings: str = "{}") -> None:
 def get_verdicts(folder: Path) -> dict[str, str]:
     """Return why each entry point refuses a stopped node, or "" if it accepts it."""
     verdicts = {}
-    for name, live in (("check", False), ("doctor", True)):
-        checks = run_checks(folder / "node.toml", live=live)
+    for name, probe_all in (("check", False), ("doctor", True)):
+        checks = run_checks(folder / "node.toml", probe_all=probe_all)
         failed = [each.text for each in checks if each.state == "failed" and each.name != "node"]
         verdicts[name] = " ".join(failed)
     for name, run in (("chart", prepare_pod), ("start", start)):

@@ -162,7 +162,7 @@ def test_only_a_rejected_login_is_blamed_on_credentials(status: int, has_advice:
     with json_api() as api, pytest.raises(SourceUnavailable) as raised:
         api.reply_with(Reply(status=status))
         read(api.create_source())
-    assert ("credentials" in raised.value.advice) == has_advice
+    assert ("credentials" in raised.value.operator_remedy) == has_advice
 
 
 @pytest.mark.parametrize("fault", ["no TLS", "unknown host", "failing DNS"], indirect=True)

@@ -410,7 +410,7 @@ class ResponseBuilder:
             self._node.metrics.source_errors.labels(name).inc()
         if isinstance(error, SourceUnavailable):
             event = "source timed out" if error.cause == "timeout" else "source unavailable"
-            advice = {"remedy": error.advice} if error.advice else {}
+            advice = {"remedy": error.operator_remedy} if error.operator_remedy else {}
             log.warning(event, dataset=name, error=str(error), **advice)
             failure = adapter.describe_failure(error, is_reached=is_reached)
         else:

@@ -8,8 +8,8 @@ from anyio.to_thread import run_sync
 
 from node.web.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.exchange_follow_ups import COST_MAX, FollowUpFinder, ScanBudget
 from node.web.handlers.exchange_history import get_exchange, list_exchanges
-from node.web.handlers.exchange_replies import COST_MAX, ReplyFinder, ScanBudget
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import ExchangeSummary
@@ -99,16 +99,16 @@ def _build_timeline(
             return ExchangeTimeline(summary)
         exchange_id, grant_id = bytes.fromhex(summary.exchange_id), bytes.fromhex(summary.grant_id)
         budget = ScanBudget(COST_MAX // timeline_count)
-        finder = ReplyFinder(view, grant_id, view.available_leaves().stop, budget)
-        replies = finder.find(record, [exchange_id])[exchange_id]
-        end = replies.void or replies.acknowledgement
+        finder = FollowUpFinder(view, grant_id, view.available_leaves().stop, budget)
+        follow_ups = finder.find(record, [exchange_id])[exchange_id]
+        end = follow_ups.void or follow_ups.acknowledgement
         return ExchangeTimeline(
             summary,
             receipt_ms=record.header.created_ms,
             certified_ms=view.read_block_header(record.height).time_ms,
             end_ms=None if end is None else view.read_block_header(end.record.height).time_ms,
-            void_reason="" if replies.void is None else replies.void.item.reason,
-            is_search_complete=end is not None or replies.is_search_complete,
+            void_reason="" if follow_ups.void is None else follow_ups.void.item.reason,
+            is_search_complete=end is not None or follow_ups.is_search_complete,
         )
 
 

@@ -20,7 +20,7 @@ from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.periods import get_period_choice
 from node.web.console.tables import Table
 from node.web.handlers.exchange_list import (
-    ALL_TIME,
+    ALL_PERIODS,
     OUTCOMES,
     ExchangeFilter,
     ExchangeList,
@@ -128,7 +128,7 @@ def _list_exchanges(
     selected = ExchangeFilter(
         provider=filters["provider"] if grant is None else grant.request.provider,
         grant=grant,
-        periods=[range(period.since_ms, period.until_ms) for period in periods] or ALL_TIME,
+        periods=[range(period.since_ms, period.until_ms) for period in periods] or ALL_PERIODS,
         outcome=filters.get("outcome", ""),
         application=filters.get("application"),
         people_min=int(filters.get("people", 0)),

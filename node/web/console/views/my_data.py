@@ -89,7 +89,7 @@ def _render_access_log(
         period=access_log.period,
         periods=access_log.periods,
         consents=consents.entries,
-        consent_gaps=consents.gaps,
+        missing_consents=consents.missing,
         violations=violations,
         declined_grant=consents.find_declined(ctx.query.get("declined", "")),
         groups=group_accesses([row for row in exchanges if row.access.proven], violations),

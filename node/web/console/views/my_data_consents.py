@@ -24,7 +24,7 @@ from contracts.consents import ConsentTerms
 from contracts.grants import Grant, get_grant
 from node.errors import LocalizedText
 from node.gateway.exchange.errors import ExchangeRefused
-from node.privacy.consent.fetcher import ConsentGaps
+from node.privacy.consent.fetcher import MissingConsents
 from node.privacy.consent.messages import ConsentEntry
 from node.privacy.oidc.id_token import VerifiedSubject
 from node.replication.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
@@ -86,11 +86,11 @@ class ConsentsSection(NamedTuple):
     """A person's consents, newest first, each with its terms in words."""
 
     entries: list[tuple[ConsentEntry, TermsView]]
-    gaps: ConsentGaps
+    missing: MissingConsents
 
     def find_declined(self, grant_id: str) -> str:
         """Return a well-formed grant id if all her consents to it have ended, and otherwise ""."""
-        has_none = not self.gaps.is_recovering and all(
+        has_none = not self.missing.is_recovering and all(
             entry.status in ("withdrawn", "expired", "ended", "replaced")
             for entry, _ in self.entries
             if entry.terms.grant_id.hex() == grant_id
@@ -120,7 +120,11 @@ class ConsentsSection(NamedTuple):
             is_after = access.time_ms > withdrawn_ms + margin_ms
             is_requested = latest.state.withdrawal_reason == "requested"
             # She may have agreed again with a consent that this portal lacks.
-            if is_after and is_requested and not self.gaps.overlaps(withdrawn_ms, access.time_ms):
+            if (
+                is_after
+                and is_requested
+                and not self.missing.overlaps(withdrawn_ms, access.time_ms)
+            ):
                 violations[number] = withdrawn_ms
         return violations
 
@@ -286,14 +290,14 @@ def _parse_id(text: str) -> bytes:
 
 async def build_consents_section(ctx: PageContext, session: SubjectSession) -> ConsentsSection:
     """Return the signed-in person's consents with their current status. Raises Problem."""
-    entries, gaps = await _list_consents(ctx, session)
+    entries, missing = await _list_consents(ctx, session)
     terms = await run_in_thread(ctx, _describe_terms, ctx, [each.terms for each in entries])
-    return ConsentsSection(list(zip(entries, terms, strict=True)), gaps)
+    return ConsentsSection(list(zip(entries, terms, strict=True)), missing)
 
 
 async def _list_consents(
     ctx: PageContext, session: SubjectSession
-) -> tuple[list[ConsentEntry], ConsentGaps]:
+) -> tuple[list[ConsentEntry], MissingConsents]:
     person = await authenticate_person(ctx.department, session.id_token)
     return await ctx.department.consent.portal.list_for(person)
 
@@ -341,14 +345,14 @@ async def _download_proof(ctx: PageContext) -> PageResponse:
 async def _get_terms(ctx: PageContext, session: SubjectSession) -> ConsentTerms:
     """Return the terms of the person's consent in the path. Raises Problem."""
     consent_id = _parse_id(ctx.path_params["consent"])
-    entries, gaps = await _list_consents(ctx, session)
+    entries, missing = await _list_consents(ctx, session)
     for entry in entries:
         if entry.terms.consent_id == consent_id:
             return entry.terms
-    if gaps.is_recovering:
+    if missing.is_recovering:
         detail = LocalizedText("this portal is still recovering its records; try again later")
         raise Problem("busy", detail)
-    if gaps.lost is not None:
+    if missing.lost is not None:
         raise Problem("not-found", LocalizedText("this portal has no such record; it may be lost"))
     raise Problem("not-found", LocalizedText("you gave no such consent at this portal"))
 

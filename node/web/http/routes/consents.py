@@ -75,10 +75,10 @@ async def give_consent(department: DepartmentDep, _: Portal, payload: ConsentBod
 async def list_consents(department: DepartmentDep, _: Portal, payload: IdTokenBody) -> ConsentList:
     """List the consents that this portal has recorded for the signed-in person."""
     person = await authenticate_person(department, payload.id_token)
-    entries, gaps = await department.consent.portal.list_for(person)
+    entries, missing = await department.consent.portal.list_for(person)
     consents = [_describe(department, entry) for entry in entries]
-    lost = None if gaps.lost is None else LossPeriod(**gaps.lost._asdict())
-    return ConsentList(consents=consents, incomplete=gaps.is_recovering, lost=lost)
+    lost = None if missing.lost is None else LossPeriod(**missing.lost._asdict())
+    return ConsentList(consents=consents, incomplete=missing.is_recovering, lost=lost)
 
 
 @router.post("/{consent_id}/withdraw")

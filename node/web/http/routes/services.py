@@ -11,7 +11,7 @@ from urllib.parse import unquote
 from fastapi import APIRouter, Request, Response
 
 from contracts.services import Method
-from node.web.handlers.catch_up import read_caught_up
+from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.problems import Problem
 from node.web.handlers.service_grants import XRoadIndex, ambiguous_xroad_id, get_service
 from node.web.http.authorization import App, DepartmentDep
@@ -28,7 +28,7 @@ _XROAD_HEADERS = ("X-Road-Client", "X-Road-Id", "X-Road-Issue", "X-Road-UserId")
 async def call_by_name(request: Request, department: DepartmentDep, token: App) -> Response:
     """Call an operation of a service."""
     (provider, name), path = _split_url(request, "/v1/services/{provider}/{service}")
-    dataset = await read_caught_up(
+    dataset = await read_with_catch_up(
         department, lambda: get_service(department, token, provider, name)
     )
     request.state.is_soap = dataset.service is not None and dataset.service.protocol == "soap"

@@ -391,4 +391,4 @@ def test_unreachable_identity_provider_is_named_but_does_not_fail_validation(
     output = CliRunner().invoke(main, ["doctor", "--format=json", "--config", str(path)]).stdout
     [check] = [check for check in json.loads(output)["checks"] if check["name"] == "issuers"]
     assert (check["state"], issuer in check["text"]) == ("failed", True)
-    assert "issuers" not in {check.name for check in run_checks(path, live=False)}
+    assert "issuers" not in {check.name for check in run_checks(path, probe_all=False)}

@@ -96,10 +96,10 @@ def test_check_reports_a_missing_client_secret(
 ) -> None:
     path = bootstrap_single_node(tmp_path) / "node.toml"
     path.write_text(path.read_text() + '\n[console]\nclient_secret_file = "env:SOME_SECRET"\n')
-    (failed,) = [check for check in run_checks(path, live=False) if check.state == "failed"]
+    (failed,) = [check for check in run_checks(path, probe_all=False) if check.state == "failed"]
     assert "console.client_secret_file: the environment variable SOME_SECRET" in failed.text
     monkeypatch.setenv("SOME_SECRET", SECRET)
-    checks = run_checks(path, live=False)
+    checks = run_checks(path, probe_all=False)
     assert all(check.state != "failed" and SECRET not in check.text for check in checks)
 
 

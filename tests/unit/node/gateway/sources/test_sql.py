@@ -560,7 +560,7 @@ def test_invalid_hosts_are_refused_without_quoting_the_url(url: str) -> None:
 def test_advice_is_given_only_for_a_known_cause(message: str, advice: str) -> None:
     failure = sql_errors.translate_error("residents", ConnectionFailed(Exception(message)))
     assert isinstance(failure, SourceNotReached)
-    assert re.search(advice, failure.advice)
+    assert re.search(advice, failure.operator_remedy)
 
 
 def test_hanging_postgres_times_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,7 +21,8 @@ from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.codec import encode
 from node.replication.storage.ledger_view import LedgerView
-from node.web.handlers import exchange_list, exchange_replies
+from node.web.handlers import exchange_follow_ups, exchange_list
+from node.web.handlers.exchange_follow_ups import FollowUp, FollowUps
 from node.web.handlers.exchange_list import (
     OUTCOMES,
     ExchangeFilter,
@@ -29,7 +30,6 @@ from node.web.handlers.exchange_list import (
     ExchangeSearch,
     ListedExchange,
 )
-from node.web.handlers.exchange_replies import Replies, Reply
 from node.web.statistics.reader import Selection, UsageStatsReader
 
 ZERO = bytes(32)
@@ -81,9 +81,9 @@ class Ledger(UsageLedger):
         line = exchanges.DenialLine(self.own, 1, items_root([item]), 1)
         self.put(by, "exchange.denials", exchanges.Denials((line,)), (item,))
 
-    def put_reply(self, by: str, kind: str, reply: exchanges.Acknowledgement) -> None:
-        line = exchanges.SummaryLine(self.own, 1, items_root([encode(reply)]))
-        self.put(by, kind, exchanges.Acknowledgements((line,)), (encode(reply),))
+    def put_follow_up(self, by: str, kind: str, follow_up: exchanges.Acknowledgement) -> None:
+        line = exchanges.SummaryLine(self.own, 1, items_root([encode(follow_up)]))
+        self.put(by, kind, exchanges.Acknowledgements((line,)), (encode(follow_up),))
 
 
 @pytest.fixture
@@ -130,14 +130,14 @@ def test_pages_have_every_exchange_once_and_newest_first(
     assert [getattr(item, "count", item.exchange_id) for item in items] == expected[::-1]
 
 
-def test_each_receipt_has_the_status_of_its_replies(ledger: Ledger) -> None:
+def test_each_receipt_has_the_status_of_its_follow_ups(ledger: Ledger) -> None:
     ledger.exchange(ledger.own, number=6)
     waiting = ledger.received[ledger.own]
     ledger.acknowledge(ledger.own)
     ledger.void(ledger.own, "source-error")
     ledger.void(ledger.own, "cancelled", delivered_bytes=1)
     other_response = exchanges.Acknowledgement(*waiting.pop(), ZERO, b"x" * 32)
-    ledger.put_reply("housing", "exchange.acknowledgements", other_response)
+    ledger.put_follow_up("housing", "exchange.acknowledgements", other_response)
     waiting.append(waiting[-1])
     ledger.void(ledger.own, "source-error")
     ledger.acknowledge(ledger.own)
@@ -164,24 +164,26 @@ def test_each_receipt_has_the_status_of_its_replies(ledger: Ledger) -> None:
 )
 def test_write_has_its_outcome(result: Any, response: bytes | None, outcome: str | None) -> None:
     receipt = exchanges.Receipt(ZERO, ZERO, ZERO, ZERO, 0, 0, 0, ZERO)
-    replies = Replies(write=Reply(Mock(), WriteOutcome(Mock(), result, None, response)))
-    write = ListedExchange(Mock(), 0, receipt, "write", replies)
+    follow_ups = FollowUps(write=FollowUp(Mock(), WriteOutcome(Mock(), result, None, response)))
+    write = ListedExchange(Mock(), 0, receipt, "write", follow_ups)
     assert (write.status, write.outcome) == (f"write-{result}", outcome)
 
 
-def test_reply_beyond_the_scan_is_unknown(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_follow_up_beyond_the_scan_is_unknown(
+    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ledger.exchange(ledger.own, number=1)
     ledger.serve(ledger.other, 40)
     ledger.void(ledger.own, "source-error")
     assert ledger.statuses() == ["voided"]
-    monkeypatch.setattr(exchange_replies, "REPLY_LEAVES_MAX", 50)
+    monkeypatch.setattr(exchange_follow_ups, "FOLLOW_UP_LEAVES_MAX", 50)
     assert ledger.statuses() == ["unknown"]
 
 
 def test_acknowledgement_among_the_voids_of_the_provider_is_ignored(ledger: Ledger) -> None:
     ledger.exchange(ledger.own, number=1)
     forged = exchanges.Acknowledgement(*ledger.received[ledger.own][0], ZERO, ZERO)
-    ledger.put_reply("health", "exchange.voids", forged)
+    ledger.put_follow_up("health", "exchange.voids", forged)
     assert ledger.statuses() == ["unknown"]
 
 

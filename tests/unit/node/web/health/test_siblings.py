@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.web.health.siblings import GRACE_S, Copy, Difference, find_differences
+from node.web.health.siblings import GRACE_S, Difference, FileCopy, find_differences
 
 
 @pytest.mark.parametrize(
@@ -23,6 +23,6 @@ def test_difference_lasts_while_one_copy_stays_behind(polls: str, expected: list
     """Each poll has the digests of both nodes, with `?` for one that is being computed."""
     differences: dict[str, Difference] = {}
     for number, poll in enumerate(polls.split()):
-        own, other = ({"people": Copy("a.csv", None if each == "?" else each)} for each in poll)
+        own, other = ({"people": FileCopy("a.csv", None if each == "?" else each)} for each in poll)
         differences = find_differences(own, other, differences, now_s=number * GRACE_S / 2)
     assert [each.is_lasting for each in differences.values()] == expected
