@@ -17,7 +17,7 @@ from benchmarks.figures import Figures
 from benchmarks.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 from node.gateway.exchange.batcher import ACKNOWLEDGEMENT_DELAY_S
-from node.gateway.exchange.vault import Scope
+from node.replication.storage.scope_schedule import Scope
 
 
 class Job(NamedTuple):
@@ -140,7 +140,7 @@ def measure_consents(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
         sweep = Meter(aged).measure_median(partial(_poll, aged, SWEEP), runs=9)
     scopes = [Scope(each.consent_id, 0) for each in consents[:DESTROYED_CONSENTS]]
     with open_node_vault(aged.cluster[PROVIDER].folder) as vault:
-        times_ms = [time_ms(partial(vault.destroy, scope)) for scope in scopes]
+        times_ms = [time_ms(partial(vault.scopes.destroy, scope)) for scope in scopes]
     return {
         "(input) consents": len(consents),
         "hourly sweep, CPU ms": sweep.cpu_ms[PROVIDER],

@@ -417,10 +417,10 @@ def _verify_vault(vault: Path, identity: Identity, now_ms: int, *, is_copy: bool
     try:
         opened.check_secret()
         if is_copy:
-            opened.mark_as_copy(now_ms)
+            opened.restore_state.mark_as_copy(now_ms)
         else:
-            opened.erase_orphans()
-            opened.record_gap(now_ms)
+            opened.restore_state.erase_orphans()
+            opened.restore_state.record_gap(now_ms)
     finally:
         opened.close()
         if not is_copy:  # a copy links to the node's own tables, whose owner must not change

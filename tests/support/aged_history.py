@@ -40,23 +40,19 @@ from ledger.attachments import items_root
 from ledger.codec import Format, encode
 from ledger.records import parse_record
 from ledger.vrf import VrfKey
-from node.gateway.exchange.access_table import AccessCursor, AccessRow
 from node.gateway.exchange.messages import SubjectProofs
-from node.gateway.exchange.vault import (
-    ConsumerEntry,
-    PendingEntry,
-    Progress,
-    ProviderEntry,
-    Scope,
-    SubjectTag,
-    TagKey,
-    Vault,
-)
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.access_table import AccessCursor, AccessRow
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
+from node.gateway.exchange.vault.journals import PendingEntry
+from node.gateway.exchange.vault.progress import Progress
+from node.gateway.exchange.vault.subjects import SubjectTag, TagKey
 from node.privacy.access_logs import access_log
 from node.privacy.consent import store
 from node.privacy.consent.messages import SignedConsent, StoredConsent
 from node.replication.credentials.identity import load_genesis, load_identity
 from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.scope_schedule import Scope
 from support import id_tokens
 from support.aged_indexes import build_indexes
 from support.offline_ledger import SETTINGS, LedgerWriter, RecordSigner, open_ledger
@@ -360,7 +356,7 @@ class HistoryWriter:
                 self._commit()
         self._commit()
         for name in (PROVIDER, CONSUMER):  # a running node would have seen each one
-            self._vaults[name].put_progress(b"consent" + self._ledger_id, Progress(len(consents)))
+            self._vaults[name].progress.put(b"consent" + self._ledger_id, Progress(len(consents)))
 
     def add_hold(self, grant_id: bytes) -> None:
         """Place a grant under a legal hold."""
@@ -403,7 +399,7 @@ class HistoryWriter:
             return
         for vault in self._vaults.values():
             for scope in expired:
-                vault.destroy(scope)
+                vault.scopes.destroy(scope)
         for name, folder in self._folders.items():
             node_id = load_identity(folder / "keys").node_id
             self._add_record(name, "retention.destroyed", RetentionDestroyed(node_id, midnight_ms))
@@ -481,7 +477,7 @@ class HistoryWriter:
         key = history.tag_keys[grant_id] = TagKey(grant_id, epoch, VrfKey(seed), period)
         history.retained.add(key.scope)
         public_key = key.prover.public_key
-        self._queue(self._vaults[PROVIDER].put_tag_key, public_key, seed, scope=key.scope)
+        self._queue(self._vaults[PROVIDER].subjects.put_tag_key, public_key, seed, scope=key.scope)
         self._add_record(PROVIDER, "subjects.key", SubjectsKey(grant_id, epoch, public_key, period))
 
     def _build_lookup(self, grant_id: bytes, person: str) -> _Lookup:
@@ -509,7 +505,9 @@ class HistoryWriter:
             grant_id, exchange_id = key.grant_id, receipt.exchange_id
             requested.receipt_record = record_id
             pending.append(PendingEntry(exchange_id, None, served, key.period, history.time_ms))
-            self._queue(self._vaults[CONSUMER].put_entry, exchange_id, requested, period=key.period)
+            self._queue(
+                self._vaults[CONSUMER].entries.put, exchange_id, requested, period=key.period
+            )
             access_id = encode_access_id(record_id, number)
             access_terms = get_line_terms(lines[number], FIELDS)
             row = AccessRow(history.lines[grant_id], access_id, history.time_ms, access_terms)
@@ -518,7 +516,7 @@ class HistoryWriter:
             if person in self._plan.persons:
                 access = Access(history.time_ms, grant_id, exchange_id, requested.case)
                 history.accesses.setdefault(person, []).append(access)
-        self._queue(self._vaults[PROVIDER].begin, pending)
+        self._queue(self._vaults[PROVIDER].exchange_journal.begin, pending)
         return record_id
 
     def _add_acknowledgements(self, lookups: Sequence[_Lookup], record_id: bytes) -> None:
@@ -543,7 +541,7 @@ class HistoryWriter:
         self._vaults[PROVIDER].get_access_table(self._ledger_id, period).append(rows, cursors)
 
     def _build_entries(self, key: TagKey, person: str) -> tuple[ProviderEntry, ConsumerEntry]:
-        [tag] = self._vaults[PROVIDER].tag_subjects(key, [person], proofs=True)
+        [tag] = self._vaults[PROVIDER].subjects.tag(key, [person], proofs=True)
         shared: dict[str, Any] = {
             "grant_id": key.grant_id,
             "query": json.dumps({"where": {"id_number": person}}).encode(),
@@ -620,7 +618,7 @@ class HistoryWriter:
         }
         for name, value in index_values.items():
             self._queue(
-                self._vaults[name].put_document,
+                self._vaults[name].documents.put,
                 store.DOCUMENT_KIND,
                 consent_id,
                 encode(stored),

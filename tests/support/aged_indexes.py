@@ -7,7 +7,8 @@ from pathlib import Path
 from contracts.access_lists import OpenedTags
 from contracts.periods import Period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
-from node.gateway.exchange.vault import ProviderEntry, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.privacy.usage_index import tree
 from node.privacy.usage_index.stores import IndexStores, StoreId
 from node.replication.storage.kv_store import KeyValueStore
@@ -74,6 +75,6 @@ def _extend_index(
 
 
 def _open_tags(vault: Vault, exchange_id: bytes) -> OpenedTags:
-    entry = vault.get(exchange_id)
+    entry = vault.entries.get(exchange_id)
     assert isinstance(entry, ProviderEntry)
     return OpenedTags(entry.subjects_blinding, entry.subjects)

@@ -14,7 +14,8 @@ from common.leveldb_files import (
     _read_varint,
     log_records,
 )
-from node.gateway.exchange.vault import Entry, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import Entry
 from node.replication.credentials.identity import Identity
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage.scoped_store import Cipher, Scope
@@ -60,8 +61,10 @@ def recover(directory: Path, identity: Identity, *, guesses: tuple[bytes, ...] =
 
 def list_scopes(vault: Vault) -> list[Scope]:
     """Return the scopes of which an open vault has anything, without consulting its schedule."""
-    in_keyring = {Scope.from_bytes(row[16:]) for row in vault._scoped._keyring.scan()}
-    return sorted(in_keyring | {Scope.from_bytes(key[1:]) for key in vault._store.keys(b"s")})
+    in_keyring = {Scope.from_bytes(row[16:]) for row in vault._storage.scoped._keyring.scan()}
+    return sorted(
+        in_keyring | {Scope.from_bytes(key[1:]) for key in vault._storage.store.keys(b"s")}
+    )
 
 
 def _iter_log_entries(data: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -100,5 +103,5 @@ def table_blocks(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 def list_exchanges(vault: Vault) -> list[tuple[bytes, Entry]]:
     """List the id and entry of every unexpired exchange, ordered by id."""
-    ids = (key[1:] for key in vault._store.keys(b"x"))
-    return [(each, entry) for each in ids if (entry := vault.get(each)) is not None]
+    ids = (key[1:] for key in vault._storage.store.keys(b"x"))
+    return [(each, entry) for each in ids if (entry := vault.entries.get(each)) is not None]

@@ -27,7 +27,8 @@ from node.gateway.exchange.messages import CHUNK
 from node.gateway.exchange.provider.authorizer import AuthorizedRequest
 from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
 from node.gateway.exchange.spool import Spool
-from node.gateway.exchange.vault import TagKey, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.subjects import TagKey
 from node.gateway.sources.base import Source, SourceRegistry
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.sql import SqlSource
@@ -126,7 +127,7 @@ class Pipeline:
         self._builder = ResponseBuilder(
             node=cast("Any", node),
             sources=self._sources,
-            vault=self._vault,
+            subjects=self._vault.subjects,
             spool=Spool(directory, bytes_max=2**26),
             export_spool=Spool(directory, bytes_max=2**26),
             tag_keys=self._tag_keys,

@@ -11,7 +11,7 @@ from contracts.grants import get_subject_tag_key
 from contracts.services import Operation, Service, SubjectLocator
 from contracts.subjects import subject_tag
 from ledger.vrf import VrfKey
-from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault.entries import ProviderEntry
 from support import services
 from support.forensics import list_exchanges
 from support.node_pair import Pair
@@ -70,7 +70,7 @@ class Application:
             entry = entries[receipt.exchange_id]
             assert isinstance(entry, ProviderEntry)
             public = get_subject_tag_key(provider.node.view(), self.grant_id, entry.subjects_epoch)
-            key = VrfKey(provider.vault.get_tag_key(public or b"") or b"")
+            key = VrfKey(provider.vault.subjects.get_tag_key(public or b"") or b"")
             tag = subject_tag(key, self.grant_id, identifier)
             count += any(tag in group.tags for group in entry.subjects)
         return count

@@ -13,7 +13,7 @@ from contracts.grants import GrantDecision
 from node.admin.dev import _submit
 from node.gateway.exchange.consumer.client import CallRequest, DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
-from node.gateway.exchange.vault import ConsumerEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry
 from support import services
 from support.node_pair import Pair, run
 from support.pair_servers import add_token, serve
@@ -56,7 +56,9 @@ class ServicePair:
 
     def get_entry(self, response: httpx2.Response) -> ConsumerEntry:
         """Return what the consumer's vault has about a response."""
-        entry = self.pair.consumer.vault.get(bytes.fromhex(response.headers["concordat-exchange"]))
+        entry = self.pair.consumer.vault.entries.get(
+            bytes.fromhex(response.headers["concordat-exchange"])
+        )
         assert isinstance(entry, ConsumerEntry)
         return entry
 

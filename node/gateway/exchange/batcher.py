@@ -33,7 +33,7 @@ from ledger.attachments import items_root
 from ledger.codec import Format
 from ledger.records import Record
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
-from node.gateway.exchange.vault import PendingEntry
+from node.gateway.exchange.vault.journals import PendingEntry
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replication.replica import ports
 from node.replication.runtime.node import Node, OutcomeUnknown

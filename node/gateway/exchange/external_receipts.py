@@ -31,13 +31,10 @@ from contracts.periods import period_of
 from node.gateway.exchange.batcher import ReceiptTerms
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
 from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
-from node.gateway.exchange.vault import (
-    PendingEntry,
-    ProviderEntry,
-    SubjectLimitExceeded,
-    TagKey,
-    Vault,
-)
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import ProviderEntry
+from node.gateway.exchange.vault.journals import PendingEntry
+from node.gateway.exchange.vault.subjects import SubjectLimitExceeded, TagKey
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node
 from node.system.threads import in_thread
@@ -169,7 +166,7 @@ class ReceiptPreparer:
             period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
             return [self._prepare_one(grant, each, epoch, period, None) for each in accesses]
         identifiers = sorted({name for access in accesses for name in access.subjects})
-        tagged = self._vault.tag_subjects(key, identifiers, proofs=True, subjects_max=subjects_max)
+        tagged = self._vault.subjects.tag(key, identifiers, proofs=True, subjects_max=subjects_max)
         tags = {name: each.tag for name, each in zip(identifiers, tagged, strict=True)}
         return [self._prepare_one(grant, each, key.epoch, key.period, tags) for each in accesses]
 

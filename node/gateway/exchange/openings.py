@@ -31,7 +31,8 @@ from contracts.subjects import tag_from_proof
 from ledger import store_keys
 from ledger.errors import Malformed
 from ledger.timestamps import LATEST_MS
-from node.gateway.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import ConsumerEntry, Entry, ProviderEntry
 from node.replication.storage.ledger_view import LedgerView
 
 
@@ -74,7 +75,7 @@ def export_openings(
         assert dataset is not None, "datasets are never deleted"
         start_ms = max(from_ms, _get_retained_from_ms(view, grant))
         for receipt in iter_grant_receipts(view.reader, grant, from_ms=start_ms, to_ms=to_ms):
-            entry = vault.get(receipt.exchange_id)
+            entry = vault.entries.get(receipt.exchange_id)
             if not isinstance(entry, ProviderEntry) or entry.grant_id != grant.grant_id:
                 yield None
                 continue
@@ -157,7 +158,7 @@ def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
 
 def list_named_tags(vault: Vault, view: View, exchange_id: bytes) -> tuple[bytes, ...]:
     """Return the tags of the persons named by a request that this node served. Blocking."""
-    entry = vault.get(exchange_id)
+    entry = vault.entries.get(exchange_id)
     if not isinstance(entry, ProviderEntry):
         return ()
     return tuple(sorted(map(tag_from_proof, _get_named_proofs(vault, view, entry).values())))
@@ -168,7 +169,7 @@ def _get_named_proofs(vault: Vault, view: View, entry: ProviderEntry) -> dict[st
     if key is None:
         return {}
     subjects = sorted(queried_subjects(view, entry))
-    proofs = {subject: vault.get_tag_proof(key, subject) for subject in subjects}
+    proofs = {subject: vault.subjects.get_tag_proof(key, subject) for subject in subjects}
     return {subject: proof for subject, proof in proofs.items() if proof is not None}
 
 

@@ -30,7 +30,7 @@ from ledger.errors import Malformed
 from ledger.records import Record, RecordLeaf, parse_leaf, record_of_leaf
 from ledger.store_keys import RecordLocation, find_record, read_leaf
 from ledger.types import LeafIndex
-from node.gateway.exchange.vault import UnfinishedExchange
+from node.gateway.exchange.vault.journals import UnfinishedExchange
 from node.replication.replica import ports
 from node.replication.runtime.node import Node
 

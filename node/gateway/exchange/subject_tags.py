@@ -34,12 +34,14 @@ from ledger.types import Hash, Natural, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
-from node.gateway.exchange.vault import Scope, TagKey, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.subjects import TagKey
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replication.peers.rpc import ResponsePart, RpcError, method_name_at
 from node.replication.replica import ports
 from node.replication.runtime.department_rpc import call_node, list_siblings
 from node.replication.runtime.node import Node, OutcomeUnknown
+from node.replication.storage.scope_schedule import Scope
 from node.system.threads import in_thread
 
 NO_SUBJECTS = bytes(32)
@@ -159,7 +161,7 @@ class TagKeys:
             for epoch in used.epochs:
                 state = grant.get_tag_epoch(epoch)
                 public_key = get_subject_tag_key(view, grant.grant_id, epoch)
-                if state and public_key and self._vault.get_tag_key(public_key) is None:
+                if state and public_key and self._vault.subjects.get_tag_key(public_key) is None:
                     missing.append(SharedKey(public_key, None, grant.grant_id, state.period))
         return missing
 
@@ -187,7 +189,7 @@ class TagKeys:
             raise RpcError(*describe_unavailable(error)) from None
         if shared.seed is not None:
             await self._store_key(shared, shared.seed)
-        elif (seed := self._vault.get_tag_key(shared.key)) is not None:
+        elif (seed := self._vault.subjects.get_tag_key(shared.key)) is not None:
             yield seed
 
     async def _load_or_create(self, grant_id: bytes) -> TagKey:
@@ -212,7 +214,7 @@ class TagKeys:
     async def _load_current_seed(self, grant: Grant, public_key: bytes) -> bytes | None:
         """Return the private key of a grant's current epoch, or None if it is to be replaced."""
         period = grant.tag_epochs[-1].period
-        seed = self._vault.get_tag_key(public_key)
+        seed = self._vault.subjects.get_tag_key(public_key)
         about = {"grant": grant.grant_id.hex(), "epoch": grant.subjects_epoch}
         try:
             request = SharedKey(public_key, None, grant.grant_id, period)
@@ -286,7 +288,7 @@ class TagKeys:
         if VrfKey(seed).public_key != shared.key:
             raise RpcError("malformed-request", "the seed does not match the public key")
         try:
-            await self._vault.put_tag_key(
+            await self._vault.subjects.put_tag_key(
                 shared.key, seed, scope=Scope(shared.grant_id, shared.period)
             )
         except Unavailable as error:

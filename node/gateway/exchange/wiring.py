@@ -105,7 +105,7 @@ def set_up_consumer(
     node = lifecycle.node
     consumer = Consumer(node=node, author=signer, vault=vault, **_create_spools(config))
     directory = config.path(config.node.spool) / "retained"
-    store = IdempotencyStore(directory, vault, node.alarms, node.clock.now_ms)
+    store = IdempotencyStore(directory, vault.scopes, node.alarms, node.clock.now_ms)
     lifecycle.resources.push_async_callback(store.close)
     writes = WriteSender(node, consumer, store, vault)
     export_jobs = ExportJobs(node, consumer)

@@ -26,12 +26,13 @@ from ledger.codec import encode
 from ledger.store_keys import Get
 from node.errors import Unavailable
 from node.gateway.exchange.subject_tags import TagKeyUnavailable
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault import Vault
 from node.privacy.access_logs.access_log import AccessLogService
 from node.privacy.usage_index.tree import count_unopened, get_progress, iter_indexed_accesses
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater, count_unindexed_losses
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node
+from node.replication.storage.scope_schedule import Scope
 from node.system.threads import in_thread
 
 UPDATE_TIMEOUT_S = 15.0

@@ -54,7 +54,8 @@ from node.errors import Unavailable
 from node.gateway.exchange.errors import SignInRefused
 from node.gateway.exchange.openings import queried_subjects
 from node.gateway.exchange.subject_tags import TagKeys, TagKeyUnavailable
-from node.gateway.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import ConsumerEntry, Entry, ProviderEntry
 from node.gateway.sources.base import Column, Row, Source, SourceUnavailable
 from node.privacy.access_logs.recent_accesses import RecentAccesses, RecentAccessFinder
 from node.privacy.oidc.id_token import VerifiedSubject, check_portal_node, verify_id_token
@@ -269,7 +270,7 @@ class AccessLogService:
         view, now_ms = self._node.view(), self._node.clock.now_ms()
         details: list[AccessDetails | None] = []
         for exchange_id in exchange_ids:
-            entry = self._vault.get(exchange_id)
+            entry = self._vault.entries.get(exchange_id)
             details.append(None)
             if not isinstance(entry, ConsumerEntry):
                 continue
@@ -371,7 +372,7 @@ class AccessLogService:
         public_key = get_subject_tag_key(self._node.view(), grant_id, epoch)
         if public_key is None or self._get_grant(grant_id).get_tag_epoch(epoch) is None:
             return None
-        seed = self._vault.get_tag_key(public_key)
+        seed = self._vault.subjects.get_tag_key(public_key)
         if seed is None:
             fetch = self._tag_keys.fetch_seed(grant_id, epoch, public_key)
             seed = asyncio.run_coroutine_threadsafe(fetch, loop).result()
@@ -419,10 +420,10 @@ class AccessLogService:
             return False
         if receipt.exchange_id.endswith(REPORTED_ID_SUFFIX):
             return False  # the consumer's node knows nothing about it
-        entry = self._vault.get(receipt.exchange_id)
+        entry = self._vault.entries.get(receipt.exchange_id)
         if isinstance(entry, ProviderEntry):
             return _names_person(self._node.view(), self._get_grant(grant_id), entry, identifiers)
-        copy = self._vault.get_tags(receipt.exchange_id)
+        copy = self._vault.exchange_tags.get(receipt.exchange_id)
         return copy is not None and not tags.isdisjoint(copy.named or ())
 
 

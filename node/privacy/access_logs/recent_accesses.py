@@ -21,13 +21,14 @@ from contracts.usage_index import ACCESS_ID_BYTES, AccessTerms, is_disclosed
 from ledger.codec import Format
 from ledger.types import Hash, Natural
 from ledger.vrf import VrfKey
-from node.gateway.exchange.access_table import AccessRow
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.access_table import AccessRow
 from node.privacy.usage_index.tree import get_progress
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.scope_schedule import Scope
 
 RECENT_ACCESSES_MAX = 1_000
 """Maximum number of recent accesses in a provider's response. Older ones wait for the index."""

@@ -31,7 +31,8 @@ from ledger.tree import parse_list_head
 from ledger.types import Hash, Natural, NodeId
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.gateway.exchange.provider.authorizer import CATCH_UP_S
-from node.gateway.exchange.vault import Progress, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.progress import Progress
 from node.privacy.consent.lost_consents import LostConsents, TimeRange
 from node.privacy.consent.recovery import ConsentRecovery, RetryLater, get_provider
 from node.privacy.consent.store import ConsentStore
@@ -140,13 +141,13 @@ class ConsentSync:
 
     def __init__(self, node: Node, author: RecordSigner, vault: Vault, store: ConsentStore) -> None:
         self.department = author.department
-        self.losses = LostConsents(vault)
+        self.losses = LostConsents(vault.documents)
         self._node = node
         self._vault = vault
         self._recovery = ConsentRecovery(node, author, vault, store, self.losses)
         self._list_key = consents_list(self.department)
         self._job = b"consent" + node.ledger_id  # a successor ledger may have a shorter list
-        self._seen_count, unsettled = vault.get_progress(self._job)
+        self._seen_count, unsettled = vault.progress.get(self._job)
         self._unsettled = dict.fromkeys(unsettled)  # ids of the missing or damaged consents
         self._missing: dict[bytes, Consent] = {}  # a subset of them
         self._has_read_ledger = False
@@ -189,7 +190,7 @@ class ConsentSync:
         if not self._has_read_ledger and not await self._wait_for_ledger():
             return False
         await self._vault.ready()
-        if self._vault.is_locked:
+        if self._vault.restore_state.is_locked:
             return False
         async with self._read_lock:
             if not self._has_read_ledger:
@@ -250,7 +251,7 @@ class ConsentSync:
             await self._check(list(self._unsettled))
         await self._fetch_missing()
         progress = Progress(self._seen_count, tuple(self._unsettled))
-        await in_thread(self._vault.put_progress, self._job, progress)
+        await in_thread(self._vault.progress.put, self._job, progress)
         if not is_exhaustive and self._seen_count > seen_count:
             return 0.0
         return SYNC_INTERVAL_S if is_exhaustive and not self._missing else RETRY_INTERVAL_S
@@ -378,7 +379,9 @@ class ConsentSync:
         try:
             request = _REQUEST.decode(body)
             await self._vault.ready()
-            if self._vault.is_locked or not await _wait_for_height(self._node, request.height):
+            if self._vault.restore_state.is_locked or not await _wait_for_height(
+                self._node, request.height
+            ):
                 raise RpcError("busy", "this node is still catching up with the ledger")
             copies = await in_thread(self._load_copies, NodeId(sender), request.ids)
         except Malformed as error:

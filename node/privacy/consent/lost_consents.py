@@ -2,7 +2,8 @@
 
 from typing import NamedTuple
 
-from node.gateway.exchange.vault import Listing, Scope, Vault
+from node.gateway.exchange.vault.documents import DocumentStore, Listing
+from node.replication.storage.scope_schedule import Scope
 
 _KIND = "lost-consent"
 _OLDEST_FIRST = "lost-consent-ascending"
@@ -20,8 +21,8 @@ class TimeRange(NamedTuple):
 class LostConsents:
     """Stores a marker in place of each lost consent, which is destroyed with the same scope."""
 
-    def __init__(self, vault: Vault) -> None:
-        self._vault = vault
+    def __init__(self, documents: DocumentStore) -> None:
+        self._documents = documents
 
     async def add(self, consent_id: bytes, *, recorded_ms: int | None) -> None:
         """Mark a consent as lost. It counts towards `find_range` unless `recorded_ms` is None."""
@@ -32,18 +33,18 @@ class LostConsents:
                 Listing(_OLDEST_FIRST, recorded_ms),
                 Listing(_NEWEST_FIRST, _TIME_MS_MAX - recorded_ms),
             ]
-        await self._vault.put_document(
+        await self._documents.put(
             _KIND, consent_id, content, scope=Scope(consent_id, 0), listings=listings
         )
 
     def contains(self, consent_id: bytes) -> bool:
         """Return True if a consent is marked as lost. Blocking."""
-        return self._vault.get_document(_KIND, consent_id) is not None
+        return self._documents.get(_KIND, consent_id) is not None
 
     def find_range(self) -> TimeRange | None:
         """Return when the first and the last lost consent were recorded, or None. Blocking."""
-        first = next(self._vault.iter_documents(_OLDEST_FIRST), None)
-        last = next(self._vault.iter_documents(_NEWEST_FIRST), None)
+        first = next(self._documents.iter_list(_OLDEST_FIRST), None)
+        last = next(self._documents.iter_list(_NEWEST_FIRST), None)
         if first is None or last is None:
             return None
         return TimeRange(int.from_bytes(first, "big"), int.from_bytes(last, "big"))

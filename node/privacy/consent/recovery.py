@@ -26,13 +26,14 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
 from node.gateway.exchange.errors import SignInRefused
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault import Vault
 from node.privacy.consent.lost_consents import LostConsents
 from node.privacy.consent.messages import STORED_CONSENT
 from node.privacy.consent.store import ConsentStore, find_consent_end_ms, names_other_scope
 from node.privacy.oidc.id_token import IDENTIFIERS_MAX, IssuerKeysUnavailable
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replication.runtime.node import Node
+from node.replication.storage.scope_schedule import Scope
 
 
 class RetryLater(Exception):
@@ -64,7 +65,7 @@ class ConsentRecovery:
         is_provider = get_provider(self._node.view(), state) == self._department
         return not (
             self._has_retention_ended(state.expires_ms if is_provider else state.ended_ms)
-            or self._vault.is_destroyed(Scope(consent_id, 0))
+            or self._vault.scopes.is_destroyed(Scope(consent_id, 0))
             or self._store.get(consent_id) is not None
             or self._losses.contains(consent_id)
             or names_other_scope(self._node.view(), consent_id)

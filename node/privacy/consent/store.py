@@ -17,7 +17,7 @@ from ledger.types import NodeId
 from node.errors import Unavailable, describe_unavailable
 from node.gateway.exchange.errors import ExchangeRefused, SignInRefused
 from node.gateway.exchange.provider.authorizer import CATCH_UP_S
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault import Vault
 from node.privacy.consent.messages import (
     SIGNED_CONSENT,
     STORED_CONSENT,
@@ -36,6 +36,7 @@ from node.privacy.oidc.id_token import (
 from node.privacy.oidc.issuer_keys import IssuerKeys
 from node.replication.peers.rpc import ResponsePart, RpcError
 from node.replication.runtime.node import Node
+from node.replication.storage.scope_schedule import Scope
 from node.system.lookup_rate_limiter import LookupRateLimiter
 from node.system.threads import in_thread
 
@@ -179,12 +180,12 @@ class ConsentStore:
         """Return the consents with any of the index values. Blocking."""
         found: list[bytes] = []
         for value in values:
-            found.extend(self._vault.find_documents(DOCUMENT_KIND, value))
+            found.extend(self._vault.documents.find(DOCUMENT_KIND, value))
         return [STORED_CONSENT.decode(content) for content in dict.fromkeys(found)]
 
     def get(self, consent_id: bytes) -> StoredConsent | None:
         """Return a stored consent, or None. Blocking."""
-        content = self._vault.get_document(DOCUMENT_KIND, consent_id)
+        content = self._vault.documents.get(DOCUMENT_KIND, consent_id)
         return None if content is None else STORED_CONSENT.decode(content)
 
     async def put(self, stored: StoredConsent) -> bool:
@@ -208,9 +209,9 @@ class ConsentStore:
                     and known.registration == stored.registration
                 )
             scope = Scope(terms.consent_id, 0)
-            if self._vault.is_destroyed(scope):
+            if self._vault.scopes.is_destroyed(scope):
                 return False
-            await self._vault.put_document(
+            await self._vault.documents.put(
                 DOCUMENT_KIND, terms.consent_id, encode(stored), scope=scope, index=index
             )
         return True
@@ -232,7 +233,7 @@ def find_consent_end_ms(view: View, vault: Vault, consent_id: bytes) -> int | No
 
 def list_related_consents(view: View, vault: Vault, state: Consent) -> list[Consent]:
     """List the recorded consents that a provider has of the same person and grant. Blocking."""
-    content = vault.get_document(DOCUMENT_KIND, state.consent_id)
+    content = vault.documents.get(DOCUMENT_KIND, state.consent_id)
     if content is None:
         return []
     grant = get_grant(view, state.grant_id)
@@ -240,7 +241,7 @@ def list_related_consents(view: View, vault: Vault, state: Consent) -> list[Cons
     related = []
     for identifier in STORED_CONSENT.decode(content).identifiers:
         value = index_by_grant(grant, identifier)
-        for document in vault.find_documents(DOCUMENT_KIND, value):
+        for document in vault.documents.find(DOCUMENT_KIND, value):
             other = get_consent(view, STORED_CONSENT.decode(document).signed.terms.consent_id)
             if other is not None:
                 related.append(other)
@@ -249,7 +250,7 @@ def list_related_consents(view: View, vault: Vault, state: Consent) -> list[Cons
 
 def find_verified_ms(vault: Vault, consent_id: bytes) -> int | None:
     """Return the Unix time at which a stored consent was verified, or None. Blocking."""
-    content = vault.get_document(DOCUMENT_KIND, consent_id)
+    content = vault.documents.get(DOCUMENT_KIND, consent_id)
     return None if content is None else STORED_CONSENT.decode(content).verified_ms
 
 

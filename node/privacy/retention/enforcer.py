@@ -94,7 +94,9 @@ class RetentionEnforcer:
 
     async def poll(self) -> float:
         """Sweep once, and return the seconds until the next sweep."""
-        if self._vault.is_locked and not await self._node.certified_barrier(timeout_s=BARRIER_S):
+        if self._vault.restore_state.is_locked and not await self._node.certified_barrier(
+            timeout_s=BARRIER_S
+        ):
             return RETRY_S
         settled_ms = self._indexer.settled_ms()
         if not settled_ms:
@@ -102,8 +104,8 @@ class RetentionEnforcer:
         statement = await in_thread(self._prepare_statement, settled_ms)
         async with self._sweep_lock:
             expiries = await self._sweeper.sweep_periods(settled_ms)
-            if self._vault.is_locked:
-                self._vault.unlock()  # checking a consent reads the vault
+            if self._vault.restore_state.is_locked:
+                self._vault.restore_state.unlock()  # checking a consent reads the vault
             is_complete = await self._sweeper.sweep_consents(settled_ms)
         await in_thread(self.find_overdue_since_ms)  # notes until when everything was on time
         if self._are_caches_stale:

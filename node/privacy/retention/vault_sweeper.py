@@ -34,11 +34,12 @@ from contracts.retention import (
 from contracts.state import WITHDRAWALS_LIST, View
 from ledger.store_keys import hash_key, list_item_key
 from node.errors import NodeError
-from node.gateway.exchange.vault import Progress, Scope, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.progress import Progress
 from node.privacy.consent.store import find_consent_end_ms, find_verified_ms, list_related_consents
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.runtime.node import Node
-from node.replication.storage.scope_schedule import UNKNOWN, QueueEntry
+from node.replication.storage.scope_schedule import UNKNOWN, QueueEntry, Scope
 from node.system.threads import in_thread
 
 PAGE_SCOPES = 100
@@ -66,7 +67,7 @@ class VaultSweeper:
         self._node = node
         self._department = department
         self._vault = vault
-        self._schedule = vault.schedule
+        self._schedule = vault.scopes.schedule
         self._on_destroy = on_destroy
         self._job = b"withdrawals" + node.ledger_id  # a successor ledger may have a shorter list
 
@@ -92,7 +93,7 @@ class VaultSweeper:
         scope: Scope | None = oldest
         while scope is not None:
             period = scope.period
-            if self._vault.is_destroyed(scope):  # the destruction was interrupted
+            if self._vault.scopes.is_destroyed(scope):  # the destruction was interrupted
                 self._destroy(scope)
             elif not _has_passed(self._get_period_due_ms(view, grant, period), settled_ms):
                 break
@@ -128,7 +129,7 @@ class VaultSweeper:
             False if the vault is locked, or if damage prevented a check. A damaged scope is kept,
             because destroying a withdrawn consent could revive one that it replaced.
         """
-        if self._vault.is_locked:
+        if self._vault.restore_state.is_locked:
             return False
         while await in_thread(self._queue_withdrawals):
             pass
@@ -149,16 +150,16 @@ class VaultSweeper:
 
     def _queue_withdrawals(self) -> bool:
         """Queue the consents that a page of withdrawals affects. Return False if there is none."""
-        view, start = self._node.view(), self._vault.get_progress(self._job).seen_count
+        view, start = self._node.view(), self._vault.progress.get(self._job).seen_count
         page = list(islice(self._iter_withdrawals(start), PAGE_SCOPES))
         affected = []
         for consent in page:
-            if self._vault.is_used(Scope(consent.consent_id, 0)):
+            if self._vault.scopes.is_used(Scope(consent.consent_id, 0)):
                 affected.append(consent)
                 with suppress(StoreCorrupt):  # the consent's own check reports it
                     affected += list_related_consents(view, self._vault, consent)
         self._schedule.update_queue(QueueEntry(Scope(each.consent_id, 0)) for each in affected)
-        self._vault.put_progress(self._job, Progress(start + len(page)))
+        self._vault.progress.put(self._job, Progress(start + len(page)))
         return bool(page)
 
     def _iter_withdrawals(self, start: int) -> Iterator[Consent]:
@@ -176,8 +177,8 @@ class VaultSweeper:
         kept, errors = [], []
         for entry in page:
             scope = entry.scope
-            if self._vault.is_destroyed(scope):
-                if self._vault.is_used(scope):  # the destruction was interrupted
+            if self._vault.scopes.is_destroyed(scope):
+                if self._vault.scopes.is_used(scope):  # the destruction was interrupted
                     self._destroy(scope)
             else:
                 try:
@@ -201,15 +202,15 @@ class VaultSweeper:
         if (end_ms := find_consent_end_ms(view, vault, owner)) is None:  # never recorded
             stored_ms = find_verified_ms(vault, owner)
             if stored_ms is None:  # its write is in progress, or was interrupted
-                stored_ms = vault.get_first_seen_ms(scope)
+                stored_ms = vault.scopes.get_first_seen_ms(scope)
             if stored_ms is None and may_write:
-                vault.put_first_seen_ms(scope, self._node.clock.now_ms())
+                vault.scopes.put_first_seen_ms(scope, self._node.clock.now_ms())
             kept_ms = UNRECORDED_MS + get_margin_ms(view)
             return UNKNOWN, None if stored_ms is None else stored_ms + kept_ms
         return end_ms, end_ms + get_consent_retention_ms(view)
 
     def _destroy(self, scope: Scope) -> None:
-        self._vault.destroy(scope)
+        self._vault.scopes.destroy(scope)
         self._on_destroy()
 
     # Monitoring.
@@ -223,7 +224,7 @@ class VaultSweeper:
         view, until_ms = self._node.view(), self._get_latest_due_end_ms(now_ms)
         for scope in self._schedule.iter_oldest_periods():
             yield self._get_period_due_ms(view, get_grant(view, scope.owner), scope.period)
-        withdrawals = self._iter_withdrawals(self._vault.get_progress(self._job).seen_count)
+        withdrawals = self._iter_withdrawals(self._vault.progress.get(self._job).seen_count)
         backlogs = (
             self._schedule.iter_queue(until_ms=UNKNOWN),
             self._schedule.iter_queue(from_ms=UNKNOWN + 1, until_ms=until_ms),
@@ -231,7 +232,7 @@ class VaultSweeper:
         )
         for backlog in backlogs:
             for scope, _ in islice(backlog, BACKLOG_CHECKS_MAX):
-                if not self._vault.is_used(scope):
+                if not self._vault.scopes.is_used(scope):
                     continue
                 try:
                     yield self._find_dates(view, scope, may_write=False)[1]

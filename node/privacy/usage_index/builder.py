@@ -27,7 +27,8 @@ from ledger.errors import Malformed
 from ledger.store_keys import Get
 from ledger.types import Hash
 from node.errors import Unavailable
-from node.gateway.exchange.vault import ExchangeTags, Scope, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.exchange_tags import ExchangeTags
 from node.privacy.usage_index.stores import IndexStores, StoreId
 from node.privacy.usage_index.tree import (
     RECEIPTS_MAX,
@@ -43,6 +44,7 @@ from node.replication.peers.rpc import PeerUnavailable, RpcError, method_name_at
 from node.replication.runtime.department_rpc import get_outage_wait_ms, get_silence_s, list_siblings
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.scope_schedule import Scope
 from node.system.periodic import Step, run_periodically
 from node.system.threads import in_thread
 
@@ -215,7 +217,7 @@ class IndexBuilder:
         items = [each.receipt for each in receipts]
         openings = self.collect_openings(provider, period, items, local_only=local_only)
         if provider == self._department and list_siblings(self._node, provider):
-            self._vault.put_copied_tags(self._iter_new_tags(receipts, openings))
+            self._vault.exchange_tags.put_copies(self._iter_new_tags(receipts, openings))
         return [None if each is None else each.opening for each in openings]
 
     def _iter_new_tags(
@@ -226,7 +228,7 @@ class IndexBuilder:
             self.throttle()
             exchange_id, grant = pending.receipt.exchange_id, load_grant(pending.grant_id)
             epoch = None if grant is None else grant.get_tag_epoch(pending.epoch)
-            if shared and epoch and self._vault.get_tags(exchange_id) is None:
+            if shared and epoch and self._vault.exchange_tags.get(exchange_id) is None:
                 tags = ExchangeTags(pending.grant_id, pending.epoch, shared.opening, shared.named)
                 yield Scope(pending.grant_id, epoch.period), exchange_id, tags
 
@@ -355,7 +357,7 @@ class IndexBuilder:
             self._pending_calls.discard(pending)
 
     def _get_local_opening(self, exchange_id: bytes) -> SharedTags | None:
-        tags = self._vault.get_tags(exchange_id)
+        tags = self._vault.exchange_tags.get(exchange_id)
         return None if tags is None else SharedTags(tags.opening)
 
     def throttled(self, get: Get) -> Get:

@@ -263,7 +263,7 @@ class UsageIndexer:
             return epoch in used.epochs and is_disclosed(grant, until_ms)
 
         def share(exchange_id: bytes) -> SharedTags | None:
-            tags = self._vault.get_tags(exchange_id)
+            tags = self._vault.exchange_tags.get(exchange_id)
             if tags is None or not may_open(tags.grant_id, tags.epoch):
                 return None
             if until_ms is not None:

@@ -15,11 +15,12 @@ from contracts.usage_index import SubjectsIndex, get_index, get_latest_index, ne
 from ledger.codec import Format
 from ledger.store_keys import Get
 from node.errors import Unavailable
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault import Vault
 from node.privacy.usage_index.builder import IndexBuilder
 from node.privacy.usage_index.stores import IndexStores, StoreId
 from node.privacy.usage_index.tree import get_index_summary, has_staged
 from node.replication.runtime.node import Node
+from node.replication.storage.scope_schedule import Scope
 from node.system.threads import in_thread
 
 RECENT_INDEXES_MAX = 3
@@ -112,7 +113,7 @@ class IndexPublisher:
         self._built[period.number] = (store_id, until_ms)
         if until_ms >= period.end_ms:
             scopes = await in_thread(self._list_missing_scopes, period)
-            await asyncio.gather(*map(self._vault.create_scope, scopes))
+            await asyncio.gather(*map(self._vault.scopes.create, scopes))
         latest = get_latest_index(self._node.view(), self._department, period.number)
         if latest is None or latest.index.until_ms < until_ms:
             differs = latest is None or latest.index.summary != summary
@@ -132,7 +133,7 @@ class IndexPublisher:
         ledger, view = self._node.store.get, self._node.view()
         grants = iter_period_grants(ledger, view, self._department, period.number)
         scopes = (Scope(grant.grant_id, period.number) for grant, _ in grants)
-        return [scope for scope in scopes if not self._vault.is_used(scope)]
+        return [scope for scope in scopes if not self._vault.scopes.is_used(scope)]
 
     def _begin_update(self, period: Period, until_ms: int) -> StoreId:
         """Return the store to extend, after taking a snapshot of it for readers. Blocking."""

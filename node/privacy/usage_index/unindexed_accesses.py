@@ -52,9 +52,9 @@ from contracts.usage_index import is_disclosed
 from ledger.errors import Malformed
 from ledger.store_keys import Get
 from node.errors import Unavailable
-from node.gateway.exchange.access_table import AccessCursor, AccessRow, AccessTable
 from node.gateway.exchange.subject_tags import TagKeys
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.access_table import AccessCursor, AccessRow, AccessTable
 from node.privacy.usage_index.builder import IndexBuilder
 from node.privacy.usage_index.publisher import IndexPublisher, PublishedIndex
 from node.privacy.usage_index.tree import RECEIPTS_MAX, SUBJECTS_MAX, count_unopened, get_progress
@@ -62,6 +62,7 @@ from node.replication.peers.rpc import PeerUnavailable, RpcError
 from node.replication.runtime.department_rpc import list_siblings
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.scope_schedule import Scope
 
 UPDATE_INTERVAL_S, DEFERRED_INTERVAL_S = 15.0, 60.0
 """Seconds between the starts of two updates, of the disclosed and of the deferred grants."""
@@ -167,7 +168,9 @@ class AccessTableUpdater:
         """Update the table of each retained period. Return the seconds until the next update."""
         interval_s = UPDATE_INTERVAL_S if partition.is_disclosed else DEFERRED_INTERVAL_S
         next_s = time.monotonic() + interval_s
-        is_ready = await self.catch_up() and self._settled_ms() and not self._vault.is_locked
+        is_ready = (
+            await self.catch_up() and self._settled_ms() and not self._vault.restore_state.is_locked
+        )
         retained = get_provider_periods(self._node.view(), self.department).retained
         self._periods_with_keys.intersection_update(retained)
         for by_period in (partition.finished, partition.lost):
@@ -211,7 +214,7 @@ class AccessTableUpdater:
     def is_counting_losses(self) -> bool:
         """Return True if the vault was restored, and `count_unopened` may be too low. Blocking."""
         has_counted = all(each.has_counted for each in self._partitions)
-        return not has_counted and bool(self._vault.list_gaps())
+        return not has_counted and bool(self._vault.restore_state.list_gaps())
 
     def count_unopened(self, number: int) -> dict[bytes, int]:
         """Count a period's unopened receipts that no index covers yet, by grant id. Blocking.

@@ -71,13 +71,13 @@ def _new_fields(
 ) -> tuple[NewField, ...]:
     """Return a grant's requested fields, if any of them was first requested since `since_ms`."""
     grant_id = bytes.fromhex(names.grant_id)
-    usage = department.vault.get_field_usage(grant_id)
+    usage = department.vault.field_usage.get(grant_id)
     if usage is None or all(time_ms < since_ms for time_ms, _ in usage.first.values()):
         return ()
     list_key = consumer_grants_list(names.consumer, *names.dataset.split("/"))
     others = []
     for other_id in view.list_items(list_key).latest(EARLIER_GRANTS_MAX + 1):
-        other_usage = None if other_id == grant_id else department.vault.get_field_usage(other_id)
+        other_usage = None if other_id == grant_id else department.vault.field_usage.get(other_id)
         if other_usage is not None:
             others.append((other_usage.first, other_usage.exchanges))
     return find_new_fields(usage.first, others)

@@ -5,7 +5,7 @@ from functools import partial
 
 from contracts.grants import get_grant
 from ledger.timestamps import format_time
-from node.gateway.exchange.vault import ConsumerEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry
 from node.replication.credentials.tokens import Token
 from node.replication.runtime.department_rpc import list_siblings
 from node.replication.storage.ledger_view import LedgerView
@@ -65,13 +65,15 @@ def search_exchanges(
         after: The exchange ID after which the page starts.
     """
     if case is not None:
-        requests = department.vault.find_requests("case", case, after=after)
+        requests = department.vault.entries.find_requests("case", case, after=after)
     else:
         assert actor is not None, "the caller requires a case or an actor"
-        requests = department.vault.find_requests("actor", actor, after=after)
+        requests = department.vault.entries.find_requests("actor", actor, after=after)
     items: list[ExchangeSummary] = []
     other_nodes = [node_id.hex() for node_id in list_siblings(department.node, department.name)]
-    build_page = partial(ExchangePage, gaps=department.vault.list_gaps(), other_nodes=other_nodes)
+    build_page = partial(
+        ExchangePage, gaps=department.vault.restore_state.list_gaps(), other_nodes=other_nodes
+    )
     last = after
     with open_snapshot(department) as view:
         for scanned, (exchange_id, entry) in enumerate(requests):
@@ -152,13 +154,13 @@ def load_exchange(
     department: DepartmentContext, token: Token, exchange_id: str
 ) -> tuple[ExchangeSummary, bool]:
     """Return an exchange, and whether it is the caller's own. Raises Problem if not visible."""
-    entry = department.vault.get(bytes.fromhex(exchange_id))
-    if entry is None and department.vault.has_expired(bytes.fromhex(exchange_id)):
+    entry = department.vault.entries.get(bytes.fromhex(exchange_id))
+    if entry is None and department.vault.entries.has_expired(bytes.fromhex(exchange_id)):
         raise Problem("retention-ended", f"the retention of exchange {exchange_id} has ended")
     if not isinstance(entry, ConsumerEntry) or not _may_see(token, entry):
         # The ledger has no index by exchange id, so a lost exchange looks like an unknown one.
         detail = f"this node has no exchange {exchange_id} that {token.name} may see"
-        for gap in department.vault.list_gaps():
+        for gap in department.vault.restore_state.list_gaps():
             start, end = format_time(gap.from_ms), format_time(gap.until_ms)
             detail += f"; a restore has lost this node's exchanges from {start} to {end}"
         if list_siblings(department.node, department.name):

@@ -14,7 +14,7 @@ from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from contracts.consortium import get_node
 from contracts.registry import CONTRACTS
 from node.errors import LocalizedText
-from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.replication.credentials.tokens import Token
 from node.replication.storage.ledger_view import LedgerView, StoredBlock, StoredRecord
 from node.web.handlers.context import DepartmentContext
@@ -218,7 +218,7 @@ def _iter_candidates(
 ) -> Iterator[StoredRecord]:
     """Yield the records in which the vault expects an exchange, or else the latest ones."""
     kinds = ("exchange.receipts", "exchange.denials")
-    match department.vault.find_by_prefix(prefix):
+    match department.vault.entries.find_by_prefix(prefix):
         case ConsumerEntry(receipt_record=bytes(record_id)):
             return filter(None, [view.find_record(record_id)])
         case ProviderEntry(prepared_height=height) if block := view.find_block(height):

@@ -41,8 +41,8 @@ async def find_filing(
     if state != "completed" or write.outcome_record is None:
         raise Problem("not-found", f"the write is {state}, so there is no proof of filing")
     await department.vault.ready()
-    call = department.vault.get_write_call(write.request.call)
-    if call is None and department.vault.has_expired(write.request.exchange_id):
+    call = department.vault.write_calls.get(write.request.call)
+    if call is None and department.vault.entries.has_expired(write.request.exchange_id):
         raise Problem("retention-ended", "the retention of this write has ended")
     if call is None:
         raise Problem(

@@ -24,7 +24,8 @@ from conformance.verifiers.differential import VerifierComparison
 from ledger.genesis import parse_genesis_file
 from node.admin.commands import main as concordat_node
 from node.config import load_config
-from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.replication.credentials.identity import load_identity
 
 UNSUPPORTED_BY_CLIENT = ("bundle.json", "consent.json", "omission.json")
@@ -143,7 +144,7 @@ def test_golden_vaults_open(golden: Path) -> None:
         vault = Vault(golden / name / "spool" / "vault", load_identity(golden / name / "keys"))
         try:
             entries = [entry for _, entry in list_exchanges(vault)]
-            counts = [vault.get_field_usage(entry.grant_id) for entry in entries]
+            counts = [vault.field_usage.get(entry.grant_id) for entry in entries]
         finally:
             vault.close()
         assert [type(entry) for entry in entries] == [side, side]

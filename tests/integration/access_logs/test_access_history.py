@@ -67,7 +67,7 @@ def scan(nodes: Sequence[DepartmentContext], grants: Sequence[bytes], person: st
             assert location is not None
             kind, name = "exchange.receipts", nodes[0].name
             for _, item in read_items(node, location.leaf_index, kind=kind, department=name):
-                entries = (each.vault.get(item.exchange_id) for each in nodes)
+                entries = (each.vault.entries.get(item.exchange_id) for each in nodes)
                 if any(entry and person.encode() in entry.query for entry in entries):
                     found.append(item.exchange_id)
     return sorted(found)
@@ -102,7 +102,7 @@ def test_search_covers_every_period_and_does_not_read_the_backlog(tmp_path: Path
             await provider.usage_indexer.unindexed.poll()
             expected = scan([provider], grants, ADA)
             assert expected == sorted(each.exchange_id for each in history.accesses[ADA])
-            ledger, vault = provider.node.store, provider.vault._scoped
+            ledger, vault = provider.node.store, provider.vault._storage.scoped
             with (
                 patch.object(ledger, "get", wraps=ledger.get) as ledger_get,
                 patch.object(vault, "get", wraps=vault.get) as vault_get,
@@ -142,7 +142,7 @@ async def prepare(
     )
     accesses = [resolve_report(grant, dataset, each, os.urandom(32)) for each in reports]
     receipts = await preparer.prepare(grant, dataset, accesses)
-    await department.vault.begin([each.vault_entry for each in receipts])
+    await department.vault.exchange_journal.begin([each.vault_entry for each in receipts])
     return receipts
 
 

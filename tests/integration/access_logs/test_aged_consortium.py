@@ -57,4 +57,6 @@ def test_history_can_end_on_any_day_of_a_quarter(
     assert visible == {history.grants[0]: short, history.grants[1]: long, history.held_grant: 6}
     with open_node_vault(tmp_path / PROVIDER) as vault:
         for access in history.accesses[ADA]:
-            assert (vault.get(access.exchange_id) is not None) == (access.scope in history.retained)
+            assert (vault.entries.get(access.exchange_id) is not None) == (
+                access.scope in history.retained
+            )

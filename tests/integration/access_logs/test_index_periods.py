@@ -157,8 +157,10 @@ def test_late_closing_root_is_recounted_from_scratch(
         old, new = builder._TAGS_RESPONSE.decode(b"".join(response))
         assert old is None and new is not None, "a recounter gets no tags of other periods"
 
-        get = nodes.provider.vault.get
-        monkeypatch.setattr(nodes.provider.vault, "get", lambda x: requested.append(x) or get(x))
+        get = nodes.provider.vault.entries.get
+        monkeypatch.setattr(
+            nodes.provider.vault.entries, "get", lambda x: requested.append(x) or get(x)
+        )
         await nodes.recount()
         indexes = nodes.get_indexes()
         assert indexes[period].is_closed and indexes[period].confirmed == (RECOUNTER,)
@@ -193,7 +195,9 @@ def test_lost_indexes_are_rebuilt_and_lost_openings_are_stated(
             assert state.index.unopened == (0 if has_vault else plan.lookups + len(plan.persons))
             with nodes.provider.usage_indexer.publisher.open_published(period) as served:
                 assert served.until_ms == state.index.until_ms
-        assert all(map(nodes.provider.vault.is_used, aged.history.retained)), "so they will expire"
+        assert all(map(nodes.provider.vault.scopes.is_used, aged.history.retained)), (
+            "so they will expire"
+        )
 
     run_nodes(aged, scenario)
 

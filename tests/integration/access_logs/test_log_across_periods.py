@@ -71,7 +71,7 @@ async def look_up(pair: Pair, terms: Terms) -> Lookup:
     await exchange_for_case(pair, ADA, case=case, by=terms.grant_id)
     ended = get_period()
     await exchange_for_case(pair, EVE, case="somebody else", by=terms.grant_id)
-    [(_, entry)] = pair.consumer.vault.find_requests("case", case)
+    [(_, entry)] = pair.consumer.vault.entries.find_requests("case", case)
     assert entry.receipt_record is not None
     return Lookup(terms, entry.receipt_record.hex(), started, ended)
 

@@ -86,7 +86,10 @@ class RestorablePair:
         self.stacks[name] = AsyncExitStack()
         self.nodes[name] = await self.stacks[name].enter_async_context(run_node(config))
         for each in self.nodes.values():
-            while not await each.node.certified_barrier(timeout_s=1.0) or each.vault.is_locked:
+            while (
+                not await each.node.certified_barrier(timeout_s=1.0)
+                or each.vault.restore_state.is_locked
+            ):
                 await asyncio.sleep(0.05)
         return self.nodes[name]
 
@@ -98,14 +101,14 @@ class RestorablePair:
         folder = self.cluster[name].folder
         shutil.copytree(folder / "spool" / "vault", folder / "backup")
         with closing(Vault(folder / "backup", load_identity(folder / "keys"))) as vault:
-            vault.mark_as_copy(time.time_ns() // 1_000_000)
+            vault.restore_state.mark_as_copy(time.time_ns() // 1_000_000)
 
     async def restore(self, name: str) -> DepartmentContext:
         if name in self.nodes:
             await self.stop(name)
         folder = self.cluster[name].folder
         with closing(Vault(folder / "backup", load_identity(folder / "keys"))) as vault:
-            vault.record_gap(time.time_ns() // 1_000_000)
+            vault.restore_state.record_gap(time.time_ns() // 1_000_000)
         shutil.rmtree(folder / "spool")
         shutil.copytree(folder / "backup", folder / "spool" / "vault")
         return await self.start(name)

@@ -25,7 +25,7 @@ from node.admin.dev import _submit
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
-from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.privacy.usage_index.tree import verify_opened_tags
 
 pytestmark = pytest.mark.slow
@@ -161,7 +161,9 @@ def test_consumer_gets_only_the_leaves_of_named_persons(
     async def scenario(pair: Pair) -> None:
         table = await Marriages.publish(pair, tmp_path, monkeypatch)
         exchange_id = await table.query(("spouse_income",), {"person": ANNA})
-        served, kept = (each.vault.get(exchange_id) for each in (pair.provider, pair.consumer))
+        served, kept = (
+            each.vault.entries.get(exchange_id) for each in (pair.provider, pair.consumer)
+        )
         assert isinstance(served, ProviderEntry) and isinstance(kept, ConsumerEntry)
         assert kept.subjects is not None and len(kept.subjects.leaves) == 1
         [spouse] = [group.tags[0] for group in served.subjects if "spouse_income" in group.fields]
@@ -177,7 +179,7 @@ def test_second_role_of_named_person_is_opened_to_auditors_and_recounters(
     async def scenario(pair: Pair) -> None:
         table = await Marriages.publish(pair, tmp_path, monkeypatch)
         exchange_id = await table.query(("spouse_income",), {"person": {"in": [ANNA, CARL]}})
-        served, [receipt] = pair.provider.vault.get(exchange_id), pair.receipts()
+        served, [receipt] = pair.provider.vault.entries.get(exchange_id), pair.receipts()
         assert isinstance(served, ProviderEntry)
         [group], blinding = served.subjects, served.subjects_blinding
         assert group.fields == ("person", "spouse_income")

@@ -17,7 +17,7 @@ from support.usage_indexes import EVERY_SECOND, add_block, get_index
 from contracts.grants import Grant, get_subject_tag_key
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.subject_tags import TagKeys
-from node.gateway.exchange.vault import TagKey
+from node.gateway.exchange.vault.subjects import TagKey
 
 pytestmark = pytest.mark.slow
 
@@ -110,7 +110,7 @@ def test_lookup_starts_one_new_epoch_while_the_node_with_the_key_is_down(tmp_pat
             await nodes[name].usage_indexer.unindexed.poll()
             for epoch in (1, 2):
                 key = get_subject_tag_key(nodes[DESK].node.view(), nodes.grant_id, epoch)
-                assert key is not None and nodes[name].vault.get_tag_key(key)
+                assert key is not None and nodes[name].vault.subjects.get_tag_key(key)
             found = await nodes[name].access_logs.history.find([ADA])
             assert len(found.accesses) == 2 and found.is_whole
 

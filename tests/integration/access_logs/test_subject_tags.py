@@ -22,7 +22,9 @@ from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange import subject_tags
 from node.gateway.exchange.provider.subject_collector import SubjectCollector
-from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.documents import search_term
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime import department_rpc
 
@@ -33,9 +35,11 @@ ADA, EVE = "SYN-0001", "SYN-0002"
 
 async def lose_tag_key(vault: Vault, public_key: bytes) -> None:
     """Remove a tag key from a vault, as if it had been restored from an older backup."""
-    (scope,) = vault._scoped.locate(_term("tag-key", public_key))
-    await vault._writer.write({vault._scoped.store_key(scope, "tag-key", public_key): None})
-    assert vault.get_tag_key(public_key) is None
+    (scope,) = vault._storage.scoped.locate(search_term("tag-key", public_key))
+    await vault._storage.writer.write(
+        {vault._storage.scoped.store_key(scope, "tag-key", public_key): None}
+    )
+    assert vault.subjects.get_tag_key(public_key) is None
 
 
 @pytest.mark.parametrize("people", [[EVE], [], [ADA, EVE]])
@@ -81,7 +85,7 @@ def test_data_dependent_refusal_is_tagged_with_queried_subjects(tmp_path: Path) 
         assert await pair.refused({"id_number": {"in": [ADA, EVE]}}) == "query-refused"
         await pair.wait_for_void()
         [receipt] = pair.receipts()
-        opened = pair.provider.vault.get(receipt.exchange_id)
+        opened = pair.provider.vault.entries.get(receipt.exchange_id)
         assert isinstance(opened, ProviderEntry)
         key = await pair.provider.provider.tag_keys.get_or_create(
             grant_seen_by(pair.provider, pair.grant_id)
@@ -96,7 +100,7 @@ def test_consumer_can_prove_subjects_of_receipt_if_provider_cannot(tmp_path: Pat
     async def scenario(pair: Pair) -> None:
         received = await pair.exchange({"id_number": ADA})
         received.close()
-        kept = pair.consumer.vault.get(received.exchange_id)
+        kept = pair.consumer.vault.entries.get(received.exchange_id)
         key = get_subject_tag_key(pair.consumer.node.view(), pair.grant_id, 1)
         assert isinstance(kept, ConsumerEntry) and key is not None
         assert kept.subjects is not None and kept.subjects.blinding is not None
@@ -176,7 +180,9 @@ def test_all_nodes_of_department_share_tag_key(
             keys[0].clear_cache()
             known = grant_seen_by(one, grant_id)
             again = await keys[0].get_or_create(known)
-            assert again.prover.public_key == public_key and one.vault.get_tag_key(public_key)
+            assert again.prover.public_key == public_key and one.vault.subjects.get_tag_key(
+                public_key
+            )
             await lose_tag_key(one.vault, public_key)
             keys[0].clear_cache()
             # a node that does not serve this hosted department

@@ -31,7 +31,7 @@ from contracts.periods import period_of
 from contracts.subjects import subject_tag
 from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.privacy.usage_index import builder, indexer
 from node.privacy.usage_index.indexer import UsageIndexer
 from node.privacy.usage_index.tree import (
@@ -249,7 +249,7 @@ def test_only_nodes_of_same_department_can_open_each_others_receipts(
                 for department, opened in ((one, first), (other, second)):
                     about_tags = (opened.groups, opened.blinding, 1)
                     kept = ProviderEntry(grant_id, bytes(32), bytes(32), b"{}", (), *about_tags)
-                    await department.vault.put_entry(exchange_id, kept, period=period)
+                    await department.vault.entries.put(exchange_id, kept, period=period)
                 ledger_id = one.node.genesis.ledger_id
                 receipts = [
                     receipt_about(ledger_id, *each)

@@ -75,8 +75,10 @@ def test_openings_match_receipts_and_expose_lost_subject_count(tmp_path: Path) -
         key = get_subject_tag_key(harness.provider.node.view(), grant_id, 1)
         assert key is not None
         vault = harness.provider.vault
-        [scope] = vault._scoped.scopes("subject-count")
-        vault._scoped.write(vault._scoped.prepare(scope, "subject-count", {key: bytes(8)}))
+        [scope] = vault._storage.scoped.scopes("subject-count")
+        vault._storage.scoped.write(
+            vault._storage.scoped.prepare(scope, "subject-count", {key: bytes(8)})
+        )
         assert await exchange_about(harness, grant_id, THREE) is None
         found, _ = await recount_subjects(harness, grant_id)
         assert [fault.code for fault in found.violations] == ["subjects-over-limit"]

@@ -20,7 +20,7 @@ from cli.audit.subject import subject
 from cli.output import ExitCode
 from node.admin.dev import YEAR_MS
 from node.gateway.exchange.consumer.client import DataRequest
-from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.privacy.usage_index import indexer
 from node.web.handlers import access_logging
 from node.web.handlers.problems import Problem

@@ -26,13 +26,14 @@ from node.config import load_config
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.provider.query_adapter import QueryAdapter
-from node.gateway.exchange.vault import ProviderEntry, Scope
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.privacy.consent.lookup import ConsentLookup
 from node.privacy.consent.messages import CONSENT_STORE_METHOD, SignedConsent
 from node.privacy.consent.store import find_consent_end_ms
 from node.privacy.retention.vault_sweeper import UNRECORDED_MS
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.department_rpc import call_department
+from node.replication.storage.scope_schedule import Scope
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.my_data import authenticate_person
@@ -69,7 +70,7 @@ async def check_nobody_is_released_without_consent(pair: Pair, grant_id: bytes) 
         patch.setattr(QueryAdapter, "fetch", lambda *_: pytest.fail("the source was queried"))
         assert not await is_released(pair, grant_id, ADA, BEN)
     void = await pair.wait_for_void()
-    entry = pair.provider.vault.get(void.exchange_id)
+    entry = pair.provider.vault.entries.get(void.exchange_id)
     assert isinstance(entry, ProviderEntry) and void.reason == "consent-required"
     assert [(group.fields, len(group.tags)) for group in entry.subjects] == [((), 2)]
     with pytest.raises(ExchangeRefused, match="mode-not-granted"):
@@ -112,10 +113,12 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
     _, due_ms = sweeper._find_dates(view, scope, may_write=False)
     assert due_ms is not None and now_ms < due_ms <= now_ms + UNRECORDED_MS + CLOCK_JUMP_MS_MAX
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(vault._scoped, "is_locked", True)
-        vault._scoped._ciphers.pop(scope)
+        patch.setattr(vault._storage.scoped, "is_locked", True)
+        vault._storage.scoped._ciphers.pop(scope)
         await sweeper.sweep_consents(now_ms)
-        assert vault.is_used(scope), "the sweep that unlocks a restored vault must not fail on it"
+        assert vault.scopes.is_used(scope), (
+            "the sweep that unlocks a restored vault must not fail on it"
+        )
     swapped = ConsentGive(
         seen.consent_id, grant_id, longer.commit(portal.node.genesis.ledger_id), registration=1
     )

@@ -40,7 +40,7 @@ from ledger.vrf import PROOF_BYTES, VrfKey
 from node.admin.server.source_monitor import find_source_errors, published_fields
 from node.gateway.exchange.consumer.client import DataRequest, encode_query
 from node.gateway.exchange.errors import ExchangeRefused
-from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.privacy.usage_index.builder import IndexBuilder, SharedTags
 from node.replication.peers.rpc import RpcError
 from node.replication.storage.leveldb import LedgerStore
@@ -120,7 +120,7 @@ def test_member_with_all_identifiers_cannot_reidentify_anyone(
         await publish_index(pair)
         await fetch_access_log(pair, id_tokens.token(ADA))
         receipts = pair.receipts()
-        entry = pair.consumer.vault.get(receipts[0].exchange_id)
+        entry = pair.consumer.vault.entries.get(receipts[0].exchange_id)
         assert isinstance(entry, ConsumerEntry)
         secret.add(entry.case_blinding)
         digests = [
@@ -267,7 +267,7 @@ def test_deferred_accesses_are_hidden_from_index_and_recount(
         known, secret = pair.receipts()
         index = await publish_index(pair)
         assert index.index.unopened == 0
-        entry = pair.provider.vault.get(secret.exchange_id)
+        entry = pair.provider.vault.entries.get(secret.exchange_id)
         assert isinstance(entry, ProviderEntry) and [len(each.tags) for each in entry.subjects] == [
             1
         ]

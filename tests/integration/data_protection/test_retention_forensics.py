@@ -30,7 +30,7 @@ from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.errors import Unavailable, describe_unavailable
 from node.gateway.exchange.consumer.client import DataRequest
-from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.privacy.access_logs import portal_grants
 from node.privacy.usage_index import indexer
 from node.replication.credentials.tokens import Token
@@ -56,10 +56,10 @@ async def exchange_secrets(pair: Pair, grant_id: bytes, person: str, case: str) 
     request = DataRequest(grant_id, PURPOSE, case, {"where": {"id_number": person}}, None, "tester")
     response = await pair.consumer.consumer.exchange(request, timeout_s=10.0)
     response.close()
-    served, received = (each.vault.get(response.exchange_id) for each in parties(pair))
+    served, received = (each.vault.entries.get(response.exchange_id) for each in parties(pair))
     assert isinstance(served, ProviderEntry) and isinstance(received, ConsumerEntry)
     key = pair.provider.provider.tag_keys._cache[grant_id]
-    seed = pair.provider.vault.get_tag_key(key.prover.public_key)
+    seed = pair.provider.vault.subjects.get_tag_key(key.prover.public_key)
     assert seed is not None
     blindings = served.request_blinding, served.response_blinding, served.subjects_blinding
     texts = person.encode(), case.encode(), b"guessed " + case.encode()
@@ -138,12 +138,17 @@ def test_no_file_links_an_expired_receipt_to_a_person(
         async with asyncio.timeout(60), run_node(config) as provider:
             assert search(provider, expiring), "the backup has brought the secrets back"
             with pytest.raises(Unavailable, match="restored") as locked:  # it cannot catch up
-                provider.vault.get(exchange_ids[1])
+                provider.vault.entries.get(exchange_ids[1])
             assert describe_unavailable(locked.value)[0] == "busy"
             async with run_node(load_config(tmp_path / "service-desk" / "node.toml")):
-                await provider.vault._unlocked.wait()
-                assert [provider.vault.has_expired(each) for each in exchange_ids] == [False, True]
-                assert provider.vault.get(exchange_ids[0]) and not search(provider, expiring)
+                await provider.vault.restore_state._unlocked.wait()
+                assert [provider.vault.entries.has_expired(each) for each in exchange_ids] == [
+                    False,
+                    True,
+                ]
+                assert provider.vault.entries.get(exchange_ids[0]) and not search(
+                    provider, expiring
+                )
 
     run(tmp_path, scenario, settings=SETTINGS, timeout_s=90)
     config = load_config(tmp_path / "registry" / "node.toml")

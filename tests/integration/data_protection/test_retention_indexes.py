@@ -20,9 +20,9 @@ from contracts.usage_index import COVERED_GRANTS_KEY
 from integration.data_protection.retention_settings import SETTINGS
 from node.admin import dev
 from node.admin.dev import _submit
-from node.gateway.exchange.vault import Scope
 from node.privacy.usage_index import indexer
 from node.privacy.usage_index.tree import prove_access_list
+from node.replication.storage.scope_schedule import Scope
 
 
 def has_file_with(directory: Path, content: bytes) -> bool:
@@ -54,7 +54,7 @@ def test_expired_tags_leave_both_indexes_once_the_hold_is_released(
         key = provider.provider.tag_keys._cache[pair.grant_id]
         tag = subject_tag(key.prover, pair.grant_id, ADA)
         scope = Scope(pair.grant_id, grant.tag_epochs[-1].period)
-        await provider.vault.put_document("note", b"1", b"about Ada", scope=scope)
+        await provider.vault.documents.put("note", b"1", b"about Ada", scope=scope)
         directories = [each.usage_indexer._stores.directory for each in both]
 
         view = provider.node.view()
@@ -78,7 +78,7 @@ def test_expired_tags_leave_both_indexes_once_the_hold_is_released(
 
         assert (index.confirmed, index.index.unopened) == (("service-desk",), 0)
         assert not any(has_file_with(each, tag) for each in directories)
-        assert provider.vault.get_document("note", b"1") is None
+        assert provider.vault.documents.get("note", b"1") is None
         oldest = min(get_provider_periods(view, "registry").retained)
         with provider.usage_indexer.publisher.open_published(oldest) as published:
             covered = prove_access_list(published.get, COVERED_GRANTS_KEY)

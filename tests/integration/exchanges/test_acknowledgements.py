@@ -87,11 +87,13 @@ def test_saved_acknowledgement_is_recorded_exactly_once(
             desk.consumer.acknowledger._batcher.flush()
             await submitted.wait()
             await desk.consumer.stop()
-        assert desk.vault.get_progress(b"acknowledgements").unfinished
-        await Acknowledger(node=desk.node, author=desk.signer, vault=desk.vault).recover()
+        assert desk.vault.progress.get(b"acknowledgements").unfinished
+        await Acknowledger(
+            node=desk.node, author=desk.signer, progress=desk.vault.progress
+        ).recover()
         await catch_up(pair)
         assert len(pair.items(KIND)) == 1
-        assert not desk.vault.get_progress(b"acknowledgements").unfinished
+        assert not desk.vault.progress.get(b"acknowledgements").unfinished
 
     run(tmp_path, scenario)
 

@@ -27,7 +27,7 @@ from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.messages import ReleaseHeader, Resume
 from node.gateway.exchange.provider.server import Provider
 from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
-from node.gateway.exchange.vault import UnfinishedExchange
+from node.gateway.exchange.vault.journals import UnfinishedExchange
 from node.privacy.consent.lookup import ConsentLookup
 from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.credentials.tokens import Token
@@ -65,7 +65,7 @@ def test_vault_is_reopened_without_blocking_event_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(pair: Pair) -> None:
-        store = pair.provider.vault._store
+        store = pair.provider.vault._storage.store
         reopen, opened_in = store._open, []
 
         has_space = threading.Event()
@@ -98,7 +98,7 @@ def test_refusal_reaches_application_when_vault_is_unreadable(
             raise Unavailable("the disk is gone")
 
         await _submit(pair.provider, "grant.revoke", GrantDecision(pair.grant_id, "over"), None)
-        monkeypatch.setattr(pair.consumer.vault, "has_entry", unread)
+        monkeypatch.setattr(pair.consumer.vault.entries, "is_known", unread)
         assert await pair.refused({"id_number": "SYN-0001"}) == "grant-revoked"
 
     run(tmp_path, scenario)
@@ -295,7 +295,7 @@ def test_pending_revocation_survives_restart_during_outage(
         grant = get_grant(department.node.view(), grant_id)
         assert grant is not None and grant.status == "revoked"
         await again.stop()
-        assert not department.vault.pending_revocations()
+        assert not department.vault.revocation_journal.list_unfinished()
 
     run(tmp_path, scenario)
 
@@ -329,13 +329,13 @@ def test_reused_exchange_id_cannot_overwrite_openings(tmp_path: Path) -> None:
         sender, sign = pair.consumer.node.identity.node_id, pair.consumer.consumer._fetcher.sign
         await anext(pair.provider.provider.serve(sender, sign(first)))
         [receipt] = pair.receipts()
-        kept = pair.provider.vault.get(receipt.exchange_id)
+        kept = pair.provider.vault.entries.get(receipt.exchange_id)
         pair.provider.provider._authorizer._seen_ids.clear()
         assert kept is not None
         second = msgspec.structs.replace(first, request_blinding=bytes(32))
         with pytest.raises(RpcError, match="repeated-exchange"):
             await anext(pair.provider.provider.serve(sender, sign(second)))
-        assert pair.provider.vault.get(receipt.exchange_id) == kept
+        assert pair.provider.vault.entries.get(receipt.exchange_id) == kept
 
     run(tmp_path, scenario)
 
@@ -437,7 +437,7 @@ def test_consumer_can_open_receipt_after_timeout_or_cancellation(
             await asyncio.wait([task])
             assert task.cancelled() or isinstance(task.exception(), ExchangeRefused)
         void = await pair.wait_for_void()
-        [(exchange_id, kept)] = pair.consumer.vault.find_requests("case", "case")
+        [(exchange_id, kept)] = pair.consumer.vault.entries.find_requests("case", "case")
         assert exchange_id == void.exchange_id
         code = "cancelled" if is_cancelled else "deadline-exceeded"
         assert kept.failed is not None and kept.failed.code == code
@@ -540,7 +540,7 @@ def test_timeout_before_the_read_counts_nothing(
         grant = get_grant(pair.provider.node.view(), pair.grant_id)
         assert grant is not None
         key = await provider.tag_keys.get_or_create(grant)
-        assert vault.get_tag_proof(key.prover.public_key, "SYN-0001") is None
+        assert vault.subjects.get_tag_proof(key.prover.public_key, "SYN-0001") is None
         assert not pair.receipts()
 
     run(tmp_path, scenario)

@@ -41,7 +41,7 @@ async def simulate_restart(pair: Pair, *, after_ms: int = 0) -> None:
     await writes._store.close()
     writes._store = IdempotencyStore(
         writes._store._store.path,
-        pair.consumer.vault,
+        pair.consumer.vault.scopes,
         node.alarms,
         lambda: node.clock.now_ms() + after_ms,
     )

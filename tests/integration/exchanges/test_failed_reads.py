@@ -20,7 +20,7 @@ from integration.exchanges.large_results import set_limits
 from node.admin.dev import _submit
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
-from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.gateway.sources.base import Row, Source, SourceDataError, SourceUnavailable
 
 pytestmark = pytest.mark.slow
@@ -54,7 +54,7 @@ async def ask(pair: Pair, where: dict[str, Any], **query: int) -> str:
 
 async def assert_one_timeout_tags(pair: Pair, persons: list[str]) -> None:
     [receipt] = pair.receipts()
-    entry = pair.provider.vault.get(receipt.exchange_id)
+    entry = pair.provider.vault.entries.get(receipt.exchange_id)
     key = await pair.provider.provider.tag_keys.get_or_create(current_grant(pair))
     assert isinstance(entry, ProviderEntry)
     tags = [subject_tag(key.prover, pair.grant_id, each) for each in persons]

@@ -315,7 +315,7 @@ def test_reports_are_tagged_recounted_and_enforced_beforehand(tmp_path: Path) ->
         assert [
             each for each in result.violations if each.location.grant_id.hex() == grant_id
         ] == []
-        assert exchange_id not in vault.unfinished()
+        assert exchange_id not in vault.exchange_journal.list_unfinished()
         assert not pair.provider.provider._authorizer.claim_id(reported_exchange_id(bytes(32), "1"))
         await check_limits_beforehand(pair, client)
 

@@ -7,7 +7,7 @@ import pytest
 from support.service_application import Application, run_application
 from support.services import JSON, Reply
 
-from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault.entries import ProviderEntry
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +55,9 @@ async def bodies_that_no_locator_can_read_pass(app: Application) -> None:
 async def validation_message_is_no_person(app: Application) -> None:
     app.set_reply(Reply({"existing": {"ssn": ["This number is taken."]}}, 400))
     response = await app.call("GET")
-    entry = app.pair.provider.vault.get(bytes.fromhex(response.headers["Concordat-Exchange"]))
+    entry = app.pair.provider.vault.entries.get(
+        bytes.fromhex(response.headers["Concordat-Exchange"])
+    )
     assert response.status_code == 400 and isinstance(entry, ProviderEntry)
     assert [len(group.tags) for group in entry.subjects] == [1]
 

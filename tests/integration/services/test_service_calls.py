@@ -32,7 +32,7 @@ from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.messages import FILE_CHUNK_BYTES
 from node.gateway.exchange.provider.call_adapter import CallAdapter
-from node.gateway.exchange.vault import ConsumerEntry, ProviderEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.gateway.sources.service import ServiceSource
 from node.replication.peers.rpc import RpcError
 
@@ -50,7 +50,7 @@ def get_last_tagged(harness: ServicePair) -> dict[str, tuple[str, ...]]:
     entry = dict(list_exchanges(provider.vault))[exchange_id]
     assert isinstance(entry, ProviderEntry)
     public_key = get_subject_tag_key(provider.node.view(), harness.grant_id, entry.subjects_epoch)
-    key = VrfKey(provider.vault.get_tag_key(public_key or b"") or b"")
+    key = VrfKey(provider.vault.subjects.get_tag_key(public_key or b"") or b"")
     names = {subject_tag(key, harness.grant_id, name): name for name in (PARENT, CHILD, UNKNOWN)}
     return {names[tag]: group.fields for group in entry.subjects for tag in group.tags}
 

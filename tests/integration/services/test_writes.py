@@ -35,7 +35,7 @@ from node.gateway.exchange.provider import write_executor
 from node.gateway.exchange.provider.receipt_certifier import ReceiptCertifier
 from node.gateway.exchange.provider.response_builder import ResponseBuilder
 from node.gateway.exchange.provider.write_executor import WriteExecutor
-from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.gateway.sources.base import SourceNotReached
 from node.gateway.sources.service import ServiceSource
 from node.replication.credentials.identity import Identity

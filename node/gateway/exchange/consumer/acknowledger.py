@@ -30,7 +30,7 @@ from node.gateway.exchange.batcher import (
 )
 from node.gateway.exchange.receipt_lookup import find_unrecorded
 from node.gateway.exchange.task_set import TaskSet
-from node.gateway.exchange.vault import Progress, Vault
+from node.gateway.exchange.vault.progress import Progress, ProgressStore
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.replica.ports import Rejected
 from node.replication.runtime.node import Node
@@ -60,9 +60,9 @@ class _Pending(NamedTuple):
 class Acknowledger:
     """Puts acknowledgements on the ledger in the background."""
 
-    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, progress: ProgressStore) -> None:
         self._node = node
-        self._vault = vault
+        self._progress = progress
         self._batcher = Batcher(
             "exchange.acknowledgements",
             node=node,
@@ -73,7 +73,7 @@ class Acknowledger:
         self._acknowledged: LRUCache[bytes, bool] = LRUCache(ACKNOWLEDGED_MAX)
         self._pending: dict[bytes, _Pending] = {}  # by exchange id; bounded by the batcher's queue
         self._tasks = TaskSet()
-        saved = vault.get_progress(_JOB).unfinished
+        saved = progress.get(_JOB).unfinished
         self._saved = [self._register(*_SAVED.decode(each)) for each in saved]
 
     def acknowledge(self, grant_id: bytes, item: Acknowledgement) -> None:
@@ -104,7 +104,7 @@ class Acknowledger:
         self._batcher.flush()
         while self._saved:
             await self._saved.pop().done.wait()
-        await in_thread(self._vault.put_progress, _JOB, Progress())
+        await in_thread(self._progress.put, _JOB, Progress())
 
     async def stop(self) -> None:
         """Submit the pending acknowledgements, and save those that are not certified in time."""
@@ -115,7 +115,7 @@ class Acknowledger:
                 await self._batcher.stop()
         self._batcher.cancel()
         left = tuple(msgpack.encode((each.grant_id, each.item)) for each in self._pending.values())
-        await in_thread(self._vault.put_progress, _JOB, Progress(unfinished=left))
+        await in_thread(self._progress.put, _JOB, Progress(unfinished=left))
 
     def _register(self, grant_id: bytes, item: Acknowledgement) -> _Pending:
         self._acknowledged[item.exchange_id] = True

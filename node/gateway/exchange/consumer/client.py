@@ -63,7 +63,8 @@ from node.gateway.exchange.messages import CHUNK, Chunk
 from node.gateway.exchange.request_query import parse_request_query
 from node.gateway.exchange.span_attributes import describe_grant
 from node.gateway.exchange.spool import Spool, SpooledResult, SpoolFull
-from node.gateway.exchange.vault import ConsumerEntry, StoredFailure, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import ConsumerEntry, StoredFailure
 from node.gateway.protocols.messages import ParsedRequest
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.runtime.node import Node
@@ -212,7 +213,7 @@ class Consumer:
         self.balancer = LoadBalancer(node)
         self._fetcher = ReleaseFetcher(node=node, author=author)
         self._verifier = ReceiptVerifier(node)
-        self.acknowledger = Acknowledger(node=node, author=author, vault=vault)
+        self.acknowledger = Acknowledger(node=node, author=author, progress=vault.progress)
         self._retained: dict[bytes, _RetainedResponse] = {}
         self._slots: FairQuota[str] = FairQuota(node.config.limits.exchanges_in_flight_max)
 
@@ -447,7 +448,7 @@ class Consumer:
         provider has the openings of their receipts.
         """
         if not request.id_token:
-            return self._vault.put_entry(request.exchange_id, entry, period=period)
+            return self._vault.entries.put(request.exchange_id, entry, period=period)
         done = asyncio.get_running_loop().create_future()
         done.set_result(None)
         return done

@@ -25,10 +25,11 @@ from contracts.exchanges import Acknowledgement
 from ledger.quotas import FairEvictionIndex
 from node.errors import Unavailable
 from node.gateway.exchange.consumer.client import DataResponse
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault.scopes import ScopeRegistry
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage.group_commit import GroupCommitWriter
 from node.replication.storage.kv_store import KeyValueStore
+from node.replication.storage.scope_schedule import Scope
 from node.system.active_alarms import Alarms
 from node.system.threads import in_thread
 
@@ -80,7 +81,7 @@ class IdempotencyStore:
     def __init__(
         self,
         path: Path,
-        vault: Vault,
+        scopes: ScopeRegistry,
         alarms: Alarms,
         now_ms: Callable[[], int],
     ) -> None:
@@ -91,7 +92,7 @@ class IdempotencyStore:
             Unavailable: The disk cannot be accessed.
         """
         self._now_ms = now_ms
-        self._vault = vault
+        self._scopes = scopes
         self._store = _open_or_reset(path, alarms)
         self._writer = GroupCommitWriter(self._store.write)
         self._quotas: FairEvictionIndex[bytes, str] = FairEvictionIndex(
@@ -185,8 +186,8 @@ class IdempotencyStore:
 
     async def _locate(self, exchange_id: bytes, scope: Scope) -> bytes | None:
         """Return an entry's location, or None if its scope has been destroyed."""
-        await self._vault.create_scope(scope)
-        cipher = self._vault.get_cipher(scope)
+        await self._scopes.create(scope)
+        cipher = self._scopes.get_cipher(scope)
         return None if cipher is None else scope.to_bytes() + cipher.hash(exchange_id)
 
     def _admit(self, location: bytes, entry: IdempotencyEntry) -> bool:
@@ -240,14 +241,14 @@ class IdempotencyStore:
             self._store.write(self._encrypt(key, response.result.chunk(number)))
 
     def _encrypt(self, key: bytes, content: bytes) -> dict[bytes, bytes]:
-        cipher = self._vault.get_cipher(Scope.from_bytes(key[1:]))
+        cipher = self._scopes.get_cipher(Scope.from_bytes(key[1:]))
         return {} if cipher is None else {key: cipher.encrypt(key, content)}
 
     def _get_plaintext(self, key: bytes) -> bytes | None:
         """Return a value, or None if it is missing or corrupt, or the vault lacks its key."""
         stored = self._store.get(key)
         try:
-            cipher = self._vault.get_cipher(Scope.from_bytes(key[1:]))
+            cipher = self._scopes.get_cipher(Scope.from_bytes(key[1:]))
             return None if stored is None or cipher is None else cipher.decrypt(key, stored)
         except (StoreCorrupt, Unavailable):
             return None

@@ -27,9 +27,10 @@ from node.gateway.exchange.consumer.idempotency_store import IdempotencyEntry, I
 from node.gateway.exchange.errors import ExchangeRefused, WriteNotRepeated
 from node.gateway.exchange.messages import RESPONSE_HEAD
 from node.gateway.exchange.receipt_lookup import is_voided
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault import Vault
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.runtime.node import Node
+from node.replication.storage.scope_schedule import Scope
 from node.system.threads import in_thread
 
 OVERDUE_MS = 600_000
@@ -69,7 +70,7 @@ class WriteSender:
         try:
             await self._vault.ready()
             period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
-            await self._vault.put_write_call(call, query, scope=Scope(grant.grant_id, period))
+            await self._vault.write_calls.put(call, query, scope=Scope(grant.grant_id, period))
             return await self._send_or_replay(request, blinding, call)
         except Unavailable as error:  # the node's alarm has the details
             raise ExchangeRefused(*describe_unavailable(error)) from None

@@ -584,7 +584,7 @@ class ReportImporter(BulkImporter):
             for position in pending:
                 result.refuse(position, error.code, error.detail)
             return []
-        await self._vault.begin([each.vault_entry for each in receipts])
+        await self._vault.exchange_journal.begin([each.vault_entry for each in receipts])
         return [
             _PreparedEntry(position, grant_id, each.receipt, each.terms)
             for position, each in zip(pending, receipts, strict=True)
@@ -592,7 +592,7 @@ class ReportImporter(BulkImporter):
 
     def _matches_recorded(self, entry: StreamEntry) -> bool:
         assert entry.report is not None, "a provider's stream consists of reports"
-        stored = self._vault.get(entry.exchange_id)
+        stored = self._vault.entries.get(entry.exchange_id)
         return stored is None or stored.query == encode_report(entry.report)
 
 

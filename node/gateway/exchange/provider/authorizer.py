@@ -23,7 +23,7 @@ from ledger.statements import exchange_request_statement
 from ledger.timestamps import format_time
 from ledger.types import NodeId
 from node.gateway.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
-from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import EntryStore
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node
 from node.system import tracing
@@ -62,11 +62,11 @@ class RequestAuthorizer:
     """Decides whether a provider may serve a request."""
 
     def __init__(
-        self, *, node: Node, department: str, vault: Vault, revocations: PendingRevocations
+        self, *, node: Node, department: str, entries: EntryStore, revocations: PendingRevocations
     ) -> None:
         self._node = node
         self._department = department
-        self._vault = vault
+        self._entries = entries
         self._revocations = revocations
         self._seen_ids: FIFOCache[bytes, None] = FIFOCache(SEEN_IDS_MAX)
 
@@ -130,7 +130,7 @@ class RequestAuthorizer:
         """
         if exchange_id.endswith(REPORTED_ID_SUFFIX):
             return False
-        if exchange_id in self._seen_ids or self._vault.has_entry(exchange_id):
+        if exchange_id in self._seen_ids or self._entries.is_known(exchange_id):
             return False
         self._seen_ids[exchange_id] = None
         return True

@@ -26,7 +26,7 @@ from node.gateway.exchange.provider.release_gate import WINDOW_EXPIRED, ReleaseG
 from node.gateway.exchange.provider.response_builder import PreparedResponse
 from node.gateway.exchange.provider.voids import VoidRecorder
 from node.gateway.exchange.spool import is_long_transfer
-from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.journals import ExchangeJournal
 from node.replication.peers.rpc import RpcError
 from node.system.rlimits import descriptors_max
 
@@ -113,11 +113,11 @@ class ExchangeTable:
         *,
         in_flight_max: int,
         spool_bytes_max: int,
-        vault: Vault,
+        journal: ExchangeJournal,
         voids: VoidRecorder,
         clock: ReleaseClock,
     ) -> None:
-        self._vault = vault
+        self._journal = journal
         self._voids = voids
         self._clock = clock
         self._exchanges: dict[bytes, ProviderExchange] = {}
@@ -207,7 +207,7 @@ class ExchangeTable:
         gate = exchange.gate
         if exchange.is_complete:
             self.served += 1
-            self._vault.end(request.exchange_id)
+            self._journal.end(request.exchange_id)
             return
         assert gate.stopped is not None, "the exchange has ended"
         delivered_bytes = round_up_bytes(gate.delivered_bytes) if gate.delivered_bytes else 0

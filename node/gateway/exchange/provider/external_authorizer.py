@@ -44,8 +44,10 @@ class ReportChecker:
         self._preparer = preparer
         self._revocations = revocations
         self._denials = denials
-        self._reservations = Reservations(vault)
-        self._batcher = Batcher("exchange.receipts", node=node, author=author, persist=vault.begin)
+        self._reservations = Reservations(vault.charges)
+        self._batcher = Batcher(
+            "exchange.receipts", node=node, author=author, persist=vault.exchange_journal.begin
+        )
 
     async def check(self, grant: Grant, report: Report) -> tuple[bytes, bytes]:
         """Authorize an exchange under a grant with external delivery, and certify its receipt.

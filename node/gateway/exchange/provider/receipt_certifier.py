@@ -10,7 +10,8 @@ from node.gateway.exchange.provider.release_clock import ReleaseClock
 from node.gateway.exchange.provider.release_gate import ReleaseGate
 from node.gateway.exchange.provider.reservations import Reservations
 from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
-from node.gateway.exchange.vault import PendingEntry, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.journals import PendingEntry
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.peers.rpc import RpcError
 from node.replication.replica import ports
@@ -122,9 +123,9 @@ class ReceiptCertifier:
         if isinstance(outcome, CertifiedItem):
             return outcome
         if not isinstance(outcome, ports.Rejected):  # the node is stopping; recovery settles it
-            self._vault.confirm_subjects(prepared.receipt.exchange_id)
+            self._vault.subjects.confirm(prepared.receipt.exchange_id)
             raise RpcError(TIMED_OUT.code, TIMED_OUT.detail)
-        self._vault.end(prepared.receipt.exchange_id)
+        self._vault.exchange_journal.end(prepared.receipt.exchange_id)
         raise RpcError(outcome.code, outcome.detail)
 
     async def stop(self) -> None:
@@ -133,4 +134,4 @@ class ReceiptCertifier:
 
     def _persist(self, entries: Sequence[PendingEntry]) -> Awaitable[None]:
         self._delay_s = min(DELAY_S_MAX, DELAY_PER_RECEIPT_S * max(0, len(entries) - 1))
-        return self._vault.begin(entries)
+        return self._vault.exchange_journal.begin(entries)

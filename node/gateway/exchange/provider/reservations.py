@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from contracts.grants import Grant, find_limit_refusal
 from contracts.limits import Counts
 from contracts.refusals import Refusal
-from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.grant_usage import ChargeStore
 
 
 @dataclass(slots=True)
@@ -38,8 +38,8 @@ class _Account:
 class Reservations:
     """One node's reservations. A grant is in memory only while it has exchanges in progress."""
 
-    def __init__(self, vault: Vault) -> None:
-        self._vault = vault
+    def __init__(self, charges: ChargeStore) -> None:
+        self._charges = charges
         self._accounts: dict[bytes, _Account] = {}
 
     def begin(self, grant: Grant, *, time_ms: int) -> Refusal | None:
@@ -95,11 +95,11 @@ class Reservations:
     def _get_charged(self, grant: Grant) -> Counts:
         if not _limits_amounts(grant):
             return Counts()
-        return self._vault.get_charged(grant.grant_id, grant.version)
+        return self._charges.get(grant.grant_id, grant.version)
 
     def _put_charged(self, grant: Grant, total: Counts) -> None:
         if _limits_amounts(grant):
-            self._vault.put_charged(grant.grant_id, grant.version, total)
+            self._charges.put(grant.grant_id, grant.version, total)
 
 
 def _limits_amounts(grant: Grant) -> bool:

@@ -58,14 +58,13 @@ from node.gateway.exchange.provider.query_adapter import AccessLogAdapter, Query
 from node.gateway.exchange.request_query import parse_request_query
 from node.gateway.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
 from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
-from node.gateway.exchange.vault import (
-    PendingEntry,
-    ProviderEntry,
+from node.gateway.exchange.vault.entries import ProviderEntry
+from node.gateway.exchange.vault.journals import PendingEntry, UnfinishedExchange
+from node.gateway.exchange.vault.subjects import (
     SubjectLimitExceeded,
+    SubjectStore,
     SubjectTag,
     TagKey,
-    UnfinishedExchange,
-    Vault,
 )
 from node.gateway.sources.base import (
     PROBE_TIMEOUT_S,
@@ -257,7 +256,7 @@ class ResponseBuilder:
         *,
         node: Node,
         sources: SourceRegistry,
-        vault: Vault,
+        subjects: SubjectStore,
         spool: Spool,
         export_spool: Spool,
         tag_keys: TagKeys,
@@ -269,7 +268,7 @@ class ResponseBuilder:
         self._consents = consents
         self._tag_keys = tag_keys
         self._sources = sources
-        self._vault = vault
+        self._subjects = subjects
         self._spool = spool
         self._export_spool = export_spool
         # A refusal must not fail, or a consumer who fills a spool learns the outcome without a
@@ -496,7 +495,7 @@ class ResponseBuilder:
         adapter = job.adapter
         identifiers = sorted(adapter.subjects)
         try:
-            tags = self._vault.tag_subjects(
+            tags = self._subjects.tag(
                 key,
                 identifiers,
                 proofs=bool(adapter.named),

@@ -9,7 +9,7 @@ from node.gateway.exchange.batcher import (
 )
 from node.gateway.exchange.provider.release_gate import PendingRevocations
 from node.gateway.exchange.task_set import TaskSet
-from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.journals import RevocationJournal
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.replica import ports
 from node.replication.runtime.node import Node, OutcomeUnknown
@@ -26,12 +26,14 @@ class RevocationSubmitter:
             whose revocation was pending at the last shutdown.
     """
 
-    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, tasks: TaskSet) -> None:
+    def __init__(
+        self, *, node: Node, author: RecordSigner, journal: RevocationJournal, tasks: TaskSet
+    ) -> None:
         self._node = node
         self._author = author
-        self._vault = vault
+        self._journal = journal
         self._tasks = tasks
-        self._interrupted = vault.pending_revocations()
+        self._interrupted = journal.list_unfinished()
         self.pending = PendingRevocations()
         for grant_id, _ in self._interrupted:
             self.pending.begin(grant_id)
@@ -45,7 +47,7 @@ class RevocationSubmitter:
             A future that is done once the record is on disk. It raises `Unavailable` if the write
             fails.
         """
-        written = self._vault.put_revocation(grant_id, record)
+        written = self._journal.put(grant_id, record)
         self._tasks.spawn(self._submit(grant_id, record, is_valid=True))
         return written
 
@@ -69,7 +71,7 @@ class RevocationSubmitter:
                 return  # the node is stopping
             if isinstance(outcome, ports.Accepted) or outcome.code not in TRANSIENT_REJECTIONS:
                 self.pending.end(grant_id)
-                self._vault.delete_revocation(stored_id)
+                self._journal.delete(stored_id)
                 return
             if outcome.code == "key-disabled":
                 return  # resumed after a restart with a new key, or on a successor ledger

@@ -115,28 +115,30 @@ class Provider:
         self._vault = vault
         self._clock = ReleaseClock(node)
         self._tasks = TaskSet()
-        self._reservations = Reservations(vault)
+        self._reservations = Reservations(vault.charges)
         self._preparations: dict[bytes, Preparation] = {}
         self._readiness = Readiness(node, author.department)
         self._bulkheads = bulkheads
         self.tag_keys = tag_keys
         self.revocations = RevocationSubmitter(
-            node=node, author=author, vault=vault, tasks=self._tasks
+            node=node, author=author, journal=vault.revocation_journal, tasks=self._tasks
         )
         self._denials = DenialRecorder(
             node=node, author=author, clock=self._clock, tasks=self._tasks
         )
-        self._voids = VoidRecorder(node=node, author=author, vault=vault, tasks=self._tasks)
+        self._voids = VoidRecorder(
+            node=node, author=author, journal=vault.exchange_journal, tasks=self._tasks
+        )
         self._authorizer = RequestAuthorizer(
             node=node,
             department=author.department,
-            vault=vault,
+            entries=vault.entries,
             revocations=self.revocations.pending,
         )
         self._builder = ResponseBuilder(
             node=node,
             sources=sources,
-            vault=vault,
+            subjects=vault.subjects,
             spool=spool,
             export_spool=export_spool,
             tag_keys=self.tag_keys,
@@ -157,7 +159,7 @@ class Provider:
         self._writes = WriteExecutor(
             node=node,
             author=author,
-            vault=vault,
+            journal=vault.write_journal,
             authorizer=self._authorizer,
             builder=self._builder,
             certifier=self._certifier,
@@ -170,7 +172,7 @@ class Provider:
         return ExchangeTable(
             in_flight_max=self._node.config.limits.exchanges_in_flight_max,
             spool_bytes_max=self._node.config.limits.spool_bytes_max,
-            vault=self._vault,
+            journal=self._vault.exchange_journal,
             voids=self._voids,
             clock=self._clock,
         )
@@ -373,9 +375,9 @@ class Provider:
         finally:
             self._reservations.end(grant.grant_id, has_receipt=exchange is not None)
             if exchange is None:
-                await self._vault.refund_subjects(preparation.request.exchange_id)
+                await self._vault.subjects.refund(preparation.request.exchange_id)
             else:
-                self._vault.confirm_subjects(preparation.request.exchange_id)
+                self._vault.subjects.confirm(preparation.request.exchange_id)
 
     async def _open_adapter(
         self, preparation: Preparation, authorized: AuthorizedRequest, held: AsyncExitStack

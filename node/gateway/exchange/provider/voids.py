@@ -11,7 +11,7 @@ from node.gateway.exchange.batcher import (
 from node.gateway.exchange.provider.authorizer import CATCH_UP_S
 from node.gateway.exchange.receipt_lookup import plan_recovery
 from node.gateway.exchange.task_set import TaskSet
-from node.gateway.exchange.vault import UnfinishedExchange, Vault
+from node.gateway.exchange.vault.journals import ExchangeJournal, UnfinishedExchange
 from node.replication.credentials.record_signer import VALID_MS, RecordSigner
 from node.replication.replica import ports
 from node.replication.runtime.node import Node
@@ -28,13 +28,15 @@ class VoidRecorder:
     a shutdown interrupts is submitted by `recover` after the next start.
     """
 
-    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, tasks: TaskSet) -> None:
+    def __init__(
+        self, *, node: Node, author: RecordSigner, journal: ExchangeJournal, tasks: TaskSet
+    ) -> None:
         self._node = node
         self._department = author.department
-        self._vault = vault
+        self._journal = journal
         self._tasks = tasks
         self._batcher = Batcher("exchange.voids", node=node, author=author)
-        self._unfinished = vault.unfinished()
+        self._unfinished = journal.list_unfinished()
 
     def record(self, grant_id: bytes, void: Void) -> None:
         """Submit a void in the background, and retry after transient rejections."""
@@ -54,7 +56,7 @@ class VoidRecorder:
         while True:
             outcome = await self._batcher.add(grant_id, encode(void))
             if isinstance(outcome, CertifiedItem):
-                self._vault.end(void.exchange_id)
+                self._journal.end(void.exchange_id)
             if not isinstance(outcome, ports.Rejected) or outcome.code not in TRANSIENT_REJECTIONS:
                 return
             if outcome.code == "key-disabled":
@@ -88,7 +90,7 @@ class VoidRecorder:
             for exchange_id in unfinished:
                 may_appear = exchange_id in plan.without_receipt and not expired
                 if exchange_id not in plan.to_void and not may_appear:
-                    self._vault.end(exchange_id)
+                    self._journal.end(exchange_id)
             unfinished = {
                 exchange_id: UnfinishedExchange(unfinished[exchange_id].grant_id, height)
                 for exchange_id in plan.without_receipt

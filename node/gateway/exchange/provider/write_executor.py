@@ -53,7 +53,7 @@ from node.gateway.exchange.provider.response_builder import (
 )
 from node.gateway.exchange.spool import SpooledResult
 from node.gateway.exchange.task_set import TaskSet
-from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.journals import WriteJournal
 from node.replication.credentials.record_signer import VALID_MS, RecordSigner, UnsignedRecord
 from node.replication.peers.rpc import RpcError
 from node.replication.replica import ports
@@ -92,7 +92,7 @@ class WriteExecutor:
         *,
         node: Node,
         author: RecordSigner,
-        vault: Vault,
+        journal: WriteJournal,
         authorizer: RequestAuthorizer,
         builder: ResponseBuilder,
         certifier: ReceiptCertifier,
@@ -102,7 +102,7 @@ class WriteExecutor:
     ) -> None:
         self._node = node
         self._author = author
-        self._vault = vault
+        self._journal = journal
         self._authorizer = authorizer
         self._builder = builder
         self._certifier = certifier
@@ -110,7 +110,7 @@ class WriteExecutor:
         self._readiness = readiness
         self._clock = ReleaseClock(node)
         self._tasks = tasks
-        self._interrupted = vault.write_markers()
+        self._interrupted = journal.list_unfinished()
 
     def recover(self) -> None:
         """Start certifying the outcomes of the writes that the last shutdown interrupted."""
@@ -246,7 +246,7 @@ class WriteExecutor:
         except RpcError:
             self._tasks.spawn(self._retry_outcome(outcome))
             raise
-        self._vault.delete_write_marker(outcome.request.exchange_id)
+        self._journal.delete(outcome.request.exchange_id)
         return record_id
 
     async def _retry_outcome(self, outcome: WriteOutcome) -> None:
@@ -263,13 +263,13 @@ class WriteExecutor:
                     with suppress(RpcError):
                         is_done = is_done or bool(await self._certify("write.outcome", outcome))
                 if is_done:
-                    self._vault.delete_write_marker(request.exchange_id)
+                    self._journal.delete(request.exchange_id)
                     return
             await self._tasks.sleep(RETRY_S)
 
     async def _write_marker(self, outcome: WriteOutcome) -> None:
         try:
-            await self._vault.put_write_marker(outcome)
+            await self._journal.put(outcome)
         except Unavailable as error:
             raise RpcError(*describe_unavailable(error)) from None
 

@@ -58,7 +58,7 @@ async def _show_exchanges(ctx: PageContext) -> PageResponse:
         problem=problem,
         timelines=timelines,
         has_more=has_more,
-        gaps=await run_sync(ctx.department.vault.list_gaps) if ctx.submitted else [],
+        gaps=await run_sync(ctx.department.vault.restore_state.list_gaps) if ctx.submitted else [],
         search=search or ctx.query.get("id", ""),
         reason=reason,
         display_name=ctx.display_name,

@@ -286,7 +286,7 @@ def _requested_fields(
     lines = chain.from_iterable(map(view.iter_lines, records))
     items = chain.from_iterable(by_index.values() for _, by_index in lines)
     for item in islice(items, SAMPLED_EXCHANGES_MAX):
-        entry = None if item is None else department.vault.get(item.exchange_id)
+        entry = None if item is None else department.vault.entries.get(item.exchange_id)
         if entry is not None and entry.grant_id == grant.grant_id:
             requested.update(entry.fields)
             sample_size += 1

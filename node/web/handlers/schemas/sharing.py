@@ -20,7 +20,7 @@ from contracts.grants import APPLICATIONS_MAX, Disclosure
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
 from contracts.services import BASE_PATH_PATTERN, OPERATIONS_MAX, Method
 from ledger.translations import LANGUAGE_TAG_PATTERN, TRANSLATIONS_MAX
-from node.gateway.exchange.vault import VaultGap
+from node.gateway.exchange.vault.restore_state import VaultGap
 
 PATTERN_DESCRIPTIONS = {
     r"^[0-9a-f]{64}$": "64 lower-case hexadecimal digits",

@@ -6,7 +6,7 @@ from anyio.to_thread import run_sync
 from fastapi import APIRouter, Path, Query, Request, Response
 
 from node.gateway.exchange.openings import build_bundle_openings
-from node.gateway.exchange.vault import ConsumerEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry
 from node.web.handlers import exchange_history, exchanges
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import (
@@ -103,7 +103,7 @@ async def get_bundle(
     """
     summary = await exchange_history.get_exchange(department, token, exchange_id, reason)
     exchange = bytes.fromhex(exchange_id)
-    entry = await run_sync(department.vault.get, exchange)
+    entry = await run_sync(department.vault.entries.get, exchange)
     if not isinstance(entry, ConsumerEntry) or entry.receipt_record is None:
         if summary.failure is None:
             raise Problem("no-openings", "the exchange is in progress, or its result was lost")

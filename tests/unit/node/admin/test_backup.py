@@ -31,7 +31,8 @@ from node.admin.commands import main
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.errors import BackupDamaged, BackupTruncated
-from node.gateway.exchange.vault import ProviderEntry, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.replication.credentials.identity import Identity, identity_for_vault, load_identity
 from node.replication.credentials.tokens import TokenStore
 from node.replication.storage.leveldb import LedgerStore
@@ -63,10 +64,10 @@ def entry(number: int) -> bytes:
 
 
 def put_entry(vault: Vault, number: int, size: int = 10, *, sequence: int = 0) -> None:
-    """Write an entry as `Vault.put_entry` does, without an event loop."""
+    """Write an entry as `EntryStore.put` does, without an event loop."""
     query = secrets.token_bytes(size)
     content = ProviderEntry(bytes(32), bytes(32), bytes(32), query, (), (), bytes(32), sequence)
-    vault._scoped.write(vault._prepare_entry(entry(number), content, 1))
+    vault._storage.scoped.write(vault.entries.prepare(entry(number), content, 1))
 
 
 def sequence_numbers(vault: Vault) -> list[int]:
@@ -133,7 +134,7 @@ def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path
     run_ok("backup", "--verify", make_backup(new))
     assert (new / "residents.password").read_text() == "a password"
     restored = open_node_vault(new)
-    assert restored.has_entry(entry(1)) and restored.get(entry(1)) is not None
+    assert restored.entries.is_known(entry(1)) and restored.entries.get(entry(1)) is not None
     restored.close()
     assert not (node_dir / "spool" / "backup").exists() or not [
         *(node_dir / "spool" / "backup").iterdir()
@@ -414,7 +415,7 @@ def test_example_backup_is_readable(project: Path, tmp_path: Path) -> None:
     assert (contents.department, contents.config) == ("housing", "node.toml")
     vault = Vault(spool / "vault", identity_for_vault(contents.secret))
     name = b"x" + bytes(32)
-    stored = vault._store.get(name) or b""
+    stored = vault._storage.store.get(name) or b""
     cipher = ChaCha20Poly1305(identity_for_vault(contents.secret).derive("vault"))
     assert b"A-17" in cipher.decrypt(stored[:12], stored[12:], name)
     vault.close()
@@ -473,12 +474,12 @@ def test_restore_vault_recovers_lost_vault_with_existing_keys(
     (node_dir / "spool" / "vault").rename(tmp_path / "lost")
     assert "lost:" in run_ok("restore-vault", file, *config)
     vault = open_node_vault(node_dir)
-    assert vault.get(entry(1)) is not None
+    assert vault.entries.get(entry(1)) is not None
     vault.close()
     (node_dir / "keys" / "secret.key").unlink()
     assert "lost:" not in run_ok("restore-vault", file, *config)
     vault = open_node_vault(node_dir)
-    assert vault.get(entry(1)) is not None
+    assert vault.entries.get(entry(1)) is not None
     vault.close()
     other = bootstrap_single_node(tmp_path / "other") / "node.toml"
     assert "cannot be decrypted with" in run_failing("restore-vault", file, "--config", other)
@@ -504,7 +505,7 @@ def test_restore_vault_recovers_secret_after_premature_identity_replacement(node
     run_ok("restore-vault", file, *config)
     run_ok("backup", "--verify", make_backup(node_dir))
     opened = open_node_vault(node_dir)
-    assert opened.get(entry(1)) is not None and opened.get(entry(2)) is not None
+    assert opened.entries.get(entry(1)) is not None and opened.entries.get(entry(2)) is not None
     opened.close()
 
 
@@ -623,12 +624,13 @@ def test_backup_during_writes_is_consistent_snapshot(node_dir: Path, tmp_path: P
 
 def test_restored_node_does_not_void_exchanges_of_old_node(node_dir: Path, tmp_path: Path) -> None:
     vault = open_node_vault(node_dir)
-    vault._store.write({b"u" + entry(1): bytes(40), b"e" + entry(2): bytes(40)})
-    assert vault.unfinished()
+    vault._storage.store.write({b"u" + entry(1): bytes(40), b"e" + entry(2): bytes(40)})
+    assert vault.exchange_journal.list_unfinished()
     vault.close()
     run_ok("restore", make_backup(node_dir), tmp_path / "new")
     restored = open_node_vault(tmp_path / "new")
-    assert not restored.unfinished() and not restored.pending_revocations()
+    assert not restored.exchange_journal.list_unfinished()
+    assert not restored.revocation_journal.list_unfinished()
     restored.close()
 
 

@@ -32,7 +32,7 @@ from node.errors import (
     StoreMissing,
     Unavailable,
 )
-from node.gateway.exchange.vault import Scope, Vault, open_vault
+from node.gateway.exchange.vault import Vault, open_vault
 from node.replication.credentials.identity import (
     load_genesis,
     load_identity,
@@ -43,6 +43,7 @@ from node.replication.replica.errors import StoreCorrupt
 from node.replication.replica.ports import Batch, Watermark
 from node.replication.runtime.node import Node
 from node.replication.storage.leveldb import LedgerStore
+from node.replication.storage.scope_schedule import Scope
 from node.replication.storage.watermark import WatermarkFile
 from node.system.active_alarms import Alarms
 
@@ -360,7 +361,7 @@ def store_document(node_dir: Path) -> None:
     vault = open_node_vault(node_dir)
 
     async def store() -> None:
-        await vault.put_document("request", DOCUMENT_ID, b"why?", scope=Scope(DOCUMENT_ID, 0))
+        await vault.documents.put("request", DOCUMENT_ID, b"why?", scope=Scope(DOCUMENT_ID, 0))
 
     asyncio.run(store())
     vault.close()
@@ -369,7 +370,7 @@ def store_document(node_dir: Path) -> None:
 def load_document(node_dir: Path) -> bytes | None:
     vault = open_node_vault(node_dir)
     try:
-        return vault.get_document("request", DOCUMENT_ID)
+        return vault.documents.get("request", DOCUMENT_ID)
     finally:
         vault.close()
 

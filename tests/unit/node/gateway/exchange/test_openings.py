@@ -8,7 +8,7 @@ from support.exchange_ledger import HOUR_MS, ExchangeLedger, number
 from support.factories import START_MS
 
 from node.gateway.exchange.openings import export_openings
-from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.replication.storage.ledger_view import LedgerView
 
 FIRST_MS = START_MS + HOUR_MS
@@ -27,10 +27,16 @@ def ledger() -> ExchangeLedger:
 def export(ledger: ExchangeLedger, **options: Any) -> tuple[list[str], int, int]:
     """Return the exchange ids, and the numbers of reads from the vault and from the store."""
     vault, store = Mock(), Mock(wraps=ledger.branch)
-    vault.get.return_value = ProviderEntry(ledger.grant, b"", b"", b"{}", (), (), bytes(32), 1)
+    vault.entries.get.return_value = ProviderEntry(
+        ledger.grant, b"", b"", b"{}", (), (), bytes(32), 1
+    )
     options = {"provider": "health", "grant_id": None, "queries": False} | options
     openings = filter(None, export_openings(vault, LedgerView(store), **options))
-    return [each.exchange_id for each in openings], vault.get.call_count, store.get.call_count
+    return (
+        [each.exchange_id for each in openings],
+        vault.entries.get.call_count,
+        store.get.call_count,
+    )
 
 
 @pytest.mark.parametrize("first", [0, 77, 197])

@@ -13,7 +13,7 @@ from ledger.codec import encode
 from ledger.records import Record
 from ledger.store_keys import ATTACHED
 from node.gateway.exchange.receipt_lookup import is_voided, plan_recovery
-from node.gateway.exchange.vault import UnfinishedExchange
+from node.gateway.exchange.vault.journals import UnfinishedExchange
 from node.replication.replica import ports
 
 

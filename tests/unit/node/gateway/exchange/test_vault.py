@@ -12,20 +12,16 @@ from support.forensics import list_exchanges
 from contracts.subjects import subject_tag, tag_proof
 from ledger.vrf import VrfKey
 from node.errors import StoreInUse, StoreMissing, Unavailable, VaultTooOld
-from node.gateway.exchange.vault import (
+from node.gateway.exchange.vault import Vault, open_vault
+from node.gateway.exchange.vault.entries import (
     ConsumerEntry,
     Entry,
-    FieldUsage,
     IndexedAttribute,
-    PendingEntry,
     ProviderEntry,
-    SubjectLimitExceeded,
-    SubjectTag,
-    TagKey,
-    UnfinishedExchange,
-    Vault,
-    open_vault,
 )
+from node.gateway.exchange.vault.grant_usage import FieldUsage
+from node.gateway.exchange.vault.journals import PendingEntry, UnfinishedExchange
+from node.gateway.exchange.vault.subjects import SubjectLimitExceeded, SubjectTag, TagKey
 from node.replication.credentials.identity import create_identity, identity_for_vault
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage import group_commit
@@ -39,7 +35,7 @@ OTHER_KEY = TagKey(b"g" * 32, 1, VrfKey(bytes(32)), 7)
 
 
 async def store_tag_key(vault: Vault) -> None:
-    await vault.put_tag_key(KEY.prover.public_key, SEED, scope=KEY.scope)
+    await vault.subjects.put_tag_key(KEY.prover.public_key, SEED, scope=KEY.scope)
 
 
 def provider_entry(query: bytes = b"{}", *fields: str) -> ProviderEntry:
@@ -51,7 +47,7 @@ def store_entries(vault: Vault, entries: dict[bytes, Entry], period: int = 7) ->
 
     async def scenario() -> None:
         for exchange_id, entry in entries.items():
-            await vault.put_entry(exchange_id, entry, period=period)
+            await vault.entries.put(exchange_id, entry, period=period)
 
     asyncio.run(scenario())
 
@@ -60,7 +56,7 @@ def test_entries_survive_reopening_and_are_encrypted_at_rest(tmp_path: Path) -> 
     identity = create_identity(tmp_path / "keys")
     vault = Vault(tmp_path / "vault", identity)
     asyncio.run(store_tag_key(vault))
-    proved = vault.tag_subjects(KEY, ["SYN-1", "SYN-2"], proofs=True)
+    proved = vault.subjects.tag(KEY, ["SYN-1", "SYN-2"], proofs=True)
     store_entries(vault, {b"\x01" * 32: provider_entry(b"planted personal string")})
     with pytest.raises(StoreInUse):
         Vault(tmp_path / "vault", identity)
@@ -69,10 +65,13 @@ def test_entries_survive_reopening_and_are_encrypted_at_rest(tmp_path: Path) -> 
     for secret in (b"planted personal string", b"SYN-1", SEED, *proved[0], *proved[1]):
         assert secret not in content
     again = Vault(tmp_path / "vault", identity)
-    assert again.get(b"\x01" * 32) == provider_entry(b"planted personal string")
-    assert again.get(b"\x02" * 32) is None
-    assert again.get_tag_key(KEY.prover.public_key) == SEED and again.get_tag_key(bytes(32)) is None
-    assert again.get_tag_proof(KEY.prover.public_key, "SYN-1") == proved[0].proof
+    assert again.entries.get(b"\x01" * 32) == provider_entry(b"planted personal string")
+    assert again.entries.get(b"\x02" * 32) is None
+    assert (
+        again.subjects.get_tag_key(KEY.prover.public_key) == SEED
+        and again.subjects.get_tag_key(bytes(32)) is None
+    )
+    assert again.subjects.get_tag_proof(KEY.prover.public_key, "SYN-1") == proved[0].proof
     again.close()
 
 
@@ -80,7 +79,7 @@ def test_subjects_are_counted_per_key_against_current_limit(tmp_path: Path) -> N
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
 
     def tags(key: TagKey, *people: str, most: int, proofs: bool = False) -> int:
-        return len(vault.tag_subjects(key, people, proofs=proofs, subjects_max=most))
+        return len(vault.subjects.tag(key, people, proofs=proofs, subjects_max=most))
 
     assert tags(KEY, "SYN-1", "SYN-2", most=2) == 2
     with pytest.raises(SubjectLimitExceeded, match="allows 2 subjects per period$"):
@@ -103,20 +102,22 @@ def test_subject_is_refunded_only_if_none_of_its_exchanges_has_a_receipt(
 ) -> None:
     with closing(Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))) as vault:
         asyncio.run(store_tag_key(vault))
-        vault.tag_subjects(KEY, ["earlier"], proofs=True)
+        vault.subjects.tag(KEY, ["earlier"], proofs=True)
         people = ["earlier", "shared", "own"]
-        vault.tag_subjects(KEY, people, proofs=True, exchange_id=b"a")
-        vault.tag_subjects(KEY, ["shared"], proofs=True, exchange_id=b"b")
+        vault.subjects.tag(KEY, people, proofs=True, exchange_id=b"a")
+        vault.subjects.tag(KEY, ["shared"], proofs=True, exchange_id=b"b")
         for exchange_id in order:
             if has_receipt and exchange_id == b"b":
-                vault.confirm_subjects(exchange_id)
+                vault.subjects.confirm(exchange_id)
             else:
-                asyncio.run(vault.refund_subjects(exchange_id))
-        kept = [each for each in people if vault.get_tag_proof(KEY.prover.public_key, each)]
+                asyncio.run(vault.subjects.refund(exchange_id))
+        kept = [
+            each for each in people if vault.subjects.get_tag_proof(KEY.prover.public_key, each)
+        ]
         assert kept == (["earlier", "shared"] if has_receipt else ["earlier"])
-        vault.tag_subjects(KEY, ["new"], proofs=False, subjects_max=len(kept) + 1)
+        vault.subjects.tag(KEY, ["new"], proofs=False, subjects_max=len(kept) + 1)
         with pytest.raises(SubjectLimitExceeded):
-            vault.tag_subjects(KEY, ["own"], proofs=False, subjects_max=len(kept) + 1)
+            vault.subjects.tag(KEY, ["own"], proofs=False, subjects_max=len(kept) + 1)
 
 
 def test_tags_and_their_count_are_synced_together_with_the_batch_of_receipts(
@@ -129,8 +130,10 @@ def test_tags_and_their_count_are_synced_together_with_the_batch_of_receipts(
     measure_sync.reset_mock()
 
     async def serve_lookups() -> list[SubjectTag]:
-        tags = [vault.tag_subjects(KEY, [person], proofs=True)[0] for person in people]
-        await vault.begin([PendingEntry(b"\x01" * 32, None, provider_entry(), KEY.period)])
+        tags = [vault.subjects.tag(KEY, [person], proofs=True)[0] for person in people]
+        await vault.exchange_journal.begin(
+            [PendingEntry(b"\x01" * 32, None, provider_entry(), KEY.period)]
+        )
         return tags
 
     tags = asyncio.run(serve_lookups())
@@ -138,22 +141,24 @@ def test_tags_and_their_count_are_synced_together_with_the_batch_of_receipts(
     shutil.copytree(tmp_path / "vault", tmp_path / "after-crash")
     vault.close()
     with closing(Vault(tmp_path / "after-crash", identity)) as restarted:
-        proofs = [restarted.get_tag_proof(KEY.prover.public_key, person) for person in people]
+        proofs = [
+            restarted.subjects.get_tag_proof(KEY.prover.public_key, person) for person in people
+        ]
         assert proofs == [tag.proof for tag in tags]
-        restarted.tag_subjects(KEY, people, proofs=False, subjects_max=len(people))
+        restarted.subjects.tag(KEY, people, proofs=False, subjects_max=len(people))
         with pytest.raises(SubjectLimitExceeded):
-            restarted.tag_subjects(KEY, ["SYN-new"], proofs=False, subjects_max=len(people))
+            restarted.subjects.tag(KEY, ["SYN-new"], proofs=False, subjects_max=len(people))
 
 
 def test_tag_is_stable_and_proof_is_computed_on_demand(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
     asyncio.run(store_tag_key(vault))
-    [plain] = vault.tag_subjects(KEY, ["SYN-1"], proofs=False)
+    [plain] = vault.subjects.tag(KEY, ["SYN-1"], proofs=False)
     assert plain == (subject_tag(KEY.prover, KEY.grant_id, "SYN-1"), b"")
-    assert vault.get_tag_proof(KEY.prover.public_key, "SYN-1") is None
-    [proved] = vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
+    assert vault.subjects.get_tag_proof(KEY.prover.public_key, "SYN-1") is None
+    [proved] = vault.subjects.tag(KEY, ["SYN-1"], proofs=True)
     assert proved == (plain.tag, tag_proof(KEY.prover, KEY.grant_id, "SYN-1"))
-    [other] = vault.tag_subjects(OTHER_KEY, ["SYN-1"], proofs=False)
+    [other] = vault.subjects.tag(OTHER_KEY, ["SYN-1"], proofs=False)
     assert other.tag == subject_tag(OTHER_KEY.prover, KEY.grant_id, "SYN-1") != plain.tag
     vault.close()
 
@@ -167,14 +172,14 @@ def test_listing_returns_only_provider_and_consumer_entries(tmp_path: Path) -> N
         vault,
         {b"\x01" * 32: provider_entry(), b"\x02" * 32: received, b"\x03" * 32: provider_entry()},
     )
-    vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
+    vault.subjects.tag(KEY, ["SYN-1"], proofs=True)
     contents = [provider_entry(), received, provider_entry()]
     ids = [bytes([number]) * 32 for number in (1, 2, 3)]
     assert list_exchanges(vault) == list(zip(ids, contents, strict=True))
     roles: dict[IndexedAttribute, str] = {"case": "A-17", "actor": "P-1"}
     for role, value in roles.items():
-        assert list(vault.find_requests(role, value)) == [(b"\x02" * 32, received)]
-        assert list(vault.find_requests(role, "A-1")) == []
+        assert list(vault.entries.find_requests(role, value)) == [(b"\x02" * 32, received)]
+        assert list(vault.entries.find_requests(role, "A-1")) == []
     vault.close()
 
 
@@ -187,9 +192,9 @@ def test_listing_after_cursor_skips_earlier_entries(
     )
     store_entries(vault, {bytes([number]) * 32: entry for number in range(50)})
     read: list[bytes] = []
-    get = vault.get
-    monkeypatch.setattr(vault, "get", lambda name: read.append(name) or get(name))
-    found = [name for name, _ in vault.find_requests("case", "A-17", after=b"\x2e" * 32)]
+    get = vault.entries.get
+    monkeypatch.setattr(vault.entries, "get", lambda name: read.append(name) or get(name))
+    found = [name for name, _ in vault.entries.find_requests("case", "A-17", after=b"\x2e" * 32)]
     assert found == read == [bytes([number]) * 32 for number in (47, 48, 49)]
     vault.close()
 
@@ -202,21 +207,21 @@ def pending_entry(number: int, *fields: str) -> PendingEntry:
 
 
 async def begin_exchanges(vault: Vault, *exchanges: PendingEntry) -> None:
-    await vault.begin(exchanges)
+    await vault.exchange_journal.begin(exchanges)
 
 
 def test_first_request_for_each_field_of_grant_is_stored(tmp_path: Path) -> None:
     grant_id = b"g" * 32
     identity = create_identity(tmp_path / "keys")
     vault = Vault(tmp_path / "vault", identity)
-    assert vault.get_field_usage(grant_id) is None
+    assert vault.field_usage.get(grant_id) is None
     asyncio.run(begin_exchanges(vault, pending_entry(1, "name"), pending_entry(2, "name", "born")))
     vault.close()
     again = Vault(tmp_path / "vault", identity)
     asyncio.run(begin_exchanges(again, pending_entry(3, "born"), pending_entry(4, "income")))
     first = {"name": (1_000, 0), "born": (2_000, 1), "income": (4_000, 3)}
-    assert again.get_field_usage(grant_id) == FieldUsage(4, first)
-    assert again.get_field_usage(b"h" * 32) is None
+    assert again.field_usage.get(grant_id) == FieldUsage(4, first)
+    assert again.field_usage.get(b"h" * 32) is None
     again.close()
 
 
@@ -228,10 +233,10 @@ def test_field_usage_is_stored_with_next_request_after_full_disk(
 
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
     with monkeypatch.context() as patched, pytest.raises(Unavailable):
-        patched.setattr(vault._writer, "_write", full)
+        patched.setattr(vault._storage.writer, "_write", full)
         asyncio.run(begin_exchanges(vault, pending_entry(1, "name")))
     asyncio.run(begin_exchanges(vault, pending_entry(2, "name")))
-    assert vault.get_field_usage(b"g" * 32) == FieldUsage(1, {"name": (2_000, 0)})
+    assert vault.field_usage.get(b"g" * 32) == FieldUsage(1, {"name": (2_000, 0)})
     vault.close()
 
 
@@ -241,7 +246,7 @@ def test_another_node_cannot_decrypt_vault(tmp_path: Path) -> None:
     vault.close()
     other = Vault(tmp_path / "vault", create_identity(tmp_path / "two"))
     with pytest.raises(StoreCorrupt, match="another key"):
-        other.get(b"\x01" * 32)
+        other.entries.get(b"\x01" * 32)
     other.close()
 
 
@@ -250,7 +255,7 @@ def test_missing_vault_is_not_silently_recreated(tmp_path: Path) -> None:
     keys, path = tmp_path / "keys", tmp_path / "vault"
     identity, alarms = create_identity(keys), Alarms()
     vault = open_vault(path, identity, keys=keys, alarms=alarms)
-    vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
+    vault.subjects.tag(KEY, ["SYN-1"], proofs=True)
     vault.close()
     path.rename(tmp_path / "elsewhere")
     with pytest.raises(StoreMissing, match=str(path)) as raised:
@@ -266,12 +271,20 @@ def test_search_spans_periods_and_expired_exchange_ids_stay_used(tmp_path: Path)
     first, second, third = (bytes([number]) * 32 for number in range(3))
     store_entries(vault, {second: entry}, period=7)
     store_entries(vault, {first: entry, third: entry}, period=8)
-    assert [each for each, _ in vault.find_requests("case", "A-17")] == [first, second, third]
-    vault.destroy(KEY.scope)
+    assert [each for each, _ in vault.entries.find_requests("case", "A-17")] == [
+        first,
+        second,
+        third,
+    ]
+    vault.scopes.destroy(KEY.scope)
     store_entries(vault, {second: entry}, period=7)
-    assert [each for each, _ in vault.find_requests("case", "A-17")] == [first, third]
-    assert vault.get(second) is None and vault.has_entry(second) and vault.has_expired(second)
-    assert not vault.has_expired(first)
+    assert [each for each, _ in vault.entries.find_requests("case", "A-17")] == [first, third]
+    assert (
+        vault.entries.get(second) is None
+        and vault.entries.is_known(second)
+        and vault.entries.has_expired(second)
+    )
+    assert not vault.entries.has_expired(first)
     vault.close()
 
 
@@ -294,9 +307,9 @@ def test_closed_vault_makes_no_deferred_write(
 
     async def scenario() -> None:
         if is_deferred_before_closing:
-            vault.end(b"\x01" * 32)
+            vault.exchange_journal.end(b"\x01" * 32)
         vault.close()
-        vault.end(b"\x02" * 32)
+        vault.exchange_journal.end(b"\x02" * 32)
         await asyncio.sleep(0.001)  # timers fire in order, so the vault's would come first
         await vault.flush()
 

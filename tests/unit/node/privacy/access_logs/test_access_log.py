@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from node.gateway.exchange.vault import ConsumerEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry
 from node.privacy.access_logs import access_log
 from node.privacy.access_logs.access_log import AccessDetails, AccessLogService
 from node.privacy.usage_index import indexer

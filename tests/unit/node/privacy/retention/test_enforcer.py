@@ -21,12 +21,13 @@ from ledger.codec import encode
 from ledger.records import Record
 from ledger.store_keys import hash_key, list_item_key
 from node.errors import Unavailable
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.vault import Vault
 from node.privacy.consent.messages import SignedConsent, StoredConsent
 from node.privacy.consent.store import index_by_grant
 from node.privacy.retention.enforcer import RetentionEnforcer
 from node.privacy.retention.vault_sweeper import UNRECORDED_MS
 from node.replication.credentials.identity import identity_for_vault
+from node.replication.storage.scope_schedule import Scope
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, PURPOSE, fake_id
 from unit.contracts.refused_by_consents import CONSENT, PORTAL, add_consent_grant
@@ -80,7 +81,7 @@ class Provider:
 
     def store(self, scope: Scope, kind: str = "note", content: bytes = b"", *index: str) -> Scope:
         async def put() -> None:
-            await self.vault.put_document(kind, scope.owner, content, scope=scope, index=index)
+            await self.vault.documents.put(kind, scope.owner, content, scope=scope, index=index)
 
         asyncio.run(put())
         return scope
@@ -122,7 +123,7 @@ def test_sweep_reads_no_more_with_more_consents_and_periods(provider: Provider) 
     def count_reads() -> tuple[int, int]:
         provider.sweep()
         provider.view.get.reset_mock()
-        store = provider.vault._store
+        store = provider.vault._storage.store
         with patch.object(store, "_shared_access", wraps=store._shared_access) as access:
             provider.sweep()
         return provider.view.get.call_count, access.call_count
@@ -144,7 +145,7 @@ def test_consent_that_a_portal_withdrew_is_destroyed_exactly_when_due(provider: 
     assert provider.sweep(after_ms=DAY_MS + CLOCK_JUMP_MS_MAX - 1) == {standing, withdrawn}
     assert provider.sweep() == {standing}
     assert provider.sweep(after_ms=9_000 * DAY_MS) == set()
-    assert not list(provider.vault.schedule.iter_queue(until_ms=2**63))
+    assert not list(provider.vault.scopes.schedule.iter_queue(until_ms=2**63))
 
 
 def test_withdrawn_consent_is_kept_just_as_long_as_the_one_it_replaced(provider: Provider) -> None:
@@ -218,7 +219,7 @@ def test_consent_is_overdue_while_sweeps_hang_or_fail(provider: Provider) -> Non
     due_ms = provider.ledger.time_ms + DAY_MS + CLOCK_JUMP_MS_MAX
     provider.ledger.execute(time_ms=due_ms + DAY_MS)
     assert provider.enforcer.find_overdue_since_ms() == due_ms
-    keyring = provider.vault._scoped._keyring
+    keyring = provider.vault._storage.scoped._keyring
     with (
         patch.object(keyring, "erase", side_effect=Unavailable("disk")),
         pytest.raises(Unavailable),
@@ -232,7 +233,7 @@ def test_consent_is_overdue_while_sweeps_hang_or_fail(provider: Provider) -> Non
 @pytest.mark.parametrize("damaged", ["replaced", "withdrawn"])
 def test_damaged_consent_delays_only_related_consents(provider: Provider, damaged: str) -> None:
     provider.keep_consents_for_a_day()
-    ledger, scoped = provider.ledger, provider.vault._scoped
+    ledger, scoped = provider.ledger, provider.vault._storage.scoped
     related = {name: provider.give("ada") for name in ("replaced", "withdrawn")}
     provider.withdraw(related["withdrawn"])
     provider.withdraw(provider.give("ben"))
@@ -247,12 +248,12 @@ def test_damaged_consent_delays_only_related_consents(provider: Provider, damage
 
 
 def test_rows_of_a_document_that_was_never_written_are_destroyed(provider: Provider) -> None:
-    scope, scoped = Scope(fake_id("consent"), 0), provider.vault._scoped
+    scope, scoped = Scope(fake_id("consent"), 0), provider.vault._storage.scoped
     scoped.prepare(scope, "consent", {}, terms=[b"ada"])
     scoped.write({})  # saves only the key and the search term, like an interrupted write
     provider.sweep()
     provider.sweep(after_ms=UNRECORDED_MS + CLOCK_JUMP_MS_MAX - 1)
-    assert not provider.vault.is_destroyed(scope)  # the write may still be repeated
+    assert not provider.vault.scopes.is_destroyed(scope)  # the write may still be repeated
     provider.sweep()
     assert not list(scoped._keyring.scan())
-    assert not list(provider.vault.schedule.iter_queue(until_ms=2**63))
+    assert not list(provider.vault.scopes.schedule.iter_queue(until_ms=2**63))

@@ -35,7 +35,7 @@ def test_response_evicted_while_being_written_leaves_no_chunks(
 
     async def scenario() -> None:
         store = idempotency_store.IdempotencyStore(
-            tmp_path / "retained", Vault(tmp_path / "vault", identity), Alarms(), now_ms
+            tmp_path / "retained", Vault(tmp_path / "vault", identity).scopes, Alarms(), now_ms
         )
         spool = Spool(tmp_path, bytes_max=2**30)
 
@@ -66,7 +66,7 @@ def test_small_multi_chunk_response_is_stored_completely(tmp_path: Path) -> None
 
     async def scenario() -> None:
         store = idempotency_store.IdempotencyStore(
-            tmp_path / "retained", Vault(tmp_path / "vault", identity), Alarms(), now_ms
+            tmp_path / "retained", Vault(tmp_path / "vault", identity).scopes, Alarms(), now_ms
         )
         name, chunks = bytes(32), [b"one", b"two"]
         result = Spool(tmp_path, bytes_max=2**20).begin(owner=("app",))

@@ -45,9 +45,9 @@ def test_limit_allows_exactly_its_amount_across_restart(
 
     async def run_node(amounts: list[Counts]) -> list[str | None]:
         vault = Vault(tmp_path / "vault", identity)
-        reservations = Reservations(vault)
+        reservations = Reservations(vault.charges)
         codes = [exchange(reservations, grant, amount) for amount in amounts]
-        await vault.begin([])  # the write that precedes each batch of receipts
+        await vault.exchange_journal.begin([])  # the write that precedes each batch of receipts
         vault.close()
         return codes
 
@@ -61,7 +61,7 @@ def test_uncertified_response_causes_no_refusal_without_receipt(tmp_path: Path) 
 
     async def scenario() -> None:
         vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
-        reservations = Reservations(vault)
+        reservations = Reservations(vault.charges)
         assert reservations.begin(grant, time_ms=0) is None
         assert reservations.charge(grant, ONE_ROW) is None
         assert exchange(reservations, grant) == "rows-exhausted"

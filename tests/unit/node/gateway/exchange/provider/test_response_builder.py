@@ -255,7 +255,7 @@ def test_named_person_is_tagged_although_the_vault_fails_after_the_read(
 ) -> None:
     def stream(**options: Any) -> Generator[Row, None, None]:
         failing = Mock(side_effect=Unavailable("full", remedy="Free space."))
-        monkeypatch.setattr(pipeline._vault, "tag_subjects", failing)
+        monkeypatch.setattr(pipeline._vault.subjects, "tag", failing)
         return type(source).stream(source, **options)
 
     source = new_source(directory)

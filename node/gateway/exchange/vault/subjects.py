@@ -1,0 +1,196 @@
+"""The data subjects of each grant: their tags, the keys of the tags, and their number."""
+
+import asyncio
+import threading
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
+from ledger.vrf import VrfKey
+from node.errors import Unavailable
+from node.gateway.exchange.vault.documents import DocumentStore, search_term
+from node.replication.storage.scope_schedule import Scope
+from node.replication.storage.scoped_store import ScopedStore
+from node.system.threads import in_thread
+
+
+class SubjectTag(NamedTuple):
+    """A subject's 32-byte tag, and its 80-byte proof (empty if not computed)."""
+
+    tag: bytes
+    proof: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class TagKey:
+    """The key of a grant's subject tags in one epoch, which expires with `period`."""
+
+    grant_id: bytes
+    epoch: int
+    prover: VrfKey
+    period: int
+
+    @property
+    def scope(self) -> Scope:
+        """The scope of the key, of its tags, and of the entries of its exchanges."""
+        return Scope(self.grant_id, self.period)
+
+    def compute_tag(self, identifier: str, *, proof: bool) -> SubjectTag:
+        """Compute a subject's tag (about 0.25 ms) and optionally its proof."""
+        if not proof:
+            return SubjectTag(subject_tag(self.prover, self.grant_id, identifier))
+        proof_bytes = tag_proof(self.prover, self.grant_id, identifier)
+        return SubjectTag(tag_from_proof(proof_bytes), proof_bytes)
+
+
+class SubjectLimitExceeded(Exception):
+    """A response has more data subjects than its grant allows.
+
+    Attributes:
+        is_provisional: Whether it would fit without the exchanges that have no receipt yet.
+    """
+
+    def __init__(self, subjects_max: int, *, is_provisional: bool) -> None:
+        super().__init__(f"the grant allows {subjects_max} subjects per period")
+        self.is_provisional = is_provisional
+
+
+class SubjectStore:
+    """Tags data subjects, and counts them against their grant's limit."""
+
+    def __init__(self, scoped: ScopedStore, documents: DocumentStore) -> None:
+        self._scoped = scoped
+        self._documents = documents
+        self._subject_count_lock = threading.Lock()
+        # The subjects of the exchanges in progress, and those of them who are in no receipt yet.
+        self._pending_subjects: dict[bytes, tuple[TagKey, set[bytes]]] = {}
+        self._refundable_subjects: set[bytes] = set()
+
+    def put_tag_key(self, public_key: bytes, seed: bytes, *, scope: Scope) -> asyncio.Future[None]:
+        """Store the private key of a grant's subject tags."""
+        return self._documents.put("tag-key", public_key, seed, scope=scope)
+
+    def get_tag_key(self, public_key: bytes) -> bytes | None:
+        """Return the 32-byte seed of a subject tag key, or None if it is not stored."""
+        return self._documents.get("tag-key", public_key)
+
+    def get_tag_proof(self, public_key: bytes, identifier: str) -> bytes | None:
+        """Return a subject's tag proof under a key, or None if no query named it. Blocking."""
+        for scope in self._scoped.locate(search_term("tag-key", public_key)):
+            if (tag := self._get_tag(scope, public_key + identifier.encode())) is not None:
+                return tag.proof or None
+        return None
+
+    def tag(
+        self,
+        key: TagKey,
+        identifiers: Sequence[str],
+        *,
+        proofs: bool,
+        subjects_max: int = 0,
+        exchange_id: bytes | None = None,
+    ) -> list[SubjectTag]:
+        """Return each subject's tag, and count new subjects against the limit. Blocking.
+
+        Tags are computed on first use. They and the count are on disk once the next
+        `ExchangeJournal.begin` has succeeded, and so before any receipt that depends on them. A
+        subject counts from its first receipt on, even if nothing was released. If a new grant
+        version lowers the limit below the current count, all subjects are refused.
+
+        Args:
+            identifiers: Distinct subject identifiers.
+            proofs: Whether the tags must include proofs.
+            subjects_max: Maximum number of distinct subjects under the key; 0 for no limit.
+            exchange_id: Makes the count provisional. The caller must then end the exchange with
+                `confirm` or `refund`.
+
+        Raises:
+            SubjectLimitExceeded: The limit would be exceeded. No subject was counted.
+        """
+        computed: dict[bytes, bytes] = {}
+        tags: list[SubjectTag] = []
+        scope = key.scope
+        names = [key.prover.public_key + identifier.encode() for identifier in identifiers]
+        with self._subject_count_lock:  # from here on, no other exchange refunds these subjects
+            if exchange_id is None:
+                self._refundable_subjects.difference_update(names)
+            else:
+                _, pending = self._pending_subjects.setdefault(exchange_id, (key, set()))
+                pending.update(names)
+        if subjects_max and names:  # before the tags are computed, which is slow
+            self._count_subjects(key, names, subjects_max)
+        for identifier, name in zip(identifiers, names, strict=True):
+            tag = self._get_tag(scope, name)
+            if tag is None or (proofs and not tag.proof):
+                tag = key.compute_tag(identifier, proof=proofs)
+                computed[name] = b"".join(tag)
+            tags.append(tag)
+        if computed:
+            with self._subject_count_lock:
+                new, count = self._count_subjects(key, computed, subjects_max)
+                self._stage_subjects(key, computed, count)
+                if exchange_id is None:
+                    self._refundable_subjects.difference_update(names)
+                else:
+                    self._refundable_subjects.update(new)
+        return tags
+
+    def confirm(self, exchange_id: bytes) -> None:
+        """Count the subjects of an exchange for good, because it has or may get a receipt."""
+        # The event loop must not wait for the lock. `_refund_subjects` reads in the reverse order.
+        if exchange_id in self._pending_subjects:
+            _, names = self._pending_subjects[exchange_id]
+            self._refundable_subjects.difference_update(names)
+            del self._pending_subjects[exchange_id]
+
+    async def refund(self, exchange_id: bytes) -> None:
+        """Stop counting the subjects that only an exchange without a receipt has added.
+
+        Otherwise the remaining quota would tell the consumer whom its read had found.
+        """
+        if exchange_id in self._pending_subjects:
+            with suppress(Unavailable):  # the store raises an alarm
+                await in_thread(self._refund_subjects, exchange_id)
+
+    def _refund_subjects(self, exchange_id: bytes) -> None:
+        with self._subject_count_lock:
+            key, names = self._pending_subjects.pop(exchange_id)
+            for _, others in list(self._pending_subjects.values()):
+                names -= others
+            names &= self._refundable_subjects
+            self._refundable_subjects.difference_update(names)
+            count = max(0, self._get_subject_count(key) - len(names))  # the scope may be destroyed
+            self._stage_subjects(key, dict.fromkeys(names, b""), count)
+
+    def _count_subjects(
+        self, key: TagKey, names: Collection[bytes], subjects_max: int
+    ) -> tuple[list[bytes], int]:
+        """Return the new subjects and the count including them, or raise `SubjectLimitExceeded`."""
+        seen = self._get_subject_count(key)
+        new = [name for name in names if self._get_tag(key.scope, name) is None]
+        if subjects_max and seen + len(new) > subjects_max:
+            others = self._refundable_subjects.difference(names)
+            provisional = sum(name.startswith(key.prover.public_key) for name in others)
+            would_fit = seen - provisional + len(new) <= subjects_max
+            raise SubjectLimitExceeded(subjects_max, is_provisional=would_fit)
+        return new, seen + len(new)
+
+    def _stage_subjects(self, key: TagKey, tags: Mapping[bytes, bytes], count: int) -> None:
+        if tags:
+            stored = {key.prover.public_key: count.to_bytes(8, "big")}
+            self._scoped.stage(
+                self._scoped.prepare(key.scope, "subject", tags)
+                | self._scoped.prepare(key.scope, "subject-count", stored)
+            )
+
+    def _get_subject_count(self, key: TagKey) -> int:
+        stored = self._scoped.get(key.scope, "subject-count", key.prover.public_key)
+        return 0 if stored is None else int.from_bytes(stored, "big")
+
+    def _get_tag(self, scope: Scope, name: bytes) -> SubjectTag | None:
+        content = self._scoped.get(scope, "subject", name)
+        if not content:  # a refunded subject has an empty value
+            return None
+        return SubjectTag(content[:TAG_BYTES], content[TAG_BYTES:])
