@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from node.gateway.exchange.provider.preparation import PreparationState
 from node.gateway.exchange.provider.server import Provider
 from node.replication.peers.rpc import ResponsePart
 from support.node_pair import Pair
@@ -22,7 +23,7 @@ async def wait_until_clean(pair: Pair) -> None:
 async def wait_until_reading(pair: Pair, count: int = 1) -> None:
     """Wait until this many exchanges have got a slot of their source."""
     preparations = pair.provider.provider._preparations
-    while sum(each.has_started for each in preparations.values()) < count:
+    while sum(each.state is not PreparationState.WAITING for each in preparations.values()) < count:
         await asyncio.sleep(0)
 
 

@@ -190,7 +190,17 @@ class Batcher:
             done.set_result(ports.Rejected("busy", busy, retry_after_ms=1_000))
             return done
         self._queue.append(
-            _Item(grant_id, data, rows, size_bytes, requests, terms, vault_entry, precheck, done)
+            _Item(
+                grant_id=grant_id,
+                data=data,
+                rows=rows,
+                size_bytes=size_bytes,
+                requests=requests,
+                terms=terms,
+                vault_entry=vault_entry,
+                precheck=precheck,
+                done=done,
+            )
         )
         if len(self._queue) == 1:
             self._deadline_s = loop.time() + self._delay_s()  # bounds the total delay

@@ -61,8 +61,8 @@ def alter(attribute: str, change: Callable[[Any], Any]) -> Lie:
     """Change one part of an honest response before its receipt is submitted."""
     honest = ResponseBuilder._build_response
 
-    def build(*arguments: Any) -> PreparedResponse:
-        prepared = honest(*arguments)
+    def build(*arguments: Any, **options: Any) -> PreparedResponse:
+        prepared = honest(*arguments, **options)
         setattr(prepared, attribute, change(getattr(prepared, attribute)))
         return prepared
 

@@ -1,16 +1,13 @@
 """The provider's side of an exchange: what the provider does with a request.
 
-Start with `server.Provider.serve`, which leads a request through these steps:
+Start with `server.Provider.serve`, which leads a request through three phases:
 
-1. Refuse it if another node should serve it (`readiness`). Otherwise start its `preparation`.
-2. Check it against its grant (`authorizer`), and reserve it against the limits (`reservations`).
-3. Select the `adapter` for its kind: `query_adapter` (with `row_filter` and `subject_collector`),
-   `export_adapter`, or `call_adapter` once the HTTP request is checked (`call_receiver`).
-4. Wait for a slot of the source, or be shed (`bulkhead`).
-5. Read the data into the spool, tag its subjects, and build the receipt (`response_builder`).
-6. Submit the receipt and wait until it is certified (`receipt_certifier`).
-7. Release the data chunk by chunk (`release_gate`, `release_clock`). The `exchange_table` tracks
-   the release, and a revocation stops it as soon as it is submitted (`revocations`).
+- Admission: refuse the request if another node should serve it (`readiness`).
+- Its `preparation`: check it, read the data, and get the receipt certified, by the numbered rules
+  in `server`. Each kind has an `adapter`: `query_adapter` (with `row_filter` and
+  `subject_collector`), `export_adapter`, or `call_adapter` (with `call_receiver`).
+- Release: send the data chunk by chunk (`release_gate`, `release_clock`). The `exchange_table`
+  tracks the release, and a revocation stops it as soon as it is submitted (`revocations`).
 
 A refused request is recorded as a denial (`denials`), and the receipt of an incomplete release is
 voided (`voids`). For a write, the receipt is certified before the service is called

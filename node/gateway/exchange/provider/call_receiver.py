@@ -199,7 +199,14 @@ def _check_fixed_parameters(parsed: ParsedRequest, source: ServiceSource) -> Non
 
 def _parse_and_verify(dataset: Dataset, call: Call, body: bytes) -> ParsedRequest:
     """Parse the request. Raises `RpcError` unless it is the call that the consumer signed."""
-    request = HttpRequest(call.method, call.path, call.query, call.headers, body, call.base_url)
+    request = HttpRequest(
+        method=call.method,
+        path=call.path,
+        query=call.query,
+        headers=call.headers,
+        body=body,
+        base_url=call.base_url,
+    )
     try:
         parsed = parse_request(dataset, request)
     except CallRefused as error:

@@ -70,7 +70,7 @@ class DenialRecorder:
         else:
             delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S
         commitment = request_commitment(self._node.first_ledger_id, request)
-        denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
+        denial = Denial(request.exchange_id, request.consumer, commitment, code=code, count=1)
         self._add(request.grant_id, denial, delay_s)
 
     async def stop(self) -> None:

@@ -13,7 +13,7 @@ makes no progress for `RESUMABLE_S`.
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 from contracts.exchanges import Void
@@ -50,7 +50,7 @@ class ExchangeState(Enum):
 
 @dataclass(slots=True, eq=False)
 class ProviderExchange:
-    """An exchange with a certified receipt.
+    """An exchange with a certified receipt. Only this module changes its attributes.
 
     Attributes:
         receipt_record: Id of the record that contains the receipt.
@@ -78,6 +78,19 @@ class ProviderExchange:
     def is_complete(self) -> bool:
         """True if all chunks were sent."""
         return self.sent == self.prepared.result.count
+
+    def renew_gate(self, start_ms: int) -> bool:
+        """Open a new release window. Return False if the release has ended permanently."""
+        stopped = self.gate.stopped
+        is_final = stopped is not None and stopped.code != WINDOW_EXPIRED
+        if is_final or self.state is ExchangeState.ENDED:
+            return False
+        self.gate = replace(self.gate, submitted_ms=start_ms, stopped=None)
+        return True
+
+    def attach_outcome(self, record_id: bytes) -> None:
+        """Name the certified outcome of a write in the header of its release."""
+        self.outcome_record = record_id
 
     def encode_header(self) -> bytes:
         """Return the first message of the release."""
@@ -135,7 +148,7 @@ class ExchangeTable:
     def add(self, exchange: ProviderExchange) -> None:
         """Allow the release for the rest of its window. A refusal is voided at once."""
         self._exchanges[exchange.prepared.request.exchange_id] = exchange
-        exchange.prepared.subjects = None
+        exchange.prepared.forget_subjects()
         if exchange.gate.stopped is not None:
             self._end(exchange)
         elif exchange.is_long_transfer:

@@ -1,47 +1,69 @@
-"""An exchange from its admission until its receipt is certified, and the RPCs that wait for it."""
+"""An exchange from its admission until its receipt is certified, and the RPCs that wait for it.
+
+    WAITING ── start_reading ──> READING ── interrupt, if the adapter allows it ──> INTERRUPTED
+
+While the exchange is waiting, any interruption cancels its task. In the other states the task runs
+to its end, because a read needs a receipt. An interruption then only makes the read fail.
+"""
 
 import asyncio
-from typing import get_args
+from collections.abc import Callable, Coroutine
+from enum import Enum
 
 from contracts.exchanges import ExchangeRequest
 from node.gateway.exchange.messages import CallEnvelope
-from node.gateway.exchange.provider.adapter import Interruption
+from node.gateway.exchange.provider.adapter import Adapter, Interruption
 from node.gateway.exchange.provider.exchange_table import ProviderExchange
 from node.replication.peers.rpc import RpcError
 
+STOPPING = "the provider's node is stopping"
+CLOSED = "the consumer gave up the transfer"
+
+
+class PreparationState(Enum):
+    """The states in the diagram above. The last one is kept when the task ends."""
+
+    WAITING = 1
+    READING = 2
+    INTERRUPTED = 3
+
 
 class Preparation:
-    """Lets an exchange run in a task that outlives the consumer's connection.
+    """Runs `prepare` in a task that outlives the consumer's connection, then calls `on_done`.
 
-    Until the exchange gets a slot of its source, anything may cancel the task. From then on the
-    task runs to its end, because a read needs a receipt. Only the read itself can be interrupted,
-    if its adapter allows that.
+    Only its own methods change its attributes.
 
     Attributes:
         sender: Id of the consumer's node.
         call: The rest of the request, if it is a service call.
-        interrupted_by: What may interrupt the exchange now.
-        interruption: The error that ends a running read.
-        has_started: Whether the exchange has got a slot of its source.
-        is_closed: Whether the consumer has said that it will not resume.
+        interruption: The error that ends the read. It is set on entering `INTERRUPTED`.
+        is_closed: Whether the consumer has said that it will not resume, in any state.
         error: What the consumer was told, if that happened before the task ended.
     """
 
-    task: asyncio.Task[ProviderExchange]
-
-    def __init__(self, request: ExchangeRequest, sender: bytes, call: CallEnvelope | None) -> None:
+    def __init__(
+        self,
+        request: ExchangeRequest,
+        *,
+        sender: bytes,
+        call: CallEnvelope | None,
+        prepare: Callable[["Preparation"], Coroutine[None, None, ProviderExchange]],
+        on_done: Callable[["Preparation"], None],
+    ) -> None:
         self.request = request
         self.sender = sender
         self.call = call
-        self.interrupted_by: tuple[Interruption, ...] = get_args(Interruption)
-        self.has_started = False
+        self.state = PreparationState.WAITING
         self.is_closed = False
         self.error: RpcError | None = None
         self._loop = asyncio.get_running_loop()
         self._deadline_s = self._loop.time() + request.timeout_ms / 1000
         self._dismissed: asyncio.Future[None] = self._loop.create_future()
-        self.interruption: asyncio.Future[RpcError] = self._loop.create_future()
+        self._read_interrupted_by: tuple[Interruption, ...] = ()
         self._waiters = 0
+        self.interruption: asyncio.Future[RpcError] = self._loop.create_future()
+        self.task = asyncio.create_task(prepare(self))
+        self.task.add_done_callback(lambda _: on_done(self))
 
     @property
     def remaining_s(self) -> float | None:
@@ -68,12 +90,27 @@ class Preparation:
             self.error = RpcError(code, detail)
             self._dismissed.set_result(None)
 
+    def start_reading(self, adapter: Adapter) -> None:
+        """Protect the task from cancellation, now that it has a slot of its source."""
+        assert self.state is PreparationState.WAITING, "an exchange gets one slot"
+        self.state = PreparationState.READING
+        self._read_interrupted_by = adapter.interrupted_by
+
     def interrupt(self, cause: Interruption, code: str, detail: str) -> None:
-        """End the read, or cancel a task that has not started one, if this cause may do so."""
-        if cause not in self.interrupted_by:
-            return
-        if self.has_started:
-            self.interrupted_by = ()
+        """Cancel a waiting exchange, or end a read that this cause may end."""
+        if self.state is PreparationState.WAITING:
+            if self.task.cancel():
+                self.dismiss(code, detail)
+        elif self.state is PreparationState.READING and cause in self._read_interrupted_by:
+            self.state = PreparationState.INTERRUPTED
             self.interruption.set_result(RpcError(code, detail))
-        elif self.task.cancel():
-            self.dismiss(code, detail)
+
+    def close(self) -> None:
+        """Interrupt the exchange because its consumer has given up. Nothing will be released."""
+        self.is_closed = True
+        self.interrupt("close", "cancelled", CLOSED)
+
+    def stop(self) -> None:
+        """Interrupt the exchange because the node stops. Another node may take a waiting one."""
+        code = "not-ready" if self.state is PreparationState.WAITING else "out-of-service"
+        self.interrupt("stop", code, STOPPING)

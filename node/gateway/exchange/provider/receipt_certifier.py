@@ -95,14 +95,18 @@ class ReceiptCertifier:
         except BaseException:
             prepared.result.discard()
             raise
-        gate = ReleaseGate(grant.grant_id, start_ms, receipt.location.height)
-        gate.stopped, gate.consents = prepared.denied, prepared.consents
+        gate = ReleaseGate(
+            grant_id=grant.grant_id,
+            submitted_ms=start_ms,
+            height=receipt.location.height,
+            stopped=prepared.denied,
+            consents=prepared.consents,
+        )
         return ProviderExchange(prepared, gate, receipt.record.record_id)
 
     @tracing.traced("wait for certification")
     async def _submit(self, prepared: PreparedResponse, on_stall: Callable[[], None]) -> Outcome:
         """Submit a receipt without charging for it, and wait for the outcome like `certify`."""
-        vault_entry, prepared.vault_entry = prepared.vault_entry, None
         expiry_ms = self._clock.monotonic_ms() + 1_000 * TIMEOUT_S
         queued = self._batcher.add(
             prepared.request.grant_id,
@@ -110,7 +114,7 @@ class ReceiptCertifier:
             rows=prepared.receipt.rows,
             size_bytes=prepared.receipt.size_bytes,
             terms=prepared.terms,
-            vault_entry=vault_entry,
+            vault_entry=prepared.take_vault_entry(),
             precheck=lambda: None if self._clock.monotonic_ms() <= expiry_ms else TIMED_OUT,
             delay_s=self._delay_s / IDLE_DELAY_DIVISOR,
         )

@@ -120,6 +120,14 @@ class ReleaseGate:
         """Stop the release permanently. An earlier reason takes precedence."""
         self.stopped = self.stopped or reason
 
+    def override_stop(self, reason: RpcError) -> None:
+        """Stop the release permanently, and replace any earlier reason."""
+        self.stopped = reason
+
+    def restart_window(self, submitted_ms: int) -> None:
+        """Start the window again, just before the outcome of a write is submitted."""
+        self.submitted_ms = submitted_ms
+
     def _find_stop_reason(
         self, context: GateContext, revocations: PendingRevocations
     ) -> RpcError | None:

@@ -22,7 +22,7 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
@@ -124,18 +124,34 @@ class PreparedResponse:
         """The rows and bytes to charge to the grant's limits. A refusal has none."""
         return Counts() if self.denied else Counts(0, self.row_count, self.result.size_bytes)
 
+    def take_vault_entry(self) -> PendingEntry | None:
+        """Hand over the vault entry, so that it is not kept in memory during the release."""
+        entry, self.vault_entry = self.vault_entry, None
+        return entry
+
+    def forget_subjects(self) -> None:
+        """Free the tags, once no refusal can replace this response."""
+        self.subjects = None
+
+    def attach_write_response(self, result: SpooledResult) -> None:
+        """Replace the empty content of a write's receipt with the service's response."""
+        self.result.discard()
+        self.result = result
+        self.row_count = 0
+
 
 @dataclass(slots=True)
 class ReadJob:
     """The read of one exchange, and its progress.
+
+    The reading thread and `wait` compete for one lock. The thread holds it while it tags subjects.
+    `wait` takes it for good to abandon the job, which then starts no read and counts nobody.
 
     Attributes:
         key: The key of the subject tags, or None if the dataset needs none.
         named: The fields that the request alone shows to be about each person whom it names.
         subjects: The tagged subjects, or None until they are tagged.
         read_started_s: When the read began on the monotonic clock, or None if it has not.
-        claim: The reading thread holds this lock while it tags subjects. The caller takes it for
-            good to abandon the job, which then neither starts its read nor counts anybody.
     """
 
     authorized: AuthorizedRequest
@@ -145,15 +161,20 @@ class ReadJob:
     named: Mapping[str, frozenset[str]] = field(init=False)
     subjects: "_Subjects | None" = field(init=False, default=None)
     read_started_s: float | None = field(init=False, default=None)
-    claim: "threading.Lock" = field(init=False, default_factory=threading.Lock)
+    _abandon_lock: "threading.Lock" = field(init=False, default_factory=threading.Lock)
 
     def __post_init__(self) -> None:
         self.named = dict(self.adapter.subjects)
 
-    def acquire_claim(self) -> None:
-        """Take `claim` in the reading thread. Raises TimeoutError if the job was abandoned."""
-        if not self.claim.acquire(blocking=False):
+    def prevent_abandonment(self) -> None:
+        """Make `wait` wait for the reading thread. Raises TimeoutError if it is too late."""
+        if not self._abandon_lock.acquire(blocking=False):
             raise TimeoutError
+
+    def start_reading(self) -> None:
+        """Start the read's timeout, and let `wait` abandon the job again, now with a receipt."""
+        self.read_started_s = time.monotonic()
+        self._abandon_lock.release()
 
     async def wait(
         self,
@@ -173,7 +194,7 @@ class ReadJob:
             error = interruption.result() if interruption and interruption.done() else None
             if error is None and wait_s > 0:
                 await asyncio.wait(events, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
-            elif self.claim.acquire(blocking=False):
+            elif self._abandon_lock.acquire(blocking=False):
                 raise error or TimeoutError()
             else:
                 await asyncio.wait([thread], timeout=TAGGING_POLL_S)
@@ -395,7 +416,9 @@ class ResponseBuilder:
         """Discard a response that exceeds its grant's limits, and prepare a refusal that counts."""
         prepared.result.discard()
         request, grant, mode = prepared.request, prepared.grant, prepared.terms.mode
-        return self._prepare_refusal(request, grant, mode, refusal, prepared.subjects)
+        return self._prepare_refusal(
+            request, grant, mode=mode, denied=refusal, subjects=prepared.subjects
+        )
 
     def _handle_failure(self, job: ReadJob, error: Exception) -> PreparedResponse:
         """Return a refusal if the read reached the source. Otherwise raise `RpcError`."""
@@ -417,12 +440,15 @@ class ResponseBuilder:
         is_provisional = isinstance(error, SubjectLimitExceeded) and error.is_provisional
         if not is_reached and not is_provisional:
             raise failure from None
-        return self._prepare_refusal(request, grant, adapter.mode, failure, job.subjects)
+        return self._prepare_refusal(
+            request, grant, mode=adapter.mode, denied=failure, subjects=job.subjects
+        )
 
     def _prepare_refusal(
         self,
         request: ExchangeRequest,
         grant: Grant,
+        *,
         mode: ReceiptMode,
         denied: RpcError,
         subjects: "_Subjects | None",
@@ -439,10 +465,15 @@ class ResponseBuilder:
         if subjects is not None and mode != "lookup" and not subjects.named:
             subjects = _Subjects(subjects.key)
         prepared = self._build_response(
-            request, grant, mode, result, ROWS_MEDIA_TYPE, EXCHANGE_USAGE_MIN, subjects
+            request,
+            grant,
+            mode=mode,
+            result=result,
+            media_type=ROWS_MEDIA_TYPE,
+            amount=EXCHANGE_USAGE_MIN,
+            subjects=subjects,
         )
-        prepared.denied = denied
-        return prepared
+        return replace(prepared, denied=denied)
 
     def _run_job(self, job: ReadJob, result: SpooledResult) -> PreparedResponse:
         """Read the data, tag its subjects and prepare the receipt. Blocking.
@@ -455,13 +486,12 @@ class ResponseBuilder:
         """
         (request, grant, dataset), adapter = job.authorized, job.adapter
         adapter.check()
-        job.acquire_claim()
+        job.prevent_abandonment()
         # Each curve operation and store read releases the GIL, so threads that tag at the same time
         # would mostly hand it back and forth.
         with self._tagging_lock if 0 < len(job.named) <= SERIAL_TAGS_MAX else nullcontext():
             self._tag_subjects(grant, job.key, job)
-        job.read_started_s = time.monotonic()
-        job.claim.release()
+        job.start_reading()
         try:
             with self._node.metrics.source_read.labels(dataset.offer.name).time():
                 row_count = adapter.fetch(result)
@@ -472,15 +502,20 @@ class ResponseBuilder:
         self._tag_found_subjects(job)
         amount = Counts(1, round_up_count(row_count), round_up_bytes(result.size_bytes))
         prepared = self._build_response(
-            request, grant, adapter.mode, result, adapter.media_type, amount, job.subjects
+            request,
+            grant,
+            mode=adapter.mode,
+            result=result,
+            media_type=adapter.media_type,
+            amount=amount,
+            subjects=job.subjects,
         )
-        prepared.row_count = row_count
-        prepared.consents = job.consents
-        prepared.warnings = adapter.warnings
-        return prepared
+        return replace(
+            prepared, row_count=row_count, consents=job.consents, warnings=adapter.warnings
+        )
 
     def _tag_found_subjects(self, job: ReadJob) -> None:
-        job.acquire_claim()
+        job.prevent_abandonment()
         if job.adapter.subjects != job.named:
             self._tag_subjects(job.authorized.grant, job.key, job)
 
@@ -535,6 +570,7 @@ class ResponseBuilder:
         self,
         request: ExchangeRequest,
         grant: Grant,
+        *,
         mode: ReceiptMode,
         result: SpooledResult,
         media_type: str,
@@ -574,36 +610,40 @@ class ResponseBuilder:
             application=request.application,
         )
         vault_entry = PendingEntry(
-            request.exchange_id,
-            UnfinishedExchange(request.grant_id, self._node.events.height),
-            ProviderEntry(
-                request.grant_id,
-                request.request_blinding,
-                blinding,
-                request.query,
-                request.fields,
-                groups,
-                subjects_blinding,
-                epoch,
-                request.application,
+            exchange_id=request.exchange_id,
+            unfinished=UnfinishedExchange(request.grant_id, self._node.events.height),
+            entry=ProviderEntry(
+                grant_id=request.grant_id,
+                request_blinding=request.request_blinding,
+                response_blinding=blinding,
+                query=request.query,
+                fields=request.fields,
+                subjects=groups,
+                subjects_blinding=subjects_blinding,
+                subjects_epoch=epoch,
+                application=request.application,
                 prepared_height=self._node.events.height,
             ),
-            period,
-            request.created_ms,
+            period=period,
+            requested_ms=request.created_ms,
         )
         terms = ReceiptTerms(
-            grant.version, grant.request.purpose, grant.request.legal_basis, epoch, mode
+            version=grant.version,
+            purpose=grant.request.purpose,
+            legal_basis=grant.request.legal_basis,
+            subjects_epoch=epoch,
+            mode=mode,
         )
         return PreparedResponse(
-            request,
-            grant,
-            terms,
-            result,
-            blinding,
-            receipt,
-            subjects,
-            vault_entry,
-            subject_proofs,
+            request=request,
+            grant=grant,
+            terms=terms,
+            result=result,
+            blinding=blinding,
+            receipt=receipt,
+            subjects=subjects,
+            vault_entry=vault_entry,
+            subject_proofs=subject_proofs,
             media_type=media_type,
         )
 

@@ -1,15 +1,26 @@
 """The provider's side of an exchange: the `exchange`, `call`, `resume` and `close` RPCs.
 
 `Provider._prepare` is the pipeline, which is the same for queries, exports, access logs and calls.
-An `Adapter` supplies what differs between them. Any step can end the exchange with an `RpcError`,
-which is recorded as a denial. Once the source was reached, it needs a receipt as data does. If the
-release does not complete, the `ExchangeTable` has the receipt voided.
+An `Adapter` supplies what differs between them. It has one step for each of these rules:
+
+1. A request is checked against its grant before anything is done for it (`authorizer`).
+2. It is reserved against the grant's limits, which concurrent requests share (`reservations`).
+3. Its query or call is checked, and its tag key obtained, before it occupies the source.
+4. It waits for a slot of the source, or is shed (`bulkhead`). From then on it cannot be cancelled.
+5. Consents are looked up only then, because even the time that this takes reveals them.
+6. A write is sent only after its receipt is certified (`write_executor`). This replaces 7 and 8.
+7. A read that reaches the source gets a receipt, even if it fails (`response_builder`).
+8. Nothing is released until the receipt is certified (`receipt_certifier`).
+9. An exchange without a receipt gives back its reservation, and the subjects that it has counted.
+
+Any step can end the exchange with an `RpcError`, which is recorded as a denial. If the release does
+not complete, the `ExchangeTable` has the receipt voided.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property, partial
 
 import structlog
@@ -36,7 +47,12 @@ from node.gateway.exchange.provider.exchange_table import (
     ProviderExchange,
 )
 from node.gateway.exchange.provider.external_authorizer import ReportChecker
-from node.gateway.exchange.provider.preparation import Preparation
+from node.gateway.exchange.provider.preparation import (
+    CLOSED,
+    STOPPING,
+    Preparation,
+    PreparationState,
+)
 from node.gateway.exchange.provider.readiness import POLL_S, Readiness
 from node.gateway.exchange.provider.receipt_certifier import TIMED_OUT, ReceiptCertifier
 from node.gateway.exchange.provider.release_clock import ReleaseClock
@@ -65,9 +81,6 @@ from node.system.threads import in_thread
 
 RENEWAL_RETRY_S = 0.1
 """Delay after a read barrier that failed to renew the window of a long transfer."""
-
-STOPPING = "the provider's node is stopping"
-CLOSED = "the consumer gave up the transfer"
 
 log = structlog.get_logger("concordat.exchange")
 
@@ -228,7 +241,7 @@ class Provider:
         self._tasks.request_stop()
         running = list(self._preparations.values())
         for each in running:
-            each.interrupt("stop", "out-of-service" if each.has_started else "not-ready", STOPPING)
+            each.stop()
         # The RPC handlers wait for the same events and wake first, so small results are still sent.
         waits = [*(each.wait() for each in running), *(each.task for each in running)]
         await asyncio.gather(*waits, return_exceptions=True)
@@ -263,10 +276,11 @@ class Provider:
         Raises:
             RpcError: The request was refused or failed, or the release was stopped.
         """
-        preparation = Preparation(await self._admit(sender, body), sender, call)
-        self._preparations[preparation.request.exchange_id] = preparation
-        preparation.task = asyncio.create_task(self._prepare(preparation))
-        preparation.task.add_done_callback(lambda _: self._finish(preparation))
+        request = await self._admit(sender, body)
+        preparation = Preparation(
+            request, sender=sender, call=call, prepare=self._prepare, on_done=self._finish
+        )
+        self._preparations[request.exchange_id] = preparation
         exchange = await preparation.wait()
         start = None if is_large(exchange.prepared.result.size_bytes) else 0
         async for part in self._release(exchange, start=start):
@@ -315,8 +329,7 @@ class Provider:
         preparation = self._preparations.get(body)
         exchange = self._table.get(body)
         if preparation is not None and speaks_for_consumer(preparation.request.consumer):
-            preparation.is_closed = True
-            preparation.interrupt("close", "cancelled", CLOSED)
+            preparation.close()
         if exchange is not None and speaks_for_consumer(exchange.prepared.request.consumer):
             self._table.stop(exchange, RpcError("cancelled", CLOSED))
         yield b""
@@ -353,26 +366,37 @@ class Provider:
 
     async def _prepare(self, preparation: Preparation) -> ProviderExchange:
         """Authorize a request, read its data, and get its receipt certified."""
+        # 1. Authorize the request.
         authorized = await self._authorizer.authorize(preparation.request)
-        grant, exchange = authorized.grant, None
+        grant = authorized.grant
         tracing.set_attributes(describe_grant(grant))
+        # 2. Reserve it.
         with _not_ready_if_unavailable():
             check_refusal(self._reservations.begin(grant, time_ms=self._node.ledger_clock.now_ms()))
+        exchange = None
         try:
             async with AsyncExitStack() as held:
                 with _not_ready_if_unavailable():
+                    # 3. Check the query or call, and get the tag key.
                     adapter = await self._open_adapter(preparation, authorized, held)
                     job = await self._builder.create_job(authorized, adapter)
+                    # 4. Wait for a slot.
                     slot = await self._acquire_slot(preparation, job, held)
+                    preparation.start_reading(adapter)
+                    # 5. Look up the consents.
                     job = await self._builder.apply_consents(job)
-                if adapter.mode == "write":  # its receipt comes before the call
+                # 6. Certify a write, then send it.
+                if adapter.mode == "write":
                     exchange = await self._writes.execute(preparation, job, slot)
                     return exchange
+                # 7. Read the data, and build the receipt.
                 prepared = await self._builder.prepare(job, slot.run, preparation.interruption)
+            # 8. Certify the receipt.
             on_stall = partial(preparation.dismiss, TIMED_OUT.code, TIMED_OUT.detail)
             exchange = await self._certifier.certify(prepared, on_stall)
             return exchange
         finally:
+            # 9. Keep or give back what was counted.
             self._reservations.end(grant.grant_id, has_receipt=exchange is not None)
             if exchange is None:
                 await self._vault.subjects.refund(preparation.request.exchange_id)
@@ -405,11 +429,9 @@ class Provider:
             remaining_s=preparation.remaining_s,
         )
         try:
-            slot = await held.enter_async_context(waiting)
+            return await held.enter_async_context(waiting)
         except SourceOverloaded as error:
             raise RpcError("source-overloaded", str(error)) from None
-        preparation.has_started, preparation.interrupted_by = True, adapter.interrupted_by
-        return slot
 
     async def _watch_grant(self, preparation: Preparation) -> None:
         """Stop a read that can take an hour once its result could not be released."""
@@ -422,7 +444,7 @@ class Provider:
         request, task = preparation.request, preparation.task
         del self._preparations[request.exchange_id]
         error = preparation.error if task.cancelled() else task.exception()
-        if task.cancelled() and not preparation.has_started:
+        if task.cancelled() and preparation.state is PreparationState.WAITING:
             self._authorizer.release_id(request.exchange_id)
         if task.cancelled() or error is not None:
             self._table.slots.release(request.consumer)
@@ -448,15 +470,11 @@ class Provider:
         start_ms = self._clock.monotonic_ms()
         if await self._node.read_barrier(timeout_s=CATCH_UP_S) is None:
             return False
-        previous = exchange.gate
-        request = exchange.prepared.request
-        is_final = previous.stopped is not None and previous.stopped.code != WINDOW_EXPIRED
-        if is_final or exchange.state is ExchangeState.ENDED:
-            return True
-        exchange.gate = replace(previous, submitted_ms=start_ms, stopped=None)
-        current = get_grant(self._node.executed_view(), request.grant_id)
-        if current is None or current.version != request.grant_version:
-            exchange.gate.stop(RpcError("version-mismatch", "the grant has a newer version"))
+        if exchange.renew_gate(start_ms):
+            request = exchange.prepared.request
+            current = get_grant(self._node.executed_view(), request.grant_id)
+            if current is None or current.version != request.grant_version:
+                exchange.gate.stop(RpcError("version-mismatch", "the grant has a newer version"))
         return True
 
     async def _release(

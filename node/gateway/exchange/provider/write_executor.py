@@ -153,7 +153,8 @@ class WriteExecutor:
                 check_refusal(self._reservations.charge(grant, amount))
                 self._reservations.settle(grant, amount, refund=False)
         except RpcError as error:
-            exchange.gate.stopped = error  # a missing outcome matters more than a refused response
+            # A missing outcome matters more than a refused response.
+            exchange.gate.override_stop(error)
         return exchange
 
     def _build_request(
@@ -219,9 +220,7 @@ class WriteExecutor:
                 raise RpcError("not-certified", STALLED)
             await self._write_marker(WriteOutcome(write, "unknown"))
             response = await self._builder.prepare(job, slot.run)
-            prepared.result.discard()
-            prepared.result = response.result
-            prepared.row_count = 0
+            prepared.attach_write_response(response.result)
             if response.denied is None:
                 digest = response_commitment(
                     self._node.first_ledger_id,
@@ -237,8 +236,8 @@ class WriteExecutor:
                 outcome = WriteOutcome(write, classify_status(status), status, digest)
             with suppress(RpcError):  # the previous marker remains true, if less precise
                 await self._write_marker(outcome)
-            exchange.gate.submitted_ms = self._clock.monotonic_ms()
-            exchange.outcome_record = await self._certify_outcome(outcome)
+            exchange.gate.restart_window(self._clock.monotonic_ms())
+            exchange.attach_outcome(await self._certify_outcome(outcome))
 
     async def _certify_outcome(self, outcome: WriteOutcome) -> bytes:
         try:
