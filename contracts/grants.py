@@ -113,7 +113,7 @@ class GrantRequest(Format, frozen=True):
 
         The consumer learns about the latter too, because each row that it gets matches the filter.
         """
-        return tuple(sorted({*self.fields, *(condition.field for condition in self.row_filter)}))
+        return _list_revealed_fields(self)
 
 
 class CombinedTerms(Format, frozen=True):
@@ -135,7 +135,12 @@ class CombinedTerms(Format, frozen=True):
     @property
     def revealed_fields(self) -> tuple[str, ...]:
         """The fields that any version allowed or had in its row filter, sorted."""
-        return tuple(sorted({*self.fields, *(condition.field for condition in self.row_filter)}))
+        return _list_revealed_fields(self)
+
+
+def _list_revealed_fields(terms: CombinedTerms | GrantRequest) -> tuple[str, ...]:
+    filtered = [condition.field for condition in terms.row_filter]
+    return tuple(sorted({*terms.fields, *filtered}))
 
 
 def _combine_terms(first: CombinedTerms | GrantRequest, second: GrantRequest) -> CombinedTerms:
