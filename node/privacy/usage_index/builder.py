@@ -45,7 +45,7 @@ from node.replication.runtime.department_rpc import get_outage_wait_ms, get_sile
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView
 from node.replication.storage.scope_schedule import Scope
-from node.system.periodic import Step, run_periodically
+from node.system.periodic import RETRY_S, Step, run_periodically
 from node.system.threads import in_thread
 
 OPEN_TAGS_METHOD = "open-tags"
@@ -156,10 +156,13 @@ class IndexBuilder:
 
         return await in_thread(run_time_slice, executor=self._executor)
 
-    async def run_periodically(self, step: Step, *, interval_s: float) -> None:
+    async def run_periodically(self, step: Step, *, interval_s: float = RETRY_S) -> None:
         """Repeat a step that uses this builder, once the node has all blocks.
 
         Cancellation interrupts the thread, which may be working, sleeping or waiting for a node.
+
+        Args:
+            interval_s: Omit it if the step always returns the time until its next run.
         """
         await self._node.wait_for_backfill()
         poller = asyncio.create_task(run_periodically(step, interval_s=interval_s))

@@ -151,7 +151,7 @@ class AccessTableUpdater:
         async with asyncio.TaskGroup() as tasks:
             for each in self._partitions:
                 poll = partial(self._poll, each)
-                tasks.create_task(each.builder.run_periodically(poll, interval_s=UPDATE_INTERVAL_S))
+                tasks.create_task(each.builder.run_periodically(poll))
 
     def close(self) -> None:
         """Wait for the threads to end."""
