@@ -440,6 +440,15 @@ def build_grant_line(
     """Build a grant's line of receipts, or a summary line if `terms` is None."""
     if terms is None:
         return SummaryLine(grant_id, count, root)
-    fields = (terms.version, terms.purpose, terms.legal_basis)
-    amounts = (count, rows, size_bytes)
-    return ReceiptLine(grant_id, *fields, *amounts, root, terms.subjects_epoch, terms.mode)
+    return ReceiptLine(
+        grant_id=grant_id,
+        version=terms.version,
+        purpose=terms.purpose,
+        legal_basis=terms.legal_basis,
+        count=count,
+        rows=rows,
+        size_bytes=size_bytes,
+        items_root=root,
+        subjects_epoch=terms.subjects_epoch,
+        mode=terms.mode,
+    )
