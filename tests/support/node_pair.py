@@ -22,7 +22,8 @@ from ledger.types import LeafIndex
 from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.consumer.kinds import TableQuery
 from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.context import DepartmentContext

@@ -11,7 +11,8 @@ import pytest
 from contracts.catalogue import Description
 from contracts.grants import GrantDecision
 from node.admin.dev import _submit
-from node.gateway.exchange.consumer.client import CallRequest, DataResponse
+from node.gateway.exchange.consumer.client import CallRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.vault.entries import ConsumerEntry
 from support import services

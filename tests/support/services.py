@@ -24,7 +24,8 @@ from contracts.services import (
 )
 from ledger.codec import encode
 from node.admin.dev import YEAR_MS, _submit
-from node.gateway.exchange.consumer.client import CallRequest, DataResponse
+from node.gateway.exchange.consumer.client import CallRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.messages import HttpRequest
 from node.web.handlers.context import DepartmentContext

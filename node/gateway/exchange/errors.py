@@ -51,7 +51,3 @@ def raise_if_refused(refusal: Refusal | None) -> None:
     """Raise a contract's refusal as `ExchangeRefused`. Do nothing if there is none."""
     if refusal is not None:
         raise ExchangeRefused(refusal.code, refusal.detail)
-
-
-class IdempotencyConflict(Exception):
-    """The idempotency key was already used for a different export."""

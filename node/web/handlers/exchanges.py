@@ -5,7 +5,8 @@ from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, find_request_refusal
 from contracts.grants import Grant, get_grant
 from contracts.refusals import REFUSALS
-from node.gateway.exchange.consumer.client import DataRequest, DataResponse, encode_query
+from node.gateway.exchange.consumer.client import DataRequest, encode_query
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.request_query import parse_request_query
 from node.gateway.exchange.spool import ResultDiscarded
@@ -86,16 +87,14 @@ async def get_exchange_rows(
             f"no page starts at {start}; `start` is `next` from the previous page, not a row number"
         )
         raise Problem("not-found", detail)
-    grant_state = get_grant(department.node.executed_view(), received.grant_id)
+    grant_state = get_grant(department.node.executed_view(), received.authorization.grant_id)
     assert grant_state is not None, "every received result has a grant"
     check_may_use(department.name, token, grant_state)
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
     try:
-        await department.consumer.check_grant_valid(
-            received.grant_id, received.version, received.consents, timeout_s=timeout_s
-        )
+        await department.consumer.check_grant_valid(received.authorization, timeout_s=timeout_s)
     except ExchangeRefused as error:
-        raise exchange_problem(department, received.grant_id, error) from None
+        raise exchange_problem(department, received.authorization.grant_id, error) from None
     try:
         page = await _get_page(received, start)
     except ResultDiscarded:
@@ -142,12 +141,12 @@ def _read_page(received: DataResponse, start: int) -> ExchangeResult:
         exchange_id=received.exchange_id.hex(),
         fields=list(chunks[0].fields),
         rows=[list(row) for chunk in chunks for row in chunk.rows],
-        receipt_record=received.receipt_record.hex(),
-        height=received.height,
-        leaf_index=received.leaf_index,
+        receipt_record=received.receipt.record_id.hex(),
+        height=received.receipt.height,
+        leaf_index=received.receipt.leaf_index,
         next=stop if stop < received.chunks else None,
-        response_blinding=received.blinding.hex(),
-        request_blinding=received.request_blinding.hex(),
+        response_blinding=received.receipt.response_blinding.hex(),
+        request_blinding=received.receipt.request_blinding.hex(),
     )
 
 

@@ -2,9 +2,10 @@
 
 from contracts.grants import get_grant
 from ledger.tree import root_of
-from node.gateway.exchange.consumer.client import DataRequest, DataResponse, derive_owner
-from node.gateway.exchange.consumer.export_jobs import ExportJob, UnknownExport
-from node.gateway.exchange.errors import ExchangeRefused, IdempotencyConflict
+from node.gateway.exchange.consumer.client import DataRequest, derive_owner
+from node.gateway.exchange.consumer.data_response import DataResponse
+from node.gateway.exchange.consumer.export_jobs import ExportJob, ExportKeyReused, UnknownExport
+from node.gateway.exchange.errors import ExchangeRefused
 from node.replication.credentials.tokens import Token
 from node.web.handlers.catch_up import catch_up, get_usable_grant
 from node.web.handlers.context import DepartmentContext
@@ -36,7 +37,7 @@ async def start_export(
     )
     try:
         return department.export_jobs.start(request, idempotency_key)
-    except IdempotencyConflict:
+    except ExportKeyReused:
         raise Problem(
             "idempotency-key-reused", f"{idempotency_key} was used for another export"
         ) from None
@@ -75,21 +76,21 @@ def export_view(job: ExportJob) -> ExportView:
     elif job.response is not None:
         view.state = "ready"
         view.file = _describe_file(job.request, job.response)
-        view.warnings = list(job.response.warnings)
+        view.warnings = list(job.response.content.warnings)
     return view
 
 
 def _describe_file(request: DataRequest, response: DataResponse) -> ExportFile:
     return ExportFile(
         exchange_id=response.exchange_id.hex(),
-        media_type=response.media_type,
+        media_type=response.content.media_type,
         fields=list(request.fields or ()),
-        rows=response.rows,
+        rows=response.content.rows,
         size_bytes=response.size_bytes,
         content_root=root_of(response.result.hashes).hex(),
-        receipt_record=response.receipt_record.hex(),
-        height=response.height,
-        leaf_index=response.leaf_index,
-        response_blinding=response.blinding.hex(),
-        request_blinding=response.request_blinding.hex(),
+        receipt_record=response.receipt.record_id.hex(),
+        height=response.receipt.height,
+        leaf_index=response.receipt.leaf_index,
+        response_blinding=response.receipt.response_blinding.hex(),
+        request_blinding=response.receipt.request_blinding.hex(),
     )

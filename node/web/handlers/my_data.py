@@ -39,7 +39,8 @@ from ledger.errors import LedgerError
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 from node.errors import LocalizedText
-from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused, SignInRefused
 from node.privacy.access_logs.access_log import (
     ACCESS_LOG_RESPONSE,

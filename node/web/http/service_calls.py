@@ -13,7 +13,8 @@ from starlette.types import Receive, Scope, Send
 
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
-from node.gateway.exchange.consumer.client import CallRequest, DataResponse
+from node.gateway.exchange.consumer.client import CallRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.consumer.export_jobs import BARRIER_INTERVAL_S
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.protocols.calls import parse_request
@@ -158,14 +159,14 @@ def _report_changes(
     request: Request, parsed: ParsedRequest, received: DataResponse
 ) -> dict[str, str]:
     """Return the headers that say how a call differed from a direct one."""
-    assert received.head is not None, "the result of a call has a head"
+    assert received.content.head is not None, "the result of a call has a head"
     dropped = list_unforwarded_headers(request.headers.keys(), parsed.call)
-    dropped.update(received.head.dropped)
+    dropped.update(received.content.head.dropped)
     if parsed.operation.effect == "write":
         dropped.discard("idempotency-key")  # The nodes apply it themselves.
     changes = {
         "Concordat-Dropped-Headers": sorted(dropped),
-        "Concordat-Withheld": list(dict.fromkeys(received.head.withheld)),
+        "Concordat-Withheld": list(dict.fromkeys(received.content.head.withheld)),
     }
     return {header: ", ".join(names) for header, names in changes.items() if names}
 
@@ -173,7 +174,7 @@ def _report_changes(
 def _build_response(
     request: Request, department: DepartmentContext, token: Token, received: DataResponse
 ) -> Response:
-    head, result = received.head, received.result
+    head, result = received.content.head, received.result
     assert head is not None, "the result of a call has a head"
     size_bytes = received.size_bytes - len(result.chunk(0))
     has_body = request.method != "HEAD" and head.status not in (204, 304)
@@ -190,7 +191,7 @@ def _build_response(
         *((name.encode(), value.encode("latin-1")) for name, value in head.headers),
         *([(b"content-length", str(size_bytes).encode())] if has_body else []),
         (b"concordat-exchange", received.exchange_id.hex().encode()),
-        (b"concordat-receipt", received.receipt_record.hex().encode()),
+        (b"concordat-receipt", received.receipt.record_id.hex().encode()),
         (b"x-accel-buffering", b"no"),
         _SANDBOX,
     ]
@@ -207,12 +208,8 @@ async def _read_body(
         chunk = await asyncio.to_thread(received.result.chunk, number)
         if time.monotonic() >= barrier_due_s:
             barrier_due_s = time.monotonic() + BARRIER_INTERVAL_S
-            await department.consumer.check_grant_valid(
-                received.grant_id, received.version, received.consents, timeout_s=timeout_s
-            )
-        department.consumer.check_grant_locally(
-            received.grant_id, received.version, received.consents
-        )
+            await department.consumer.check_grant_valid(received.authorization, timeout_s=timeout_s)
+        department.consumer.check_grant_locally(received.authorization)
         yield chunk
 
 

@@ -29,7 +29,8 @@ from contracts.membership import AddIssuer, RetireDepartment
 from contracts.state import View, consumer_grants_list
 from node.admin.dev import YEAR_MS, _submit
 from node.admin.server.app import make_app
-from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
 from node.privacy.access_logs import portal_grants
 from node.system import lookup_rate_limiter

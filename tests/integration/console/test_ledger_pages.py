@@ -40,7 +40,7 @@ async def look_up(pair: Pair) -> tuple[str, str]:
     response = await pair.exchange(ADA)
     response.close()
     await catch_up(pair)
-    return response.exchange_id.hex(), response.receipt_record.hex()
+    return response.exchange_id.hex(), response.receipt.record_id.hex()
 
 
 @pytest.mark.parametrize("bound", ["SCAN_LEAVES_MAX", "PAGE_ROWS_MAX", "RECORDS_MAX"])

@@ -7,7 +7,7 @@ from typing import Any
 from support.node_pair import Pair
 
 from contracts.grants import get_grant
-from node.gateway.exchange.consumer.client import DataResponse
+from node.gateway.exchange.consumer.data_response import DataResponse
 
 LONG_WINDOW_MS = 600_000
 """A release window long enough for a slow machine."""

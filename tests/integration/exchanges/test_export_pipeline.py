@@ -26,7 +26,8 @@ from contracts.limits import Limits, round_up_count
 from integration.exchanges.large_results import set_limits, wait_for_counters
 from ledger.tree import leaf_hashes
 from node.admin.dev import _submit
-from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.messages import FILE_CHUNK_BYTES, RESUME
 from node.gateway.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
@@ -115,12 +116,12 @@ def test_export_is_one_file_under_one_receipt_and_survives_broken_connection(
         assert len(hashes) == CHUNKS and receipt.rows == round_up_count(len(rows))
         assert receipt.response == response_commitment(
             pair.consumer.node.ledger_id,
-            blinding=response.blinding,
+            blinding=response.receipt.response_blinding,
             media_type="text/csv",
             hashes=hashes,
         )
         response = await export(pair, "parquet")
-        assert response.media_type == "application/vnd.apache.parquet"
+        assert response.content.media_type == "application/vnd.apache.parquet"
         assert read_file(response).startswith(b"PAR1")
         await wait_for_counters(pair, 2)
         await wait_until_clean(pair)

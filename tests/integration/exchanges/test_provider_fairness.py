@@ -21,7 +21,8 @@ from ledger.genesis import Setting
 from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.provider.query_adapter import SHORT_QUERY_SUBJECTS_MAX, QueryAdapter
 from node.gateway.sources.base import Source

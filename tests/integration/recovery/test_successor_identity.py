@@ -234,7 +234,7 @@ async def look_up_ada(pair: Pair) -> None:
     query = {"where": {"id_number": ADA}}
     request = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
     response = await pair.consumer.consumer.exchange(request, timeout_s=10)
-    assert response.rows == 1
+    assert len(response.read_chunk().rows) == 1
     response.close()
 
 

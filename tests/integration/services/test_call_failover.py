@@ -44,8 +44,8 @@ class TwoProviderNodes:
         except ExchangeRefused as error:
             return error.code
         response.close()
-        assert response.head is not None
-        return response.head.status
+        assert response.content.head is not None
+        return response.content.head.status
 
     async def count_served(self, calls: int, target: str, body: bytes = b"") -> list[int]:
         """Make calls that must all succeed, and return how many each node served."""

@@ -59,7 +59,10 @@ def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path)
     async def commitments(harness: ServicePair) -> None:
         request = harness.build(CERTIFICATE, traceparent=TRACE)
         response = await harness.call(request)
-        assert response.head and dict(response.head.headers)["content-type"] == "application/pdf"
+        assert (
+            response.content.head
+            and dict(response.content.head.headers)["content-type"] == "application/pdf"
+        )
         assert read_body(response) == PDF
         [received], [receipt] = harness.service.received, harness.pair.receipts()
         assert received.target == "/api" + CERTIFICATE
@@ -74,9 +77,9 @@ def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path)
         }
         assert receipt.response == response_commitment(
             harness.pair.consumer.node.ledger_id,
-            blinding=response.blinding,
+            blinding=response.receipt.response_blinding,
             media_type=CALL_MEDIA_TYPE,
-            hashes=leaf_hashes([encode(response.head), PDF]),
+            hashes=leaf_hashes([encode(response.content.head), PDF]),
         )
         entry = dict(list_exchanges(harness.pair.consumer.vault))[response.exchange_id]
         assert isinstance(entry, ConsumerEntry) and parse_call(entry.query) == request.parsed.call
@@ -98,7 +101,7 @@ def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path)
 
     async def own_errors(harness: ServicePair) -> None:
         response = await harness.call(f"/persons/{UNKNOWN}")
-        assert response.head and response.head.status == 404
+        assert response.content.head and response.content.head.status == 404
         assert b"no such person" in read_body(response) and set(get_last_tagged(harness)) == {
             UNKNOWN
         }
@@ -106,7 +109,7 @@ def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path)
             reply = Reply(b"", status, {"Location": "/api/persons", "Retry-After": "0"})
             harness.service.respond = lambda _, reply=reply: reply  # type: ignore[misc]
             with closing(await harness.call(CERTIFICATE)) as response:
-                assert response.head and (response.head.status, response.chunks) == (status, 1)
+                assert (response.content.status, response.chunks) == (status, 1)
         assert len(harness.service.received) == 4
 
     async def narrow_grant(harness: ServicePair) -> None:

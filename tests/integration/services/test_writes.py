@@ -158,9 +158,9 @@ class CrashableCluster:
             response = await consumer.writes.send(request, key)
         except ExchangeRefused as error:
             return error.code
-        assert response.head is not None and self.reply is not None
+        assert response.content.head is not None and self.reply is not None
         assert json.loads(services.read_body(response)) == self.reply.content
-        return response.head.status
+        return response.content.head.status
 
     async def wait_until(self, condition: Callable[[], bool]) -> None:
         async for _ in self.nodes[VOTER].node.events.heights(-1, certified=True):

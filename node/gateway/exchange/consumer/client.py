@@ -20,12 +20,10 @@ from msgspec.structs import replace
 
 from common.error_codes import get_error_code, is_failure
 from contracts.catalogue import Dataset, Query, QueryRefused, get_dataset
-from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
+from contracts.consents import find_consent_refusal
 from contracts.consortium import may_act_for
 from contracts.exchanges import (
     QUERY_BYTES_MAX,
-    ROWS_MEDIA_TYPE,
-    Acknowledgement,
     ExchangeRequest,
     build_acknowledgement,
     commitment,
@@ -34,11 +32,16 @@ from contracts.exchanges import (
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.periods import period_of
 from contracts.refusals import Refusal
-from contracts.services import CALL_MEDIA_TYPE, ResponseHead, encode_call
+from contracts.services import encode_call
 from ledger.quotas import FairQuota, select_eviction
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.gateway.exchange.consumer.acknowledger import Acknowledger
 from node.gateway.exchange.consumer.balancer import READY_POLL_S, Failover, LoadBalancer
+from node.gateway.exchange.consumer.data_response import (
+    Authorization,
+    DataResponse,
+    VerifiedReceipt,
+)
 from node.gateway.exchange.consumer.kinds import (
     AccessLogQuery,
     Call,
@@ -59,12 +62,11 @@ from node.gateway.exchange.consumer.release_fetcher import (
     ReleaseFetcher,
 )
 from node.gateway.exchange.errors import ExchangeRefused
-from node.gateway.exchange.messages import CHUNK, Chunk
 from node.gateway.exchange.request_query import parse_request_query
 from node.gateway.exchange.span_attributes import describe_grant
 from node.gateway.exchange.spool import Spool, SpooledResult, SpoolFull
 from node.gateway.exchange.vault import Vault
-from node.gateway.exchange.vault.entries import ConsumerEntry, StoredFailure
+from node.gateway.exchange.vault.entries import ConsumerEntry
 from node.gateway.protocols.messages import ParsedRequest
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.runtime.node import Node
@@ -132,65 +134,6 @@ def derive_owner(application: str | None, token_name: str) -> str:
     An application's tokens share them, so that a retry survives a token rotation.
     """
     return f"token {token_name}" if application is None else f"app {application}"
-
-
-@dataclass(slots=True)
-class DataResponse:
-    """Verified data and the location of its receipt.
-
-    Read it chunk by chunk, then call `close`.
-
-    Attributes:
-        version: Version of the grant.
-        blinding: Opens the receipt's commitment to the content.
-        request_blinding: Opens its commitment to the fields and the query.
-        single_chunk: The decoded chunk, if the result is small and has only one.
-        media_type: Media type of the content, which the receipt commits to.
-        rows: The number of rows in a file, as the provider states it.
-        head: The status and headers of a service's response. The body starts with chunk 1.
-        consents: The consents on which the provider relied.
-        warnings: What a file leaves out, as the provider states it.
-        period: The retention period in which the exchange started.
-        acknowledgement: What this node verified. None if the response is a replay.
-    """
-
-    exchange_id: bytes
-    result: SpooledResult
-    receipt_record: bytes
-    height: int
-    leaf_index: int
-    grant_id: bytes
-    version: int
-    blinding: bytes
-    request_blinding: bytes
-    single_chunk: Chunk | None = None
-    media_type: str = ROWS_MEDIA_TYPE
-    rows: int = 0
-    head: ResponseHead | None = None
-    consents: ConsentSet = NO_CONSENTS
-    warnings: tuple[str, ...] = ()
-    period: int = 0
-    acknowledgement: Acknowledgement | None = None
-
-    @property
-    def size_bytes(self) -> int:
-        """The size of the content."""
-        return self.result.size_bytes
-
-    @property
-    def chunks(self) -> int:
-        """The number of chunks, at least 1."""
-        return self.result.count
-
-    def read_chunk(self, number: int = 0) -> Chunk:
-        """Return a decoded chunk of rows, 0 <= number < chunks. For files, use `result.chunk`."""
-        if self.single_chunk is not None:
-            return self.single_chunk
-        return CHUNK.decode(self.result.chunk(number))
-
-    def close(self) -> None:
-        """Discard the spooled data."""
-        self.result.discard()
 
 
 class _RetainedResponse(NamedTuple):
@@ -317,19 +260,18 @@ class Consumer:
         try:
             response = await self._try_nodes(caller, kind, progress)
         except asyncio.CancelledError:
-            if not isinstance(kind, Export):  # the caller stopped waiting for the provider
-                metrics.count_consumer_request(provider, "failed")
+            kind.record_cancellation(metrics)
             raise
         except Exception as error:
             is_denied = isinstance(error, ExchangeRefused) and not is_failure(error.code)
             metrics.count_consumer_request(provider, "denied" if is_denied else "failed")
             raise
-        if response.head is not None and response.head.status >= 500:
+        status = response.content.status
+        if status is not None and status >= 500:
             metrics.count_consumer_request(provider, "failed")
             return response
         metrics.count_consumer_request(provider, "served")
-        if not isinstance(kind, Export | AccessLogQuery):  # their duration depends on their size
-            metrics.consumer_latency.labels(provider).observe(self._now() - start_s)
+        kind.record_latency(metrics, self._now() - start_s)
         return response
 
     async def _try_nodes(
@@ -338,30 +280,37 @@ class Consumer:
         """Try the provider's nodes in a concurrency slot, until one serves or none is left."""
         if not self._slots.acquire(caller.actor):
             raise ExchangeRefused("busy", f"{self.in_flight} exchanges are in progress")
-        deadline_s = self._now() + kind.timeout_s
+        deadline = kind.start_deadline(self._node.config.limits)
+        spool = kind.choose_spool(rows=self._spool, files=self._export_spool)
         failover = Failover(
             self.balancer,
             kind.grant,
             key=kind.choose_routing_key(),
-            is_repeatable=kind.is_repeatable,
+            is_repeatable=kind.may_repeat(),
             has_short_deadline=kind.timeout_s < self._node.config.http.wait_timeout_ms / 1000,
-            deadline_s=deadline_s,
+            deadline_s=deadline.node_due_s,
         )
         try:
             with tracing.entry_span("run exchange"):
                 tracing.set_attributes(describe_grant(kind.grant))
-                await self._wait_until_ready(deadline_s)
+                await self._wait_until_ready(deadline.node_due_s)
                 while True:
                     node_id = await failover.choose_node()
                     request, entry = self._create_request(caller, kind, node_id)
-                    result = self._create_result(caller.actor, kind.grant, kind.expected.media_type)
-                    transfer = IncomingTransfer(result, kind.expected.media_type, progress)
-                    attempt = Attempt(kind, request, node_id, transfer, failover, deadline_s)
+                    result = spool.begin(owner=(caller.actor, kind.grant.request.provider))
+                    attempt = Attempt(
+                        kind=kind,
+                        request=request,
+                        node_id=node_id,
+                        transfer=IncomingTransfer(result, kind.expected.media_type, progress),
+                        failover=failover,
+                        deadline=deadline,
+                    )
                     try:
                         return await self._run_attempt(attempt, entry)
                     except ExchangeRefused as refusal:
                         failover.handle_failure(node_id, refusal, is_sent=attempt.is_sent)
-                        if kind.has_deadline and self._now() >= deadline_s:
+                        if not deadline.allows_retry():
                             raise failover.error from None
         except (SpoolFull, Unavailable) as error:  # this node's own, so no other node can help
             raise _to_refusal(error) from None
@@ -401,42 +350,39 @@ class Consumer:
         """
         kind, request, result = attempt.kind, attempt.request, attempt.transfer.result
         header = await self._fetcher.fetch(attempt)
-        entry.receipt_record = header.receipt_record
-        entry.response_blinding = header.response_blinding
-        entry.subjects = header.subjects
-        if kind.expected.media_type == CALL_MEDIA_TYPE:
-            entry.head = result.chunk(0)
+        entry.record_release(header, head=kind.get_encoded_head(result))
         stored = self._store_entry(request, entry, period)
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
-        receipt, height, leaf_index = await self._verifier.verify(
-            request, kind.grant, header, kind.expected, kind.timeout_s
+        receipt, location = await self._verifier.verify(
+            request,
+            kind.grant,
+            header,
+            expected=kind.expected,
+            hashes=kind.get_receipt_hashes(header),
+            timeout_s=kind.timeout_s,
         )
         await stored
         content = await kind.verify_content(Release(request, header, receipt, result))
-        status = None if content.head is None else content.head.status
-        self.balancer.record_response(attempt.node_id, kind.grant, status)
+        self.balancer.record_response(attempt.node_id, kind.grant, content.status)
         acknowledgement = build_acknowledgement(
             receipt, header.receipt_record, content.outcome_record
         )
         self.acknowledger.acknowledge(request.grant_id, acknowledgement)
-        return DataResponse(
-            exchange_id=request.exchange_id,
-            result=result,
-            receipt_record=header.receipt_record,
-            height=height,
-            leaf_index=leaf_index,
-            grant_id=request.grant_id,
-            version=request.grant_version,
-            blinding=header.response_blinding,
+        verified = VerifiedReceipt(
+            record_id=header.receipt_record,
+            height=location.height,
+            leaf_index=location.leaf_index,
             request_blinding=request.request_blinding,
-            single_chunk=content.single_chunk,
-            media_type=header.media_type,
-            rows=header.rows,
-            head=content.head,
-            consents=header.consents,
-            warnings=header.warnings,
+            response_blinding=header.response_blinding,
             period=period,
             acknowledgement=acknowledgement,
+        )
+        return DataResponse(
+            exchange_id=request.exchange_id,
+            authorization=Authorization(request.grant_id, request.grant_version, header.consents),
+            receipt=verified,
+            content=content,
+            result=result,
         )
 
     def _store_entry(
@@ -456,7 +402,7 @@ class Consumer:
     async def _store_failure(
         self, request: ExchangeRequest, entry: ConsumerEntry, period: int, refusal: ExchangeRefused
     ) -> None:
-        entry.failed = StoredFailure(refusal.code, refusal.detail, request.created_ms)
+        entry.record_failure(refusal.code, refusal.detail, requested_ms=request.created_ms)
         with suppress(Unavailable):
             await self._store_entry(request, entry, period)
 
@@ -475,9 +421,7 @@ class Consumer:
             raise ExchangeRefused("not-the-consumer", f"{grant.consumer} holds this grant")
         return grant
 
-    async def check_grant_valid(
-        self, grant_id: bytes, version: int, consents: ConsentSet, *, timeout_s: float
-    ) -> None:
+    async def check_grant_valid(self, authorization: Authorization, *, timeout_s: float) -> None:
         """Check, after a read barrier, that data under this grant version may still be delivered.
 
         Raises:
@@ -488,10 +432,11 @@ class Consumer:
             raise ExchangeRefused(
                 "no-leader", "no leader could confirm that the grant is still valid"
             )
-        self.check_grant_locally(grant_id, version, consents)
+        self.check_grant_locally(authorization)
 
-    def check_grant_locally(self, grant_id: bytes, version: int, consents: ConsentSet) -> None:
+    def check_grant_locally(self, authorization: Authorization) -> None:
         """Like `check_grant_valid`, but against this node's state, which may be stale."""
+        grant_id, version, consents = authorization
         view = self._node.executed_view()
         now_ms = self._node.ledger_clock.now_ms()
         grant = get_grant(view, grant_id)
@@ -512,7 +457,7 @@ class Consumer:
         Raises:
             ExchangeRefused: The spool is full or its disk is unavailable.
         """
-        result = self._create_result(app, grant, ROWS_MEDIA_TYPE)
+        result = self._spool.begin(owner=(app, grant.request.provider))
 
         def fill() -> None:
             for chunk in chunks:
@@ -570,10 +515,6 @@ class Consumer:
     @staticmethod
     def _now() -> float:
         return asyncio.get_running_loop().time()
-
-    def _create_result(self, actor: str, grant: Grant, media_type: str) -> SpooledResult:
-        spool = self._spool if media_type == ROWS_MEDIA_TYPE else self._export_spool
-        return spool.begin(owner=(actor, grant.request.provider))
 
     def _parse_query(
         self, data_request: DataRequest

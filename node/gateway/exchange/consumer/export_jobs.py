@@ -17,8 +17,9 @@ from dataclasses import dataclass, replace
 import structlog
 
 from ledger.quotas import FairQuota
-from node.gateway.exchange.consumer.client import Consumer, DataRequest, DataResponse, derive_owner
-from node.gateway.exchange.errors import ExchangeRefused, IdempotencyConflict
+from node.gateway.exchange.consumer.client import Consumer, DataRequest, derive_owner
+from node.gateway.exchange.consumer.data_response import DataResponse
+from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.messages import FILE_CHUNK_BYTES
 from node.gateway.exchange.spool import ResultDiscarded
 from node.replication.runtime.node import Node
@@ -44,6 +45,10 @@ log = structlog.get_logger("concordat.exchange")
 
 class UnknownExport(Exception):
     """The caller has no such job. The message gives the possible reasons."""
+
+
+class ExportKeyReused(Exception):
+    """The idempotency key was already used for a different export."""
 
 
 @dataclass(slots=True)
@@ -75,6 +80,23 @@ class ExportJob:
             return self.failure is not None
         return self.response.result.is_evictable
 
+    def record_progress(self, received_bytes: int, total_bytes: int) -> None:
+        """Record how much of the file has arrived."""
+        self.received_bytes = received_bytes
+        self.total_bytes = total_bytes
+
+    def complete(self, response: DataResponse) -> None:
+        """Make a running job ready."""
+        self.response = response
+        self.record_progress(response.size_bytes, response.size_bytes)
+
+    def fail(self, failure: ExchangeRefused) -> None:
+        """Fail a running or ready job, and discard its file."""
+        response, self.response = self.response, None
+        self.failure = failure
+        if response is not None:
+            response.close()
+
 
 class ExportJobs:
     """Runs a department's export jobs, and retains their files for download."""
@@ -100,13 +122,13 @@ class ExportJobs:
 
         Raises:
             ExchangeRefused: `busy`, because the owner or the node has too many jobs.
-            IdempotencyConflict: The key was used for a different request.
+            ExportKeyReused: The key was used for a different request.
         """
         owner = derive_owner(request.application, request.actor)
         for job in [job for job in self._jobs.values() if job.owner == owner]:
             if idempotency_key is not None and job.idempotency_key == idempotency_key:
                 if replace(job.request, actor=request.actor) != request:
-                    raise IdempotencyConflict
+                    raise ExportKeyReused
                 self._refresh(job)
                 if job.export_id in self._jobs and job.failure is None:
                     return job
@@ -142,7 +164,7 @@ class ExportJobs:
         self._tasks.pop(job.export_id).cancel()
         if job.expires_at_ms is None:
             self._running_quota.release(job.owner)
-            job.failure = ExchangeRefused("cancelled", "the export was deleted")
+            job.fail(ExchangeRefused("cancelled", "the export was deleted"))
         if job.response is not None:
             job.response.close()
 
@@ -169,9 +191,7 @@ class ExportJobs:
                 raise job.failure or error from None
             if time.monotonic() >= barrier_due_s:
                 barrier_due_s = time.monotonic() + BARRIER_INTERVAL_S
-                await self._consumer.check_grant_valid(
-                    response.grant_id, response.version, response.consents, timeout_s=timeout_s
-                )
+                await self._consumer.check_grant_valid(response.authorization, timeout_s=timeout_s)
             self._refresh(job)
             if job.failure is not None:
                 raise job.failure
@@ -191,29 +211,19 @@ class ExportJobs:
             self.delete(job)
             return
         try:
-            self._consumer.check_grant_locally(
-                response.grant_id, response.version, response.consents
-            )
+            self._consumer.check_grant_locally(response.authorization)
         except ExchangeRefused as error:
-            job.response = None
-            job.failure = error
-            response.close()
+            job.fail(error)
 
     async def _run(self, job: ExportJob) -> None:
         """Run the export, then retain the job until it expires. `delete` cancels this task."""
-
-        def progress(received_bytes: int, total_bytes: int) -> None:
-            job.received_bytes = received_bytes
-            job.total_bytes = total_bytes
-
         try:
-            job.response = await self._consumer.export(job.request, progress=progress)
-            progress(job.response.size_bytes, job.response.size_bytes)
+            job.complete(await self._consumer.export(job.request, progress=job.record_progress))
         except ExchangeRefused as error:
-            job.failure = error
+            job.fail(error)
         except Exception:
             log.exception("an export failed", export_id=job.export_id)
-            job.failure = ExchangeRefused("cancelled", "an internal error; see this node's log")
+            job.fail(ExchangeRefused("cancelled", "an internal error; see this node's log"))
         if job.export_id not in self._jobs:  # the export outlived its cancellation
             if job.response is not None:
                 job.response.close()

@@ -24,7 +24,7 @@ import structlog
 from contracts.exchanges import Acknowledgement
 from ledger.quotas import FairEvictionIndex
 from node.errors import Unavailable
-from node.gateway.exchange.consumer.client import DataResponse
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.vault.scopes import ScopeRegistry
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage.group_commit import GroupCommitWriter
@@ -51,7 +51,7 @@ _CHUNK_NUMBER_BYTES = 4
 
 
 class IdempotencyEntry(msgspec.Struct, frozen=True):
-    """A stored response without its content. See `DataResponse` for the other attributes.
+    """A stored response without its content. See `data_response` for the other attributes.
 
     Attributes:
         app: Name of the application's token.
@@ -115,22 +115,22 @@ class IdempotencyStore:
 
         The response is delivered anyway. A retry then gets only the write's outcome.
         """
-        assert response.acknowledgement is not None, "a replay is not stored again"
+        assert response.receipt.acknowledgement is not None, "a replay is not stored again"
         entry = IdempotencyEntry(
             app=app,
             expires_ms=self._now_ms() + RETAINED_MS,
             voided=voided,
             exchange_id=response.exchange_id,
-            version=response.version,
-            grant_id=response.grant_id,
-            receipt_record=response.receipt_record,
-            height=response.height,
-            leaf_index=response.leaf_index,
+            version=response.authorization.version,
+            grant_id=response.authorization.grant_id,
+            receipt_record=response.receipt.record_id,
+            height=response.receipt.height,
+            leaf_index=response.receipt.leaf_index,
             chunks=response.chunks,
             size_bytes=response.size_bytes,
-            blinding=response.blinding,
-            request_blinding=response.request_blinding,
-            acknowledgement=response.acknowledgement,
+            blinding=response.receipt.response_blinding,
+            request_blinding=response.receipt.request_blinding,
+            acknowledgement=response.receipt.acknowledgement,
         )
         try:
             await self._write(entry, response)
@@ -139,7 +139,9 @@ class IdempotencyStore:
 
     async def _write(self, entry: IdempotencyEntry, response: DataResponse) -> None:
         exchange_id, result = entry.exchange_id, response.result
-        location = await self._locate(exchange_id, Scope(response.grant_id, response.period))
+        location = await self._locate(
+            exchange_id, Scope(response.authorization.grant_id, response.receipt.period)
+        )
         if location is None or not self._admit(location, entry):
             return
         puts = self._encrypt(b"a" + location, _ENCODER.encode(entry))

@@ -3,14 +3,21 @@
 import re
 import secrets
 from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from contracts.access_modes import accessed_fields, classify_query, named_fields
 from contracts.catalogue import Dataset, Query
 from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE, ExchangeRequest, Receipt
 from contracts.grants import Grant
-from contracts.services import CALL_MEDIA_TYPE, SAFE_METHODS, ResponseHead
+from contracts.services import CALL_MEDIA_TYPE, SAFE_METHODS
 from ledger.codec import encode
+from ledger.tree import leaf_hash
+from node.config import LimitsSection
+from node.gateway.exchange.consumer.data_response import (
+    Content,
+)
+from node.gateway.exchange.consumer.deadlines import Deadline, StrictDeadline
 from node.gateway.exchange.consumer.receipt_verifier import (
     Expected,
     ReceiptVerifier,
@@ -24,11 +31,11 @@ from node.gateway.exchange.messages import (
     CALL_METHOD,
     INLINE_BODY_BYTES_MAX,
     CallEnvelope,
-    Chunk,
     ReleaseHeader,
 )
-from node.gateway.exchange.spool import SpooledResult
+from node.gateway.exchange.spool import Spool, SpooledResult
 from node.gateway.protocols.messages import ParsedRequest
+from node.replication.runtime.metrics import Metrics
 from node.system import tracing
 from node.system.threads import in_thread
 
@@ -42,37 +49,19 @@ class Release(NamedTuple):
     result: SpooledResult
 
 
-class Content(NamedTuple):
-    """The parts of a result that were decoded to verify it. See `client.DataResponse`.
-
-    Attributes:
-        outcome_record: For a write, the id of the verified `write.outcome` record.
-    """
-
-    single_chunk: Chunk | None = None
-    head: ResponseHead | None = None
-    outcome_record: bytes | None = None
-
-
 class ExchangeKind(ABC):
     """One request of an application, which may take several attempts.
+
+    The pipeline calls the same methods for every kind, and a kind overrides those that differ.
 
     Attributes:
         template: The request without the ids, commitments and times of an attempt.
         expected: What the request determines about its receipt.
         timeout_s: How long to wait for a node, and then for the receipt in this node's ledger.
-        has_deadline: Whether `timeout_s` also limits the wait for the response.
-        is_repeatable: Whether another node may execute it a second time.
-        may_resend: Whether it may be sent again to a node that no longer knows it.
-        is_cancellable: Whether the provider is told to stop reading when the caller gives up.
         body: The request body of a service call.
         traceparent: The application's trace context, or empty.
     """
 
-    has_deadline = False
-    is_repeatable = True
-    may_resend = True
-    is_cancellable = False
     body = b""
     traceparent = ""
 
@@ -83,6 +72,22 @@ class ExchangeKind(ABC):
         self.grant = grant
         self.expected = expected
         self.timeout_s = timeout_s
+
+    def start_deadline(self, limits: LimitsSection) -> Deadline:
+        """Start the timeout. By default, a response may take as long as an export."""
+        return Deadline(self.timeout_s, extension_s=limits.export_timeout_ms / 1000)
+
+    def may_repeat(self) -> bool:
+        """Return True if another node may execute the request a second time."""
+        return True
+
+    def may_resend(self) -> bool:
+        """Return True if the request may be sent again to a node that no longer knows it."""
+        return True
+
+    def choose_spool(self, *, rows: Spool, files: Spool) -> Spool:
+        """Return the spool for the result. Files must not take the space of rows."""
+        return rows if self.expected.media_type == ROWS_MEDIA_TYPE else files
 
     def choose_routing_key(self) -> bytes | None:
         """Return the rendezvous key."""
@@ -100,15 +105,34 @@ class ExchangeKind(ABC):
         """Return the method and the body of the RPC that carries the signed request."""
         return "exchange", signed
 
+    async def abandon(self, close: Callable[[], Awaitable[None]]) -> None:
+        """Give up an attempt that has no response. `close` would tell the provider to stop."""
+        del close
+
+    def get_encoded_head(self, result: SpooledResult) -> bytes | None:
+        """Return the part of the result that the vault keeps (`ConsumerEntry.head`), if any."""
+        del result
+        return None
+
+    def get_receipt_hashes(self, header: ReleaseHeader) -> Sequence[bytes]:
+        """Return the hashes of the chunks that the receipt must commit to."""
+        return header.hashes
+
     @abstractmethod
     async def verify_content(self, release: Release) -> Content:
         """Verify the result against its receipt, or raise `ExchangeRefused`."""
 
+    def record_latency(self, metrics: Metrics, latency_s: float) -> None:
+        """Record how long a served request took."""
+        metrics.consumer_latency.labels(self.grant.request.provider).observe(latency_s)
 
-class TableQuery(ExchangeKind):
-    """A lookup or a search."""
+    def record_cancellation(self, metrics: Metrics) -> None:
+        """Count a failure, because the caller stopped waiting for the provider."""
+        metrics.count_consumer_request(self.grant.request.provider, "failed")
 
-    has_deadline = True
+
+class _DatasetRead(ExchangeKind):
+    """A request that consists of fields and a query."""
 
     def __init__(
         self,
@@ -132,30 +156,53 @@ class TableQuery(ExchangeKind):
         """Verify the fields and the number of the rows."""
         request, _, receipt, result = release
         if result.is_small:
-            return Content(verify_rows(request, receipt, result))
-        return Content(await in_thread(verify_rows, request, receipt, result))
+            chunk = verify_rows(request, receipt, result)
+        else:
+            chunk = await in_thread(verify_rows, request, receipt, result)
+        return Content(ROWS_MEDIA_TYPE, single_chunk=chunk)
 
 
-class AccessLogQuery(TableQuery):
+class TableQuery(_DatasetRead):
+    """A lookup or a search."""
+
+    def start_deadline(self, limits: LimitsSection) -> Deadline:
+        """Apply the caller's timeout to the response too."""
+        del limits
+        return StrictDeadline(self.timeout_s)
+
+
+class AccessLogQuery(_DatasetRead):
     """A portal's request for one period of a person's access log, which can take long to prove."""
-
-    has_deadline = False
 
     def choose_routing_key(self) -> None:
         """Prefer one node, which also enforces the rate limit per person."""
 
+    def record_latency(self, metrics: Metrics, latency_s: float) -> None:
+        """Record nothing, because the duration depends on the size of the log."""
 
-class Export(TableQuery):
-    """A copy of a table. It can take an hour and a large part of a quota, so it is not repeated."""
 
-    has_deadline = False
-    is_repeatable = False
-    is_cancellable = True
+class Export(_DatasetRead):
+    """A copy of a table, as a file."""
+
+    def may_repeat(self) -> bool:
+        """Return False, because an export can take an hour and a large part of a quota."""
+        return False
+
+    async def abandon(self, close: Callable[[], Awaitable[None]]) -> None:
+        """Tell the provider to stop reading."""
+        await close()
 
     async def verify_content(self, release: Release) -> Content:
         """Verify the size of the file."""
-        verify_file(release.receipt, release.result, rows=release.header.rows)
-        return Content()
+        _, header, receipt, result = release
+        verify_file(receipt, result, rows=header.rows)
+        return Content(header.media_type, rows=header.rows, warnings=header.warnings)
+
+    def record_latency(self, metrics: Metrics, latency_s: float) -> None:
+        """Record nothing, because the duration depends on the size of the table."""
+
+    def record_cancellation(self, metrics: Metrics) -> None:
+        """Count nothing, because deleting an export job is no failure of the provider."""
 
 
 class Call(ExchangeKind):
@@ -179,22 +226,33 @@ class Call(ExchangeKind):
         )
         super().__init__(template, grant, expected, timeout_s)
         self._method = parsed.call.method
-        self.is_repeatable = operation.effect == "read" and self._method in SAFE_METHODS
-        self.may_resend = operation.may_resend
+        self._operation = operation
         self.body = parsed.body
         if re.match(tracing.TRACEPARENT_PATTERN, traceparent):
             self.traceparent = traceparent
+
+    def may_repeat(self) -> bool:
+        """Return True if the HTTP method is safe."""
+        return self._method in SAFE_METHODS
+
+    def may_resend(self) -> bool:
+        """Return True if the operation allows it."""
+        return self._operation.may_resend
 
     def build_rpc(self, signed: bytes) -> tuple[str, bytes]:
         """Add the request body, unless it is so large that the provider must fetch it."""
         inline = self.body if len(self.body) <= INLINE_BODY_BYTES_MAX else b""
         return CALL_METHOD, encode(CallEnvelope(signed, inline, self.traceparent))
 
+    def get_encoded_head(self, result: SpooledResult) -> bytes:
+        """Return the status and headers, without which the body cannot be proven."""
+        return result.chunk(0)
+
     async def verify_content(self, release: Release) -> Content:
         """Verify the head of the response, and its body like a file."""
         head = read_head(self._method, release.result)
         verify_file(release.receipt, release.result, rows=1, start=1)
-        return Content(head=head)
+        return Content(CALL_MEDIA_TYPE, head=head)
 
 
 class Write(Call):
@@ -219,9 +277,18 @@ class Write(Call):
         self._blinding = blinding
         self._verifier = verifier
 
+    def may_repeat(self) -> bool:
+        """Return False, whatever the HTTP method."""
+        return False
+
     def choose_blinding(self) -> bytes:
         """Keep the write's id, so that the ledger refuses a second execution at any node."""
         return self._blinding
+
+    def get_receipt_hashes(self, header: ReleaseHeader) -> Sequence[bytes]:
+        """Return the hash of one empty chunk, because the receipt precedes the response."""
+        del header
+        return (leaf_hash(b""),)
 
     async def verify_content(self, release: Release) -> Content:
         """Verify the response against the certified outcome."""
@@ -230,4 +297,4 @@ class Write(Call):
         verify_chunk_sizes(result.sizes[1:])
         verify_amounts(receipt, rows=1, size_bytes=0)
         await self._verifier.verify_outcome(request, self.grant, header, head, self.timeout_s)
-        return Content(head=head, outcome_record=header.outcome_record)
+        return Content(CALL_MEDIA_TYPE, head=head, outcome_record=header.outcome_record)

@@ -26,7 +26,7 @@ from contracts.writes import WriteOutcome, call_commitment, derive_write_id
 from ledger.errors import Malformed, ProofMismatch
 from ledger.proofs import check_inclusion
 from ledger.records import parse_leaf
-from ledger.store_keys import read_leaf
+from ledger.store_keys import RecordLocation, read_leaf
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, TreeSize
 from node.gateway.exchange.errors import ExchangeRefused
@@ -75,16 +75,18 @@ class ReceiptVerifier:
         request: ExchangeRequest,
         grant: Grant,
         header: ReleaseHeader,
+        *,
         expected: Expected,
+        hashes: Sequence[bytes],
         timeout_s: float,
-    ) -> tuple[Receipt, int, int]:
+    ) -> tuple[Receipt, RecordLocation]:
         """Verify a release header against the certified receipt (promise P1) and the grant.
 
         An honest provider would have refused, and recorded, any request that exceeds the grant.
         For a write, the caller must also verify the content with `verify_outcome`.
 
-        Returns:
-            The receipt, its block height and its leaf index.
+        Args:
+            hashes: Those of the chunks that the receipt must commit to.
 
         Raises:
             ExchangeRefused: The receipt is missing or does not match, or a field is not granted.
@@ -106,8 +108,6 @@ class ReceiptVerifier:
             or receipt.application != request.application
         ):
             raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another request")
-        # The receipt of a write precedes its response, so it commits to one empty chunk.
-        hashes = (leaf_hash(b""),) if expected.mode == "write" else header.hashes
         if receipt.response != self._commit_to_response(header, hashes):
             raise ExchangeRefused("receipt-mismatch", "the content does not match the receipt")
         if header.media_type != expected.media_type:
@@ -117,7 +117,7 @@ class ReceiptVerifier:
         if expected.named and not await self._has_subjects(expected, header, receipt, line):
             detail = "the receipt's data subjects differ from those in the request"
             raise ExchangeRefused("receipt-mismatch", detail)
-        return receipt, location.height, location.leaf_index
+        return receipt, location
 
     @tracing.traced("verify receipt")
     async def verify_outcome(

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -20,6 +21,7 @@ from ledger.errors import Malformed
 from ledger.statements import exchange_request_statement
 from ledger.types import NodeId
 from node.gateway.exchange.consumer.balancer import Failover
+from node.gateway.exchange.consumer.deadlines import Deadline
 from node.gateway.exchange.consumer.kinds import ExchangeKind
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.messages import (
@@ -144,12 +146,11 @@ class IncomingTransfer:
             self._progress(self.result.size_bytes, self.header.size_bytes)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Attempt:
     """One exchange with one of the provider's nodes.
 
     Attributes:
-        deadline_s: Event loop time at which the caller's timeout ends.
         is_sent: Whether the node may have received the request.
     """
 
@@ -158,7 +159,7 @@ class Attempt:
     node_id: NodeId
     transfer: IncomingTransfer
     failover: Failover
-    deadline_s: float
+    deadline: Deadline
     is_sent: bool = False
 
     @property
@@ -192,8 +193,10 @@ class ReleaseFetcher:
             return await transfer.finish()
         finally:
             del self._attempts[attempt.request.exchange_id]
-            if transfer.is_long or (attempt.kind.is_cancellable and transfer.header is None):
+            if transfer.is_long:
                 await self._close(attempt)
+            elif transfer.header is None:
+                await attempt.kind.abandon(partial(self._close, attempt))
 
     async def serve_body(self, sender: bytes, exchange_id: bytes) -> AsyncIterator[bytes]:
         """Handle the `call-body` RPC: yield a request body to the node that received its call."""
@@ -223,7 +226,7 @@ class ReleaseFetcher:
         try:
             await self._network.get_rpc_client(
                 attempt.node_id,
-                timeout_s=max(SILENCE_S, attempt.deadline_s - _now_s()),
+                timeout_s=max(SILENCE_S, attempt.deadline.node_due_s - _now_s()),
                 silence_s=SILENCE_S if attempt.failover.has_other_node else None,
             )
         except PeerUnavailable as error:
@@ -233,9 +236,6 @@ class ReleaseFetcher:
     async def _receive_in_time(self, attempt: Attempt) -> None:
         """Wait for the header until the deadline. After it, the release has its own timeouts."""
         kind, transfer = attempt.kind, attempt.transfer
-        deadline_s = attempt.deadline_s
-        if not kind.has_deadline:
-            deadline_s += self._node.config.limits.export_timeout_ms / 1000
         window_s = get_setting(self._node.executed_view(), "release-window-ms") / 1000
 
         def extend() -> None:
@@ -243,7 +243,7 @@ class ReleaseFetcher:
             timeout.reschedule(_now_s() + allowed_s)
 
         try:
-            async with asyncio.timeout_at(deadline_s) as timeout:
+            async with asyncio.timeout_at(attempt.deadline.response_due_s) as timeout:
                 await self._receive(attempt, extend)
         except TimeoutError:
             raise self._explain_timeout(attempt) from None
@@ -277,8 +277,7 @@ class ReleaseFetcher:
         if is_resumption:
             method, body = "resume", encode(Resume(request.exchange_id, transfer.result.count))
         else:
-            left_ms = max(1, round(1000 * (attempt.deadline_s - _now_s())))
-            signed = self.sign(request, timeout_ms=left_ms if kind.has_deadline else 0)
+            signed = self.sign(request, timeout_ms=attempt.deadline.get_provider_timeout_ms())
             method, body = kind.build_rpc(signed)
         return self._network.call(
             attempt.node_id,
@@ -311,10 +310,8 @@ class ReleaseFetcher:
         if (reason := self._node.cut_off_reason) is not None:  # the quorum may be lost
             detail = f"the request was sent, but no receipt arrived in time; {reason}"
             return ExchangeRefused("no-leader", detail)
-        setting = "this node's operator can raise `limits.export_timeout_ms`"
-        if attempt.kind.has_deadline:
-            setting = "raise the request's `timeout_ms` or this node's `http.wait_timeout_ms`"
-        detail = f"the provider's node is connected, but had no response in time; {setting}"
+        remedy = attempt.deadline.remedy
+        detail = f"the provider's node is connected, but had no response in time; {remedy}"
         return ExchangeRefused("deadline-exceeded", detail)
 
     def _is_responsive(self, attempt: Attempt) -> bool:
@@ -347,7 +344,7 @@ def _check_may_resend(
     """
     code, detail = error.code, error.detail
     is_forgotten = is_resumption and code == "unknown-exchange"
-    if is_forgotten and attempt.transfer.header is None and attempt.kind.may_resend:
+    if is_forgotten and attempt.transfer.header is None and attempt.kind.may_resend():
         return
     is_first_response = not is_resumption and not failures
     is_lost = code in ("repeated-exchange", "unknown-exchange")

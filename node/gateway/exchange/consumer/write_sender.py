@@ -10,9 +10,8 @@ from typing import Literal
 import structlog
 
 from common.error_codes import get_error_code
-from contracts.consents import NO_CONSENTS
 from contracts.periods import period_of
-from contracts.services import encode_write
+from contracts.services import CALL_MEDIA_TYPE, encode_write
 from contracts.writes import (
     Outcome,
     WriteState,
@@ -22,7 +21,13 @@ from contracts.writes import (
     get_write,
 )
 from node.errors import Unavailable, describe_unavailable
-from node.gateway.exchange.consumer.client import CallRequest, Consumer, DataResponse, derive_owner
+from node.gateway.exchange.consumer.client import CallRequest, Consumer, derive_owner
+from node.gateway.exchange.consumer.data_response import (
+    Authorization,
+    Content,
+    DataResponse,
+    VerifiedReceipt,
+)
 from node.gateway.exchange.consumer.idempotency_store import IdempotencyEntry, IdempotencyStore
 from node.gateway.exchange.errors import ExchangeRefused, WriteNotRepeated
 from node.gateway.exchange.messages import RESPONSE_HEAD
@@ -164,9 +169,8 @@ class WriteSender:
             ExchangeRefused: The grant has ended or was amended, or the spool is full.
             StoreCorrupt: The response cannot be read.
         """
-        await self._consumer.check_grant_valid(
-            entry.grant_id, entry.version, NO_CONSENTS, timeout_s=self._timeout_s
-        )
+        authorization = Authorization(entry.grant_id, entry.version)
+        await self._consumer.check_grant_valid(authorization, timeout_s=self._timeout_s)
         grant = self._consumer.get_grant(entry.grant_id)
         if grant.voided != entry.voided and await in_thread(
             is_voided,
@@ -180,17 +184,19 @@ class WriteSender:
         chunks = (self._store.read_chunk(entry.exchange_id, each) for each in range(entry.chunks))
         result = await self._consumer.restore(grant, entry.app, chunks)
         self._consumer.acknowledger.acknowledge_once(entry.grant_id, entry.acknowledgement)
-        return DataResponse(
-            exchange_id=entry.exchange_id,
-            result=result,
-            receipt_record=entry.receipt_record,
+        receipt = VerifiedReceipt(
+            record_id=entry.receipt_record,
             height=entry.height,
             leaf_index=entry.leaf_index,
-            grant_id=entry.grant_id,
-            version=entry.version,
-            blinding=entry.blinding,
             request_blinding=entry.request_blinding,
-            head=RESPONSE_HEAD.decode(result.chunk(0)),
+            response_blinding=entry.blinding,
+        )
+        return DataResponse(
+            exchange_id=entry.exchange_id,
+            authorization=authorization,
+            receipt=receipt,
+            content=Content(CALL_MEDIA_TYPE, head=RESPONSE_HEAD.decode(result.chunk(0))),
+            result=result,
         )
 
 

@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 
 from contracts.exchanges import TagGroup
-from node.gateway.exchange.messages import SubjectProofs
+from node.gateway.exchange.messages import ReleaseHeader, SubjectProofs
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.storage.scope_schedule import Scope
 
@@ -75,6 +75,17 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     failed: StoredFailure | None = None
     application: str | None = None
     head: bytes | None = None
+
+    def record_release(self, header: ReleaseHeader, *, head: bytes | None) -> None:
+        """Add the openings that the provider has sent. They are not verified yet."""
+        self.receipt_record = header.receipt_record
+        self.response_blinding = header.response_blinding
+        self.subjects = header.subjects
+        self.head = head
+
+    def record_failure(self, code: str, detail: str, *, requested_ms: int) -> None:
+        """Add the reason why the application received no data."""
+        self.failed = StoredFailure(code, detail, requested_ms)
 
 
 Entry = ProviderEntry | ConsumerEntry

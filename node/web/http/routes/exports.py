@@ -87,7 +87,7 @@ async def get_export_content(
         raise refusal_problem(job.failure)
     if job.response is None:
         raise Problem("export-not-ready", "the export is still running", retry_after_ms=1_000)
-    media_type, size_bytes = job.response.media_type, job.response.size_bytes
+    media_type, size_bytes = job.response.content.media_type, job.response.size_bytes
     etag = f'"{job.response.exchange_id.hex()}"'
     span = parse_range(byte_range, size_bytes) if if_range in (None, etag) else None
     headers = {

@@ -10,17 +10,20 @@ import pytest
 from support.event_loop import run
 
 from node.gateway.exchange.consumer import export_jobs
-from node.gateway.exchange.consumer.client import DataRequest, DataResponse
+from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.consumer.export_jobs import (
     JOBS_MAX,
     RUNNING_MAX,
     ExportJob,
     ExportJobs,
+    ExportKeyReused,
     UnknownExport,
 )
-from node.gateway.exchange.errors import ExchangeRefused, IdempotencyConflict
+from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.messages import FILE_CHUNK_BYTES
 from node.gateway.exchange.spool import Spool
+from unit.node.gateway.exchange.consumer.responses import build_response
 
 ZERO = bytes(32)
 REQUEST = DataRequest(ZERO, "dpv:Research", "A-1", {}, None, "token-1", application="nightly")
@@ -46,7 +49,7 @@ class Harness:
         for chunk in self.chunks:
             result.add(chunk)
         result.finish()
-        return DataResponse(ZERO, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO)
+        return build_response(ZERO, result)
 
     def check_grant_locally(self, *_: object) -> None:
         pass
@@ -87,7 +90,7 @@ def test_key_belongs_to_one_request_and_a_failed_job_is_run_again(tmp_path: Path
     async def main() -> None:
         harness = Harness(tmp_path)
         failed = await harness.start("key", case="fails")
-        with pytest.raises(IdempotencyConflict):
+        with pytest.raises(ExportKeyReused):
             await harness.start("key")
         assert failed.failure and await harness.start("key", case="fails") is not failed
         await harness.jobs.stop()

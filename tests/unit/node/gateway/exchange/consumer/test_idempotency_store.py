@@ -7,18 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from contracts.exchanges import Acknowledgement
 from node.admin.init import init_node
 from node.gateway.exchange.consumer import idempotency_store
-from node.gateway.exchange.consumer.client import DataResponse
 from node.gateway.exchange.spool import Spool
 from node.gateway.exchange.vault import Vault
 from node.replication.credentials.identity import load_identity
 from node.system.active_alarms import Alarms
+from unit.node.gateway.exchange.consumer.responses import build_response
 
 CHUNKS = 12
-ZERO = bytes(32)
-ACKNOWLEDGEMENT = Acknowledgement(ZERO, ZERO, ZERO, ZERO, ZERO)
 
 
 def now_ms() -> int:
@@ -44,9 +41,7 @@ def test_response_evicted_while_being_written_leaves_no_chunks(
             for _ in range(CHUNKS):
                 result.add(os.urandom(250_000))
             result.finish()
-            received = DataResponse(
-                name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO, acknowledgement=ACKNOWLEDGEMENT
-            )
+            received = build_response(name, result)
             await store.put(received, app="app", voided=0)
             received.close()
 
@@ -73,9 +68,7 @@ def test_small_multi_chunk_response_is_stored_completely(tmp_path: Path) -> None
         for chunk in chunks:
             result.add(chunk)
         result.finish()
-        received = DataResponse(
-            name, result, ZERO, 1, 1, ZERO, 1, ZERO, ZERO, acknowledgement=ACKNOWLEDGEMENT
-        )
+        received = build_response(name, result)
         await store.put(received, app="app", voided=0)
         assert [store.read_chunk(name, number) for number in range(2)] == chunks
         received.close()
