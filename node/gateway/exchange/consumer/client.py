@@ -51,9 +51,7 @@ from node.gateway.exchange.consumer.kinds import (
     TableQuery,
     Write,
 )
-from node.gateway.exchange.consumer.receipt_verifier import (
-    ReceiptVerifier,
-)
+from node.gateway.exchange.consumer.receipt_verifier import ReceiptVerifier
 from node.gateway.exchange.consumer.release_fetcher import (
     LONG_IDLE_S,
     Attempt,

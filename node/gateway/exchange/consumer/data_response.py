@@ -4,9 +4,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from contracts.consents import NO_CONSENTS, ConsentSet
-from contracts.exchanges import (
-    Acknowledgement,
-)
+from contracts.exchanges import Acknowledgement
 from contracts.services import ResponseHead
 from node.gateway.exchange.messages import CHUNK, Chunk
 from node.gateway.exchange.spool import SpooledResult

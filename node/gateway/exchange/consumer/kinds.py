@@ -14,9 +14,7 @@ from contracts.services import CALL_MEDIA_TYPE, SAFE_METHODS
 from ledger.codec import encode
 from ledger.tree import leaf_hash
 from node.config import LimitsSection
-from node.gateway.exchange.consumer.data_response import (
-    Content,
-)
+from node.gateway.exchange.consumer.data_response import Content
 from node.gateway.exchange.consumer.deadlines import Deadline, StrictDeadline
 from node.gateway.exchange.consumer.receipt_verifier import (
     Expected,

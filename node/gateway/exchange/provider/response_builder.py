@@ -627,17 +627,10 @@ class ResponseBuilder:
             period=period,
             requested_ms=request.created_ms,
         )
-        terms = ReceiptTerms(
-            version=grant.version,
-            purpose=grant.request.purpose,
-            legal_basis=grant.request.legal_basis,
-            subjects_epoch=epoch,
-            mode=mode,
-        )
         return PreparedResponse(
             request=request,
             grant=grant,
-            terms=terms,
+            terms=_build_terms(grant, epoch, mode),
             result=result,
             blinding=blinding,
             receipt=receipt,
@@ -646,6 +639,16 @@ class ResponseBuilder:
             subject_proofs=subject_proofs,
             media_type=media_type,
         )
+
+
+def _build_terms(grant: Grant, epoch: int, mode: ReceiptMode) -> ReceiptTerms:
+    return ReceiptTerms(
+        version=grant.version,
+        purpose=grant.request.purpose,
+        legal_basis=grant.request.legal_basis,
+        subjects_epoch=epoch,
+        mode=mode,
+    )
 
 
 def _translate_error(error: Exception, dataset_name: str) -> RpcError:

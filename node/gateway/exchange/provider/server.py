@@ -127,20 +127,18 @@ class Provider:
         self._author = author
         self._vault = vault
         self._clock = ReleaseClock(node)
-        self._tasks = TaskSet()
+        self._tasks = tasks = TaskSet()
         self._reservations = Reservations(vault.charges)
         self._preparations: dict[bytes, Preparation] = {}
         self._readiness = Readiness(node, author.department)
         self._bulkheads = bulkheads
         self.tag_keys = tag_keys
         self.revocations = RevocationSubmitter(
-            node=node, author=author, journal=vault.revocation_journal, tasks=self._tasks
+            node=node, author=author, journal=vault.revocation_journal, tasks=tasks
         )
-        self._denials = DenialRecorder(
-            node=node, author=author, clock=self._clock, tasks=self._tasks
-        )
+        self._denials = DenialRecorder(node=node, author=author, clock=self._clock, tasks=tasks)
         self._voids = VoidRecorder(
-            node=node, author=author, journal=vault.exchange_journal, tasks=self._tasks
+            node=node, author=author, journal=vault.exchange_journal, tasks=tasks
         )
         self._authorizer = RequestAuthorizer(
             node=node,
@@ -178,7 +176,7 @@ class Provider:
             certifier=self._certifier,
             reservations=self._reservations,
             readiness=self._readiness,
-            tasks=self._tasks,
+            tasks=tasks,
         )
 
     def _create_table(self) -> ExchangeTable:

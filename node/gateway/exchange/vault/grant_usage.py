@@ -8,9 +8,7 @@ from typing import NamedTuple
 from cachetools import LRUCache
 
 from contracts.limits import Counts
-from node.gateway.exchange.vault.entries import (
-    ProviderEntry,
-)
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.credentials.identity import Identity
 

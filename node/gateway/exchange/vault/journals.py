@@ -9,14 +9,8 @@ import msgspec
 from contracts.writes import WriteOutcome
 from ledger.codec import encode
 from ledger.records import Record, parse_record
-from node.gateway.exchange.vault.entries import (
-    EntryStore,
-    ProviderEntry,
-)
-from node.gateway.exchange.vault.grant_usage import (
-    FieldUsage,
-    FieldUsageStore,
-)
+from node.gateway.exchange.vault.entries import EntryStore, ProviderEntry
+from node.gateway.exchange.vault.grant_usage import FieldUsage, FieldUsageStore
 from node.gateway.exchange.vault.storage import VaultStorage
 
 
