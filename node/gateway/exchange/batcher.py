@@ -33,7 +33,7 @@ from ledger.attachments import items_root
 from ledger.codec import Format
 from ledger.records import Record
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
-from node.gateway.exchange.vault import PendingEntry
+from node.gateway.exchange.vault.journals import PendingEntry
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replication.replica import ports
 from node.replication.runtime.node import Node, OutcomeUnknown
@@ -190,7 +190,17 @@ class Batcher:
             done.set_result(ports.Rejected("busy", busy, retry_after_ms=1_000))
             return done
         self._queue.append(
-            _Item(grant_id, data, rows, size_bytes, requests, terms, vault_entry, precheck, done)
+            _Item(
+                grant_id=grant_id,
+                data=data,
+                rows=rows,
+                size_bytes=size_bytes,
+                requests=requests,
+                terms=terms,
+                vault_entry=vault_entry,
+                precheck=precheck,
+                done=done,
+            )
         )
         if len(self._queue) == 1:
             self._deadline_s = loop.time() + self._delay_s()  # bounds the total delay
@@ -430,6 +440,15 @@ def build_grant_line(
     """Build a grant's line of receipts, or a summary line if `terms` is None."""
     if terms is None:
         return SummaryLine(grant_id, count, root)
-    fields = (terms.version, terms.purpose, terms.legal_basis)
-    amounts = (count, rows, size_bytes)
-    return ReceiptLine(grant_id, *fields, *amounts, root, terms.subjects_epoch, terms.mode)
+    return ReceiptLine(
+        grant_id=grant_id,
+        version=terms.version,
+        purpose=terms.purpose,
+        legal_basis=terms.legal_basis,
+        count=count,
+        rows=rows,
+        size_bytes=size_bytes,
+        items_root=root,
+        subjects_epoch=terms.subjects_epoch,
+        mode=terms.mode,
+    )

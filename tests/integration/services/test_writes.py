@@ -35,7 +35,7 @@ from node.gateway.exchange.provider import write_executor
 from node.gateway.exchange.provider.receipt_certifier import ReceiptCertifier
 from node.gateway.exchange.provider.response_builder import ResponseBuilder
 from node.gateway.exchange.provider.write_executor import WriteExecutor
-from node.gateway.exchange.vault import ProviderEntry
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.gateway.sources.base import SourceNotReached
 from node.gateway.sources.service import ServiceSource
 from node.replication.credentials.identity import Identity
@@ -158,9 +158,9 @@ class CrashableCluster:
             response = await consumer.writes.send(request, key)
         except ExchangeRefused as error:
             return error.code
-        assert response.head is not None and self.reply is not None
+        assert response.content.head is not None and self.reply is not None
         assert json.loads(services.read_body(response)) == self.reply.content
-        return response.head.status
+        return response.content.head.status
 
     async def wait_until(self, condition: Callable[[], bool]) -> None:
         async for _ in self.nodes[VOTER].node.events.heights(-1, certified=True):

@@ -24,11 +24,12 @@ import structlog
 from contracts.exchanges import Acknowledgement
 from ledger.quotas import FairEvictionIndex
 from node.errors import Unavailable
-from node.gateway.exchange.consumer.client import DataResponse
-from node.gateway.exchange.vault import Scope, Vault
+from node.gateway.exchange.consumer.data_response import DataResponse
+from node.gateway.exchange.vault.scopes import ScopeRegistry
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage.group_commit import GroupCommitWriter
 from node.replication.storage.kv_store import KeyValueStore
+from node.replication.storage.scope_schedule import Scope
 from node.system.active_alarms import Alarms
 from node.system.threads import in_thread
 
@@ -50,7 +51,7 @@ _CHUNK_NUMBER_BYTES = 4
 
 
 class IdempotencyEntry(msgspec.Struct, frozen=True):
-    """A stored response without its content. See `DataResponse` for the other attributes.
+    """A stored response without its content. See `data_response` for the other attributes.
 
     Attributes:
         app: Name of the application's token.
@@ -80,7 +81,7 @@ class IdempotencyStore:
     def __init__(
         self,
         path: Path,
-        vault: Vault,
+        scopes: ScopeRegistry,
         alarms: Alarms,
         now_ms: Callable[[], int],
     ) -> None:
@@ -91,7 +92,7 @@ class IdempotencyStore:
             Unavailable: The disk cannot be accessed.
         """
         self._now_ms = now_ms
-        self._vault = vault
+        self._scopes = scopes
         self._store = _open_or_reset(path, alarms)
         self._writer = GroupCommitWriter(self._store.write)
         self._quotas: FairEvictionIndex[bytes, str] = FairEvictionIndex(
@@ -114,22 +115,22 @@ class IdempotencyStore:
 
         The response is delivered anyway. A retry then gets only the write's outcome.
         """
-        assert response.acknowledgement is not None, "a replay is not stored again"
+        assert response.receipt.acknowledgement is not None, "a replay is not stored again"
         entry = IdempotencyEntry(
             app=app,
             expires_ms=self._now_ms() + RETAINED_MS,
             voided=voided,
             exchange_id=response.exchange_id,
-            version=response.version,
-            grant_id=response.grant_id,
-            receipt_record=response.receipt_record,
-            height=response.height,
-            leaf_index=response.leaf_index,
+            version=response.authorization.version,
+            grant_id=response.authorization.grant_id,
+            receipt_record=response.receipt.record_id,
+            height=response.receipt.height,
+            leaf_index=response.receipt.leaf_index,
             chunks=response.chunks,
             size_bytes=response.size_bytes,
-            blinding=response.blinding,
-            request_blinding=response.request_blinding,
-            acknowledgement=response.acknowledgement,
+            blinding=response.receipt.response_blinding,
+            request_blinding=response.receipt.request_blinding,
+            acknowledgement=response.receipt.acknowledgement,
         )
         try:
             await self._write(entry, response)
@@ -138,7 +139,9 @@ class IdempotencyStore:
 
     async def _write(self, entry: IdempotencyEntry, response: DataResponse) -> None:
         exchange_id, result = entry.exchange_id, response.result
-        location = await self._locate(exchange_id, Scope(response.grant_id, response.period))
+        location = await self._locate(
+            exchange_id, Scope(response.authorization.grant_id, response.receipt.period)
+        )
         if location is None or not self._admit(location, entry):
             return
         puts = self._encrypt(b"a" + location, _ENCODER.encode(entry))
@@ -185,8 +188,8 @@ class IdempotencyStore:
 
     async def _locate(self, exchange_id: bytes, scope: Scope) -> bytes | None:
         """Return an entry's location, or None if its scope has been destroyed."""
-        await self._vault.create_scope(scope)
-        cipher = self._vault.get_cipher(scope)
+        await self._scopes.create(scope)
+        cipher = self._scopes.get_cipher(scope)
         return None if cipher is None else scope.to_bytes() + cipher.hash(exchange_id)
 
     def _admit(self, location: bytes, entry: IdempotencyEntry) -> bool:
@@ -240,14 +243,14 @@ class IdempotencyStore:
             self._store.write(self._encrypt(key, response.result.chunk(number)))
 
     def _encrypt(self, key: bytes, content: bytes) -> dict[bytes, bytes]:
-        cipher = self._vault.get_cipher(Scope.from_bytes(key[1:]))
+        cipher = self._scopes.get_cipher(Scope.from_bytes(key[1:]))
         return {} if cipher is None else {key: cipher.encrypt(key, content)}
 
     def _get_plaintext(self, key: bytes) -> bytes | None:
         """Return a value, or None if it is missing or corrupt, or the vault lacks its key."""
         stored = self._store.get(key)
         try:
-            cipher = self._vault.get_cipher(Scope.from_bytes(key[1:]))
+            cipher = self._scopes.get_cipher(Scope.from_bytes(key[1:]))
             return None if stored is None or cipher is None else cipher.decrypt(key, stored)
         except (StoreCorrupt, Unavailable):
             return None

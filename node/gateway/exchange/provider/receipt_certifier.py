@@ -10,7 +10,8 @@ from node.gateway.exchange.provider.release_clock import ReleaseClock
 from node.gateway.exchange.provider.release_gate import ReleaseGate
 from node.gateway.exchange.provider.reservations import Reservations
 from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
-from node.gateway.exchange.vault import PendingEntry, Vault
+from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.journals import PendingEntry
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.peers.rpc import RpcError
 from node.replication.replica import ports
@@ -94,14 +95,18 @@ class ReceiptCertifier:
         except BaseException:
             prepared.result.discard()
             raise
-        gate = ReleaseGate(grant.grant_id, start_ms, receipt.location.height)
-        gate.stopped, gate.consents = prepared.denied, prepared.consents
+        gate = ReleaseGate(
+            grant_id=grant.grant_id,
+            submitted_ms=start_ms,
+            height=receipt.location.height,
+            stopped=prepared.denied,
+            consents=prepared.consents,
+        )
         return ProviderExchange(prepared, gate, receipt.record.record_id)
 
     @tracing.traced("wait for certification")
     async def _submit(self, prepared: PreparedResponse, on_stall: Callable[[], None]) -> Outcome:
         """Submit a receipt without charging for it, and wait for the outcome like `certify`."""
-        vault_entry, prepared.vault_entry = prepared.vault_entry, None
         expiry_ms = self._clock.monotonic_ms() + 1_000 * TIMEOUT_S
         queued = self._batcher.add(
             prepared.request.grant_id,
@@ -109,7 +114,7 @@ class ReceiptCertifier:
             rows=prepared.receipt.rows,
             size_bytes=prepared.receipt.size_bytes,
             terms=prepared.terms,
-            vault_entry=vault_entry,
+            vault_entry=prepared.take_vault_entry(),
             precheck=lambda: None if self._clock.monotonic_ms() <= expiry_ms else TIMED_OUT,
             delay_s=self._delay_s / IDLE_DELAY_DIVISOR,
         )
@@ -122,9 +127,9 @@ class ReceiptCertifier:
         if isinstance(outcome, CertifiedItem):
             return outcome
         if not isinstance(outcome, ports.Rejected):  # the node is stopping; recovery settles it
-            self._vault.confirm_subjects(prepared.receipt.exchange_id)
+            self._vault.subjects.confirm(prepared.receipt.exchange_id)
             raise RpcError(TIMED_OUT.code, TIMED_OUT.detail)
-        self._vault.end(prepared.receipt.exchange_id)
+        self._vault.exchange_journal.end(prepared.receipt.exchange_id)
         raise RpcError(outcome.code, outcome.detail)
 
     async def stop(self) -> None:
@@ -133,4 +138,4 @@ class ReceiptCertifier:
 
     def _persist(self, entries: Sequence[PendingEntry]) -> Awaitable[None]:
         self._delay_s = min(DELAY_S_MAX, DELAY_PER_RECEIPT_S * max(0, len(entries) - 1))
-        return self._vault.begin(entries)
+        return self._vault.exchange_journal.begin(entries)

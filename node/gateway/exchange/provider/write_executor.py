@@ -53,7 +53,7 @@ from node.gateway.exchange.provider.response_builder import (
 )
 from node.gateway.exchange.spool import SpooledResult
 from node.gateway.exchange.task_set import TaskSet
-from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.journals import WriteJournal
 from node.replication.credentials.record_signer import VALID_MS, RecordSigner, UnsignedRecord
 from node.replication.peers.rpc import RpcError
 from node.replication.replica import ports
@@ -92,7 +92,7 @@ class WriteExecutor:
         *,
         node: Node,
         author: RecordSigner,
-        vault: Vault,
+        journal: WriteJournal,
         authorizer: RequestAuthorizer,
         builder: ResponseBuilder,
         certifier: ReceiptCertifier,
@@ -102,7 +102,7 @@ class WriteExecutor:
     ) -> None:
         self._node = node
         self._author = author
-        self._vault = vault
+        self._journal = journal
         self._authorizer = authorizer
         self._builder = builder
         self._certifier = certifier
@@ -110,7 +110,7 @@ class WriteExecutor:
         self._readiness = readiness
         self._clock = ReleaseClock(node)
         self._tasks = tasks
-        self._interrupted = vault.write_markers()
+        self._interrupted = journal.list_unfinished()
 
     def recover(self) -> None:
         """Start certifying the outcomes of the writes that the last shutdown interrupted."""
@@ -153,7 +153,8 @@ class WriteExecutor:
                 check_refusal(self._reservations.charge(grant, amount))
                 self._reservations.settle(grant, amount, refund=False)
         except RpcError as error:
-            exchange.gate.stopped = error  # a missing outcome matters more than a refused response
+            # A missing outcome matters more than a refused response.
+            exchange.gate.override_stop(error)
         return exchange
 
     def _build_request(
@@ -219,9 +220,7 @@ class WriteExecutor:
                 raise RpcError("not-certified", STALLED)
             await self._write_marker(WriteOutcome(write, "unknown"))
             response = await self._builder.prepare(job, slot.run)
-            prepared.result.discard()
-            prepared.result = response.result
-            prepared.row_count = 0
+            prepared.attach_write_response(response.result)
             if response.denied is None:
                 digest = response_commitment(
                     self._node.first_ledger_id,
@@ -237,8 +236,8 @@ class WriteExecutor:
                 outcome = WriteOutcome(write, classify_status(status), status, digest)
             with suppress(RpcError):  # the previous marker remains true, if less precise
                 await self._write_marker(outcome)
-            exchange.gate.submitted_ms = self._clock.monotonic_ms()
-            exchange.outcome_record = await self._certify_outcome(outcome)
+            exchange.gate.restart_window(self._clock.monotonic_ms())
+            exchange.attach_outcome(await self._certify_outcome(outcome))
 
     async def _certify_outcome(self, outcome: WriteOutcome) -> bytes:
         try:
@@ -246,7 +245,7 @@ class WriteExecutor:
         except RpcError:
             self._tasks.spawn(self._retry_outcome(outcome))
             raise
-        self._vault.delete_write_marker(outcome.request.exchange_id)
+        self._journal.delete(outcome.request.exchange_id)
         return record_id
 
     async def _retry_outcome(self, outcome: WriteOutcome) -> None:
@@ -263,13 +262,13 @@ class WriteExecutor:
                     with suppress(RpcError):
                         is_done = is_done or bool(await self._certify("write.outcome", outcome))
                 if is_done:
-                    self._vault.delete_write_marker(request.exchange_id)
+                    self._journal.delete(request.exchange_id)
                     return
             await self._tasks.sleep(RETRY_S)
 
     async def _write_marker(self, outcome: WriteOutcome) -> None:
         try:
-            await self._vault.put_write_marker(outcome)
+            await self._journal.put(outcome)
         except Unavailable as error:
             raise RpcError(*describe_unavailable(error)) from None
 

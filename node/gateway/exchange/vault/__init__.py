@@ -1,0 +1,201 @@
+"""The vault: encrypted storage for a department's exchange secrets (blindings, keys, queries).
+
+Whatever links a receipt to a person belongs to a *scope*, usually one grant in one period, and is
+stored under that scope's own key (`node.replication.storage.scoped_store`). Once a scope is
+destroyed, its commitments and tags can no longer be opened, but every proof on the ledger remains
+valid. Start with `Vault`, which lists the parts. They share one database, with this layout:
+
+| table in a scope | name                | value                                                  |
+|------------------|---------------------|--------------------------------------------------------|
+| `exchange`       | exchange id         | `ProviderEntry` or `ConsumerEntry`; never rows         |
+| `case`, `actor`  | the value           | empty; the exchange id follows the hashed name         |
+| `subject`        | public key, subject | the subject's tag, and its proof if a query named her  |
+| `subject-count`  | public key          | number of distinct subjects tagged under the key       |
+| `tagged-access`  | period, tag, number | an `AccessRow` (`access_table`)                        |
+| `copied-tags`    | exchange id         | `ExchangeTags` from another node of the department     |
+| `write-call`     | commitment          | the call of a consumer's write, for its proof of filing |
+| `first-seen`     | empty               | when a sweep found the scope without its document      |
+| any other        | document id         | a document: a tag key, a consent, or its loss marker   |
+
+The other entries say nothing about a person, and outlive the scopes. They are encrypted under the
+node's secret unless marked as plaintext. H() is a hash that is keyed with that secret.
+
+| key                   | value                                                         |
+|-----------------------|---------------------------------------------------------------|
+| `x` exchange id       | plaintext: the scope. It also keeps the id from being reused  |
+| `y` exchange id       | plaintext: the scope of its copied tags                       |
+| `o` commitment        | plaintext: the scope of a write's call                        |
+| `f` H(grant)          | `FieldUsage` as JSON                                          |
+| `l` H(grant, version) | exact rows and bytes charged to the version's limits, as JSON |
+| `w` exchange id       | marker of a provider's write: its outcome if the node crashes |
+| `u` exchange id       | plaintext: grant id and height of an unfinished exchange      |
+| `e` record id         | plaintext: grant id and record of a pending revocation        |
+| `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
+| `j` job               | plaintext: a job's `Progress`, or the unsent acknowledgements |
+| `v`                   | empty: verifies the node's secret                             |
+| `r`                   | plaintext: the time of a copy, whose scopes may have expired  |
+| `i`                   | plaintext: each restore's `VaultGap`                          |
+"""
+
+from contextlib import nullcontext, suppress
+from pathlib import Path
+
+from node.errors import StoreMissing, VaultTooOld
+from node.gateway.exchange.vault.access_table import AccessTable
+from node.gateway.exchange.vault.documents import DocumentStore
+from node.gateway.exchange.vault.entries import EntryStore
+from node.gateway.exchange.vault.exchange_tags import ExchangeTagStore
+from node.gateway.exchange.vault.grant_usage import ChargeStore, FieldUsageStore
+from node.gateway.exchange.vault.journals import ExchangeJournal, RevocationJournal, WriteJournal
+from node.gateway.exchange.vault.progress import ProgressStore
+from node.gateway.exchange.vault.restore_state import RestoreState
+from node.gateway.exchange.vault.scopes import ScopeRegistry
+from node.gateway.exchange.vault.storage import VaultStorage
+from node.gateway.exchange.vault.subjects import SubjectStore
+from node.gateway.exchange.vault.write_calls import WriteCallStore
+from node.replication.credentials.identity import Identity
+from node.replication.storage.kv_store import FsyncTimer, KeyValueStore
+from node.system.active_alarms import Alarms
+from node.system.files import write_atomically
+
+LOSS_CONSEQUENCES = (
+    "The receipts of earlier exchanges can then no longer be opened. Data subjects get new tags, "
+    "which is visible on the ledger, and limits on subjects, rows and bytes start again from "
+    "zero."
+)
+
+CORRUPTION_REMEDY = (
+    "The ledger and this node's keys are intact: keep them. Stop the node and move this "
+    "directory away. Run `concordat-node restore-vault` to restore it from a backup. If there is "
+    f"no backup, create an empty directory and start the node. {LOSS_CONSEQUENCES}"
+)
+"""Remedy for a vault that cannot be opened."""
+
+
+MARKER_FILE = "vault.made"
+"""Marker file in the key directory, which records that a vault was created for these keys."""
+
+
+def open_vault(
+    path: Path,
+    identity: Identity,
+    *,
+    keys: Path,
+    alarms: Alarms,
+    measure_fsync: FsyncTimer = nullcontext,
+) -> "Vault":
+    """Open or create the node's vault, and write its marker file to the `keys` directory.
+
+    Raises:
+        StoreMissing: The vault has disappeared, for example because its disk is not mounted.
+            Starting with an empty one would bypass the grants' limits on data subjects.
+    """
+    marker = keys / MARKER_FILE
+    check_vault_exists(path, keys=keys)
+    vault = Vault(path, identity, alarms, measure_fsync)
+    vault.restore_state.lock_if_restored()
+    if not marker.exists():
+        write_atomically(marker, b"", mode=0o600)
+    return vault
+
+
+def check_vault_exists(path: Path, *, keys: Path) -> None:
+    """Raise `StoreMissing` if a vault was created but its directory no longer exists.
+
+    Raises `VaultTooOld` if the directory contains a vault of an earlier format.
+    """
+    _check_format(path)
+    if (keys / MARKER_FILE).exists() and not path.is_dir():
+        raise StoreMissing(
+            f"{path} is missing; it contains the openings of this node's receipts",
+            remedy=(
+                "Check that its disk is mounted and node.spool is correct, then start the node "
+                "again. If the vault is lost, run `concordat-node restore-vault` to restore it "
+                "from a backup. If there is no backup, create an empty directory. "
+                f"{LOSS_CONSEQUENCES}"
+            ),
+        )
+
+
+def _check_format(path: Path) -> None:
+    with suppress(OSError):  # opening the vault reports it
+        if (path / "scopes").exists():
+            raise VaultTooOld(f"an older version of Concordat wrote the vault in {path}")
+
+
+class Vault:
+    """Opens the database, and provides one part for each purpose.
+
+    A method that returns a future uses group commit. The future is done once the write is on
+    disk, or raises `Unavailable` if nothing was stored. A destroyed scope reads as empty, and
+    writes to it are discarded. Any other scope without its key raises `StoreCorrupt`.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        identity: Identity,
+        alarms: Alarms | None = None,
+        measure_fsync: FsyncTimer = nullcontext,
+    ) -> None:
+        """Open or create the vault.
+
+        Raises:
+            StoreInUse: Another process has it open.
+            StoreCorrupt: The database is corrupt.
+            Unavailable: The disk cannot be accessed.
+            VaultTooOld: It has an earlier format. Nothing was changed.
+        """
+        _check_format(path)
+        store = KeyValueStore(
+            path,
+            corruption_remedy=CORRUPTION_REMEDY,
+            alarms=alarms,
+            measure_fsync=measure_fsync,
+            is_large=True,
+        )
+        storage = VaultStorage(store, identity.derive("vault"), corruption_remedy=CORRUPTION_REMEDY)
+        if store.get(b"v") is None:
+            store.write({b"v": storage.cipher.encrypt(b"v", b"")})
+        self._storage = storage
+        # What links receipts to persons, and expires with its scope.
+        self.scopes = ScopeRegistry(storage)
+        self.entries = EntryStore(storage)
+        self.documents = DocumentStore(storage)
+        self.subjects = SubjectStore(storage.scoped, self.documents)
+        self.exchange_tags = ExchangeTagStore(storage, self.entries)
+        self.write_calls = WriteCallStore(storage)
+        # How grants were used.
+        self.field_usage = FieldUsageStore(storage, identity)
+        self.charges = ChargeStore(storage, identity)
+        # Where to continue after a restart or a restore.
+        self.exchange_journal = ExchangeJournal(storage, self.entries, self.field_usage)
+        self.write_journal = WriteJournal(storage)
+        self.revocation_journal = RevocationJournal(storage)
+        self.progress = ProgressStore(store)
+        self.restore_state = RestoreState(storage)
+
+    def get_access_table(self, ledger_id: bytes, period: int) -> AccessTable:
+        """Return the provider's table of one period's accesses by subject tag."""
+        return AccessTable(self._storage.store, self._storage.scoped, ledger_id, period)
+
+    async def ready(self) -> None:
+        """Prepare the vault for writes and for reads on the event loop, or raise `Unavailable`.
+
+        If it is locked, wait a while for it to be unlocked.
+        """
+        await self._storage.store.ensure_ready()
+        await self.restore_state.wait_until_unlocked()
+
+    def check_secret(self) -> None:
+        """Raise `StoreCorrupt` if the vault was created under another secret. Blocking."""
+        self._storage.get_plaintext(b"v")
+
+    async def flush(self) -> None:
+        """Write all queued changes, as far as the disk allows."""
+        await self._storage.writer.flush()
+
+    def close(self) -> None:
+        """Close the vault. Changes that are written lazily are lost unless they were flushed."""
+        self._storage.writer.close()
+        self._storage.store.close()
