@@ -62,7 +62,7 @@ Value = DataText | int | bool | None
 Row = tuple[Value, ...]
 
 
-def is_large(size_bytes: int) -> bool:
+def needs_dedicated_connection(size_bytes: int) -> bool:
     """Return True for a result that would delay the other exchanges on a shared connection.
 
     The `exchange` and `call` RPCs send only its header. The consumer then fetches the chunks with

@@ -41,7 +41,11 @@ from node.privacy.usage_index.tree import (
     verify_opened_tags,
 )
 from node.replication.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
-from node.replication.runtime.department_rpc import get_outage_wait_ms, get_silence_s, list_siblings
+from node.replication.runtime.department_rpc import (
+    get_idle_timeout_s,
+    get_outage_wait_ms,
+    list_siblings,
+)
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView
 from node.replication.storage.scope_schedule import Scope
@@ -324,7 +328,7 @@ class IndexBuilder:
         method = method_name_at(self._node.view(), node_id, name, provider)
         body = period.to_bytes(PERIOD_BYTES, "big") + argument
         is_bulk = len(argument) >= BULK_REQUEST_BYTES_MIN
-        silence_s = get_silence_s(self._node.view(), provider)
+        idle_timeout_s = get_idle_timeout_s(self._node.view(), provider)
 
         async def call() -> bytes | None:
             network = self._node.network
@@ -337,7 +341,7 @@ class IndexBuilder:
                         body,
                         timeout_s=RPC_TIMEOUT_S,
                         dedicated=is_bulk,
-                        silence_s=silence_s,
+                        idle_timeout_s=idle_timeout_s,
                     )
                     return await read_response(chunks, RESPONSE_BYTES_MAX) or None
             except RpcError as error:

@@ -277,7 +277,7 @@ class PeerNetwork:
         timeout_s: float,
         traceparent: str = "",
         dedicated: bool = False,
-        silence_s: float | None = None,
+        idle_timeout_s: float | None = None,
     ) -> AsyncGenerator[bytes, None]:
         """Call an RPC method on a peer and yield the chunks of the response.
 
@@ -290,7 +290,7 @@ class PeerNetwork:
             traceparent: The trace context to send along, or empty.
             dedicated: Open a connection for this call alone, so that a long transfer delays no
                 other call.
-            silence_s: Give up once the peer has sent nothing on the connection for this long,
+            idle_timeout_s: Give up once the peer has sent nothing on the connection for this long,
                 despite pings. With None, the call waits until `PeerLimits.idle_timeout_s`.
 
         Raises:
@@ -304,12 +304,20 @@ class PeerNetwork:
             else:
                 pool = self._get_pool(peer)
                 if dedicated:
-                    opening = pool.open_dedicated(timeout_s=timeout_s, silence_s=silence_s)
+                    opening = pool.open_dedicated(
+                        timeout_s=timeout_s, idle_timeout_s=idle_timeout_s
+                    )
                     client = await stack.enter_async_context(opening)
                 else:
-                    client = await pool.get_shared(timeout_s=timeout_s, silence_s=silence_s)
+                    client = await pool.get_shared(
+                        timeout_s=timeout_s, idle_timeout_s=idle_timeout_s
+                    )
                 response = client.call(
-                    method, body, timeout_s=timeout_s, traceparent=traceparent, silence_s=silence_s
+                    method,
+                    body,
+                    timeout_s=timeout_s,
+                    traceparent=traceparent,
+                    idle_timeout_s=idle_timeout_s,
                 )
             stack.push_async_callback(response.aclose)
             async for chunk in response:
@@ -351,7 +359,7 @@ class PeerNetwork:
         )
 
     async def get_rpc_client(
-        self, peer: bytes, *, timeout_s: float, silence_s: float | None = None
+        self, peer: bytes, *, timeout_s: float, idle_timeout_s: float | None = None
     ) -> RpcClient:
         """Return the shared RPC connection to another node, connecting first if necessary.
 
@@ -361,7 +369,9 @@ class PeerNetwork:
         Raises:
             PeerUnavailable: The peer is unknown, unreachable or silent.
         """
-        return await self._get_pool(peer).get_shared(timeout_s=timeout_s, silence_s=silence_s)
+        return await self._get_pool(peer).get_shared(
+            timeout_s=timeout_s, idle_timeout_s=idle_timeout_s
+        )
 
     def _get_pool(self, peer: bytes) -> RpcPool:
         pool = self._pools.get(peer)

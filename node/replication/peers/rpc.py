@@ -181,11 +181,11 @@ class _ResponseQueue:
     Adding the end marker never blocks.
 
     Attributes:
-        silence_s: The silence of the peer after which the caller gives up.
+        idle_timeout_s: The silence of the peer after which the caller gives up.
     """
 
-    def __init__(self, silence_s: float) -> None:
-        self.silence_s = silence_s
+    def __init__(self, idle_timeout_s: float) -> None:
+        self.idle_timeout_s = idle_timeout_s
         self._parts: deque[bytes | RpcError | PeerUnavailable | None] = deque()
         self._consumer_waiter: asyncio.Future[None] | None = None
         self._producer_waiter: asyncio.Future[None] | None = None
@@ -275,7 +275,7 @@ class RpcClient:
 
     @property
     def is_silent(self) -> bool:
-        """True from `PeerLimits.silent_after_s`, or a caller's `silence_s`, until the next byte."""
+        """True from `silent_after_s`, or a caller's `idle_timeout_s`, until the next byte."""
         return self._is_silent and not self._has_new_bytes()
 
     async def call(
@@ -285,14 +285,14 @@ class RpcClient:
         *,
         timeout_s: float,
         traceparent: str = "",
-        silence_s: float | None = None,
+        idle_timeout_s: float | None = None,
     ) -> AsyncGenerator[bytes, None]:
         """Call a method and yield the chunks of the response. See `PeerNetwork.call`."""
         if self.closed:
             raise self._connection_error()
         self._last_request_id += 1
         request_id = self._last_request_id
-        response = _ResponseQueue(math.inf if silence_s is None else silence_s)
+        response = _ResponseQueue(math.inf if idle_timeout_s is None else idle_timeout_s)
         self._responses[request_id] = response
         if self._is_idle:
             self._schedule_check(is_idle=False)
@@ -349,7 +349,7 @@ class RpcClient:
         return self.received_bytes != self._checked_bytes
 
     def _check_liveness(self) -> None:
-        """Ping a quiet connection, and fail the calls whose `silence_s` has passed."""
+        """Ping a quiet connection, and fail the calls whose `idle_timeout_s` has passed."""
         is_quiet = not (self._has_new_bytes() or self._has_new_frame or self._is_delivering)
         # A frame that is still arriving can be attributed to a call only if there is no other.
         if not is_quiet and not self._has_new_frame and len(self._responses) == 1:
@@ -374,7 +374,7 @@ class RpcClient:
         expired = [
             request_id
             for request_id, response in self._responses.items()
-            if self._silent_s >= response.silence_s
+            if self._silent_s >= response.idle_timeout_s
         ]
         for request_id in expired:
             self._responses.pop(request_id).end(self._silence_error())

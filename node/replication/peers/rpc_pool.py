@@ -57,15 +57,18 @@ class RpcPool:
             return False
         return self._connection.connected and not self._connection.is_silent
 
-    async def get_shared(self, *, timeout_s: float, silence_s: float | None) -> RpcClient:
+    async def get_shared(self, *, timeout_s: float, idle_timeout_s: float | None) -> RpcClient:
         """Return the shared connection, opening it if necessary. Raises PeerUnavailable."""
         return self._get_usable() or await self._wait(
-            self._redial_shared(), self._get_usable, timeout_s=timeout_s, silence_s=silence_s
+            self._redial_shared(),
+            self._get_usable,
+            timeout_s=timeout_s,
+            idle_timeout_s=idle_timeout_s,
         )
 
     @contextlib.asynccontextmanager
     async def open_dedicated(
-        self, *, timeout_s: float, silence_s: float | None
+        self, *, timeout_s: float, idle_timeout_s: float | None
     ) -> AsyncIterator[RpcClient]:
         """Open a connection for one call, and close it afterwards.
 
@@ -84,7 +87,9 @@ class RpcPool:
             dial = self._start_dial(self._dial_transfer())
             cleanup.callback(dial.add_done_callback, _abort_result)
             cleanup.callback(dial.cancel)
-            client = await self._wait(dial, lambda: None, timeout_s=timeout_s, silence_s=silence_s)
+            client = await self._wait(
+                dial, lambda: None, timeout_s=timeout_s, idle_timeout_s=idle_timeout_s
+            )
             self._transfers.add(client)
             try:
                 yield client
@@ -174,7 +179,7 @@ class RpcPool:
         get_alternative: Callable[[], RpcClient | None],
         *,
         timeout_s: float,
-        silence_s: float | None,
+        idle_timeout_s: float | None,
     ) -> RpcClient:
         """Wait for a dial. Like `RpcClient`, count intervals so that a local stall is ignored."""
         address = self._connection.peer.address
@@ -188,7 +193,7 @@ class RpcPool:
             silent_s += interval_s
             if progress != self._measure_progress():
                 progress, silent_s = self._measure_progress(), interval_s
-            gives_up = silence_s is not None and silent_s >= silence_s
+            gives_up = idle_timeout_s is not None and silent_s >= idle_timeout_s
             if gives_up or silent_s >= self._limits.silent_after_s:
                 self._connection.is_silent = True
             if gives_up or (waited_s >= timeout_s and self._connection.is_silent):

@@ -12,7 +12,7 @@ RESPONSE_BYTES_MAX = 1024 * 1024
 RPC_TIMEOUT_S = 5.0
 """How long a caller waits for the nodes of one department."""
 
-SILENCE_S = 2.0
+IDLE_TIMEOUT_S = 2.0
 """One of several nodes is not waited for once it has sent nothing for this long, despite pings."""
 
 OUTAGE_WAIT_MS_MIN = 20_000
@@ -24,9 +24,9 @@ def list_siblings(node: Node, department: str) -> list[bytes]:
     return [node_id for node_id in node_ids if node_id != node.identity.node_id]
 
 
-def get_silence_s(view: View, department: str) -> float | None:
-    """Return `silence_s` for a call to a department. Its only node gets the whole timeout."""
-    return SILENCE_S if len(list_serving_nodes(view, department)) > 1 else None
+def get_idle_timeout_s(view: View, department: str) -> float | None:
+    """Return `idle_timeout_s` for a call to a department. Its only node gets the whole timeout."""
+    return IDLE_TIMEOUT_S if len(list_serving_nodes(view, department)) > 1 else None
 
 
 def get_outage_wait_ms(view: View) -> int:
@@ -42,12 +42,12 @@ async def call_node(
 ) -> bytes | RpcError | None:
     """Call a department at one node. Return the response, its error, or None if neither arrives."""
     assert node.network is not None, "a running node has a network"
-    silence_s = get_silence_s(node.view(), department)
+    idle_timeout_s = get_idle_timeout_s(node.view(), department)
     try:
         method = method_name_at(node.view(), node_id, name, department)
         async with asyncio.timeout(RPC_TIMEOUT_S):
             chunks = node.network.call(
-                node_id, method, body, timeout_s=RPC_TIMEOUT_S, silence_s=silence_s
+                node_id, method, body, timeout_s=RPC_TIMEOUT_S, idle_timeout_s=idle_timeout_s
             )
             return await read_response(chunks, RESPONSE_BYTES_MAX)
     except RpcError as error:

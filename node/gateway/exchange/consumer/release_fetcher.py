@@ -29,7 +29,7 @@ from node.gateway.exchange.messages import (
     RELEASE_HEADER,
     ReleaseHeader,
     Resume,
-    is_large,
+    needs_dedicated_connection,
 )
 from node.gateway.exchange.spool import SpooledResult, is_long_transfer
 from node.replication.credentials.record_signer import RecordSigner
@@ -39,7 +39,7 @@ from node.replication.runtime.node import Node
 from node.system import tracing
 from node.system.threads import in_thread
 
-SILENCE_S = 1.5
+IDLE_TIMEOUT_S = 1.5
 """How long a node may leave pings unanswered while another node could take the request."""
 
 RESUMPTIONS_MAX = 20
@@ -68,7 +68,7 @@ class IncomingTransfer:
 
     Attributes:
         header: The release header, once received.
-        is_long: Whether the header announces a long transfer (`is_long_transfer`).
+        renews_window: Whether the header announces a long transfer (`is_long_transfer`).
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class IncomingTransfer:
     ) -> None:
         self.result = result
         self.header: ReleaseHeader | None = None
-        self.is_long = False
+        self.renews_window = False
         self._media_type = media_type
         self._progress = progress
         self._header_bytes = b""
@@ -107,7 +107,7 @@ class IncomingTransfer:
             elif header != self._header_bytes:
                 raise ExchangeRefused("receipt-mismatch", "the resumed release has another header")
             async for chunk in chunks:
-                if self.is_long:
+                if self.renews_window:
                     await in_thread(self._accept_chunk, chunk)
                     on_progress()
                 else:
@@ -118,7 +118,7 @@ class IncomingTransfer:
         """Finish the result and return the header. Raise `ExchangeRefused` if it is incomplete."""
         if self.header is None or self.result.count != len(self.header.hashes):
             raise ExchangeRefused("receipt-mismatch", "the release ended early")
-        if self.is_long:
+        if self.renews_window:
             await in_thread(self.result.finish)
         else:
             self.result.finish()
@@ -131,7 +131,7 @@ class IncomingTransfer:
             raise ExchangeRefused("malformed-response", str(error)) from None
         self._header_bytes = header
         # Not the header's media type: a provider must not lift the deadline of a query.
-        self.is_long = is_long_transfer(self._media_type, self.header.size_bytes)
+        self.renews_window = is_long_transfer(self._media_type, self.header.size_bytes)
         self._report_progress()
 
     def _accept_chunk(self, chunk: bytes) -> None:
@@ -163,11 +163,13 @@ class Attempt:
     is_sent: bool = False
 
     @property
-    def silence_s(self) -> float:
+    def idle_timeout_s(self) -> float:
         """How long the node may be silent before it is given up."""
-        if self.transfer.is_long:
+        if self.transfer.renews_window:
             return LONG_IDLE_S
-        return SILENCE_S if self.failover.can_repeat else max(SILENCE_S, self.kind.timeout_s)
+        return (
+            IDLE_TIMEOUT_S if self.failover.can_repeat else max(IDLE_TIMEOUT_S, self.kind.timeout_s)
+        )
 
 
 class ReleaseFetcher:
@@ -193,7 +195,7 @@ class ReleaseFetcher:
             return await transfer.finish()
         finally:
             del self._attempts[attempt.request.exchange_id]
-            if transfer.is_long:
+            if transfer.renews_window:
                 await self._close(attempt)
             elif transfer.header is None:
                 await attempt.kind.abandon(partial(self._close, attempt))
@@ -226,8 +228,8 @@ class ReleaseFetcher:
         try:
             await self._network.get_rpc_client(
                 attempt.node_id,
-                timeout_s=max(SILENCE_S, attempt.deadline.node_due_s - _now_s()),
-                silence_s=SILENCE_S if attempt.failover.has_other_node else None,
+                timeout_s=max(IDLE_TIMEOUT_S, attempt.deadline.node_due_s - _now_s()),
+                idle_timeout_s=IDLE_TIMEOUT_S if attempt.failover.has_other_node else None,
             )
         except PeerUnavailable as error:
             detail = f"no node of {attempt.kind.grant.request.provider} can be reached: {error}"
@@ -239,7 +241,7 @@ class ReleaseFetcher:
         window_s = get_setting(self._node.executed_view(), "release-window-ms") / 1000
 
         def extend() -> None:
-            allowed_s = LONG_IDLE_S if transfer.is_long else window_s + kind.timeout_s
+            allowed_s = LONG_IDLE_S if transfer.renews_window else window_s + kind.timeout_s
             timeout.reschedule(_now_s() + allowed_s)
 
         try:
@@ -259,7 +261,7 @@ class ReleaseFetcher:
                 with tracing.span("request release", kind="CLIENT"):
                     await transfer.receive(self._call(attempt, is_resumption), on_progress)
                 assert transfer.header is not None, "a response starts with the header"
-                if is_resumption or not is_large(transfer.header.size_bytes):
+                if is_resumption or not needs_dedicated_connection(transfer.header.size_bytes):
                     return
                 is_resumption = True
             except RpcError as error:
@@ -269,7 +271,7 @@ class ReleaseFetcher:
                 failures = 1 if transfer.result.count > received else failures + 1
                 self._check_may_resume(attempt, error, failures, waited_s=_now_s() - started_s)
                 is_resumption = True
-                delay_s_max = attempt.silence_s / (1.5 * RESUMPTIONS_MAX)
+                delay_s_max = attempt.idle_timeout_s / (1.5 * RESUMPTIONS_MAX)
                 await asyncio.sleep(min(RESUME_DELAY_S * 2 ** (failures - 1), delay_s_max))
 
     def _call(self, attempt: Attempt, is_resumption: bool) -> AsyncGenerator[bytes, None]:
@@ -286,15 +288,15 @@ class ReleaseFetcher:
             timeout_s=_NO_TIMEOUT_S,
             traceparent=tracing.get_traceparent() or kind.traceparent,
             dedicated=is_resumption,
-            silence_s=attempt.silence_s,
+            idle_timeout_s=attempt.idle_timeout_s,
         )
 
     def _check_may_resume(
         self, attempt: Attempt, error: PeerUnavailable, failures: int, *, waited_s: float
     ) -> None:
         """Give a node up if it stays away, or if another can answer sooner."""
-        is_silent = waited_s >= attempt.silence_s and not self._is_responsive(attempt)
-        if is_silent or (attempt.failover.can_repeat and not attempt.transfer.is_long):
+        is_silent = waited_s >= attempt.idle_timeout_s and not self._is_responsive(attempt)
+        if is_silent or (attempt.failover.can_repeat and not attempt.transfer.renews_window):
             detail = f"the provider's node stopped responding: {error}"
             raise ExchangeRefused("provider-unavailable", detail) from None
         if failures >= RESUMPTIONS_MAX:

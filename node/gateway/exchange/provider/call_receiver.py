@@ -21,7 +21,7 @@ from node.gateway.exchange.messages import (
     BODY_METHOD,
     INLINE_BODY_BYTES_MAX,
     CallEnvelope,
-    is_large,
+    needs_dedicated_connection,
 )
 from node.gateway.exchange.provider.authorizer import AuthorizedRequest
 from node.gateway.exchange.provider.call_adapter import CallAdapter
@@ -144,7 +144,7 @@ class CallReceiver:
                     name,
                     request.exchange_id,
                     timeout_s=BODY_TIMEOUT_S,
-                    dedicated=is_large(size_bytes),
+                    dedicated=needs_dedicated_connection(size_bytes),
                 )
                 return await read_response(chunks, size_bytes)
         except (RpcError, PeerUnavailable, TimeoutError):

@@ -30,7 +30,12 @@ from contracts.grants import get_grant
 from ledger.errors import Malformed
 from node.errors import Unavailable, describe_unavailable
 from node.gateway.exchange.external_receipts import ReceiptPreparer
-from node.gateway.exchange.messages import CALL_ENVELOPE, RESUME, CallEnvelope, is_large
+from node.gateway.exchange.messages import (
+    CALL_ENVELOPE,
+    RESUME,
+    CallEnvelope,
+    needs_dedicated_connection,
+)
 from node.gateway.exchange.provider.adapter import Adapter
 from node.gateway.exchange.provider.authorizer import (
     CATCH_UP_S,
@@ -265,7 +270,7 @@ class Provider:
     ) -> AsyncIterator[ResponsePart]:
         """Handle the `exchange` RPC: yield the release for a signed request.
 
-        Of a large result (`is_large`), only the header is sent.
+        Of a large result (`needs_dedicated_connection`), only the header is sent.
 
         Args:
             sender: Id of the calling node.
@@ -280,7 +285,7 @@ class Provider:
         )
         self._preparations[request.exchange_id] = preparation
         exchange = await preparation.wait()
-        start = None if is_large(exchange.prepared.result.size_bytes) else 0
+        start = None if needs_dedicated_connection(exchange.prepared.result.size_bytes) else 0
         async for part in self._release(exchange, start=start):
             if (reason := self._node.out_of_service) is not None:
                 raise RpcError("out-of-service", reason)

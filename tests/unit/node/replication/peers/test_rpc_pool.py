@@ -25,7 +25,7 @@ from unit.node.replication.peers.loopback import (
 )
 
 LIMITS = PeerLimits(reconnect_backoff_s=(0.01, 0.05), call_ping_interval_s=0.05)
-SILENCE_S = 0.6
+IDLE_TIMEOUT_S = 0.6
 
 
 class Link:
@@ -149,7 +149,7 @@ async def test_frozen_peer_is_unresponsive_until_it_recovers_without_calls(is_op
         assert pair.is_responsive and pair.a.network.is_responsive(pair.a.id)
         pair.link.freeze()
         with pytest.raises(PeerUnavailable, match=r"127\.0\.0\.1:\d+: silent for") as silent:
-            await pair.call(silence_s=0.2)
+            await pair.call(idle_timeout_s=0.2)
         assert not isinstance(silent.value, CallTimeout)
         assert not pair.is_responsive
         pair.link.thaw()
@@ -161,7 +161,7 @@ async def test_frozen_peer_is_unresponsive_until_it_recovers_without_calls(is_op
 async def test_silence_during_transfer_makes_peer_unresponsive() -> None:
     async with connected_pair(ping_interval_s=3_600) as pair:
         await pair.call()
-        transfer = await pair.start_waiting(dedicated=True, silence_s=SILENCE_S)
+        transfer = await pair.start_waiting(dedicated=True, idle_timeout_s=IDLE_TIMEOUT_S)
         pair.link.freeze()
         with pytest.raises(PeerUnavailable, match="silent for"):
             await transfer
@@ -174,7 +174,7 @@ async def test_silence_during_transfer_makes_peer_unresponsive() -> None:
 async def test_patient_call_outlives_silence_that_ends_another() -> None:
     async with connected_pair() as pair:
         patient = await pair.start_waiting()
-        impatient = await pair.start_waiting(silence_s=SILENCE_S)
+        impatient = await pair.start_waiting(idle_timeout_s=IDLE_TIMEOUT_S)
         pair.link.freeze()
         with pytest.raises(PeerUnavailable, match="silent for"):
             await impatient
@@ -187,7 +187,7 @@ async def test_patient_call_outlives_silence_that_ends_another() -> None:
 @pytest.mark.parametrize("dedicated", [False, True])
 @async_test
 async def test_call_to_dead_peer_fails_at_idle_timeout(dedicated: bool) -> None:
-    async with connected_pair(idle_timeout_s=SILENCE_S, ping_interval_s=0.1) as pair:
+    async with connected_pair(idle_timeout_s=IDLE_TIMEOUT_S, ping_interval_s=0.1) as pair:
         call = await pair.start_waiting(dedicated=dedicated)
         pair.link.freeze()
         with pytest.raises(PeerUnavailable, match="the connection was lost: silent for"):
@@ -233,16 +233,16 @@ async def test_refused_connection_is_named() -> None:
 async def test_slow_handler_times_out_as_alive() -> None:
     async with connected_pair() as pair:
         with pytest.raises(CallTimeout):
-            await pair.call("wait", timeout_s=2 * SILENCE_S, silence_s=SILENCE_S)
+            await pair.call("wait", timeout_s=2 * IDLE_TIMEOUT_S, idle_timeout_s=IDLE_TIMEOUT_S)
         assert pair.is_responsive
 
 
 @async_test
 async def test_own_stall_is_not_silence() -> None:
     async with connected_pair() as pair:
-        call = await pair.start_waiting(silence_s=SILENCE_S)
+        call = await pair.start_waiting(idle_timeout_s=IDLE_TIMEOUT_S)
         pair.link.freeze()
-        time.sleep(1.5 * SILENCE_S)
+        time.sleep(1.5 * IDLE_TIMEOUT_S)
         await asyncio.sleep(LIMITS.call_ping_interval_s)
         pair.link.thaw()
         pair.gate.set()
@@ -253,7 +253,7 @@ async def test_own_stall_is_not_silence() -> None:
 async def test_one_tls_record_may_take_longer_than_every_timeout() -> None:
     async with connected_pair() as pair:
         pair.link.bytes_per_s = 10_000
-        options = {"timeout_s": SILENCE_S, "silence_s": SILENCE_S, "dedicated": True}
+        options = {"timeout_s": IDLE_TIMEOUT_S, "idle_timeout_s": IDLE_TIMEOUT_S, "dedicated": True}
         assert await pair.call(body=b"1 15000", **options) == 15_000
 
 
@@ -261,14 +261,20 @@ async def test_one_tls_record_may_take_longer_than_every_timeout() -> None:
 async def test_ping_behind_large_request_is_not_silence() -> None:
     async with connected_pair() as pair:
         pair.link.bytes_per_s = 200_000
-        assert await pair.call(body=b"1 1".ljust(REQUEST_BYTES_MAX - 99), silence_s=SILENCE_S) == 1
+        assert (
+            await pair.call(
+                body=b"1 1".ljust(REQUEST_BYTES_MAX - 99), idle_timeout_s=IDLE_TIMEOUT_S
+            )
+            == 1
+        )
 
 
 @async_test
 async def test_rate_limit_is_not_silence() -> None:
     async with connected_pair() as pair:
         calls = [
-            pair.call("wait", bytes(REQUEST_BYTES_MAX - 99), silence_s=SILENCE_S) for _ in range(10)
+            pair.call("wait", bytes(REQUEST_BYTES_MAX - 99), idle_timeout_s=IDLE_TIMEOUT_S)
+            for _ in range(10)
         ]
         responses = asyncio.gather(*calls)
         await until(lambda: pair.waiting == len(calls) or responses.done())
@@ -281,16 +287,20 @@ async def test_backpressure_is_not_silence() -> None:
     count = 4 * RESPONSE_CHUNKS_MAX
     async with connected_pair() as pair:
         body = b"%d 50000" % count
-        chunks = pair.a.network.call(pair.b.id, "send", body, timeout_s=20, silence_s=SILENCE_S)
+        chunks = pair.a.network.call(
+            pair.b.id, "send", body, timeout_s=20, idle_timeout_s=IDLE_TIMEOUT_S
+        )
         async with aclosing(chunks):
             await anext(chunks)
-            await asyncio.sleep(2 * SILENCE_S)
+            await asyncio.sleep(2 * IDLE_TIMEOUT_S)
             assert len([chunk async for chunk in chunks]) == count - 1
 
 
 @async_test
 async def test_write_timeout_measures_progress() -> None:
-    impatient = dataclasses.replace(LIMITS, idle_timeout_s=SILENCE_S, frame_bytes_per_s_min=10**9)
+    impatient = dataclasses.replace(
+        LIMITS, idle_timeout_s=IDLE_TIMEOUT_S, frame_bytes_per_s_min=10**9
+    )
     async with connected_pair(impatient) as pair:
         pair.link.bytes_per_s = 8_000_000
         assert await pair.call(body=b"2 8000000", dedicated=True) == 16_000_000
@@ -329,10 +339,10 @@ async def test_transfers_over_limit_wait_and_evict_nothing(client_max: int) -> N
 
 @async_test
 async def test_handshake_lost_beside_running_transfer_is_repeated() -> None:
-    async with connected_pair(handshake_timeout_s=2 * SILENCE_S) as pair:
+    async with connected_pair(handshake_timeout_s=2 * IDLE_TIMEOUT_S) as pair:
         running_transfer = await pair.start_waiting(dedicated=True)
         before, pair.link.passes_new = len(pair.link.flows), False
-        second = asyncio.create_task(pair.call(dedicated=True, silence_s=SILENCE_S))
+        second = asyncio.create_task(pair.call(dedicated=True, idle_timeout_s=IDLE_TIMEOUT_S))
         await until(lambda: len(pair.link.flows) > before)
         pair.link.passes_new = True
         assert await second == 1
@@ -342,11 +352,11 @@ async def test_handshake_lost_beside_running_transfer_is_repeated() -> None:
 
 @async_test
 async def test_lost_handshake_beside_working_calls_leaves_peer_responsive() -> None:
-    async with connected_pair(handshake_timeout_s=2 * SILENCE_S) as pair:
+    async with connected_pair(handshake_timeout_s=2 * IDLE_TIMEOUT_S) as pair:
         running_call = await pair.start_waiting()
         pair.link.passes_new = False
         with pytest.raises(PeerUnavailable):
-            await pair.call(dedicated=True, silence_s=SILENCE_S)
+            await pair.call(dedicated=True, idle_timeout_s=IDLE_TIMEOUT_S)
         assert pair.is_responsive
         pair.gate.set()
         assert await running_call == 1
