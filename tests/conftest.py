@@ -17,6 +17,8 @@ PROJECT = Path(__file__).resolve().parent.parent
 # Failed assertions in shared harnesses show their values, like those in test modules.
 pytest.register_assert_rewrite("support", "conformance.differential.comparison")
 
+pytest_plugins = ["support.midnight"]
+
 # Tables fit COLUMNS, which the shell may export, and which readline sets for child processes.
 os.environ.pop("COLUMNS", None)
 os.unsetenv("COLUMNS")

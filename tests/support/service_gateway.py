@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import httpx2
-import pytest
 import tomlkit
 from click.testing import CliRunner
 
@@ -87,8 +86,7 @@ class Gateway:
         self._wait_for_earlier_writes(PROVIDER)
         body = {"identifier": identifier, "reason": "a test"}
         found = self._request(PROVIDER, "POST", "/v1/subject-accesses", body)
-        if found["log"] is not None:
-            pytest.skip("the daily usage index was published during the test")
+        assert found["log"] is None, "the first usage index is due at midnight"
         assert found["is_unindexed_whole"]
         entries = [each for each in found["unindexed"] if each["grant_id"] == grant_id]
         return [each["access_id"][:64] for each in entries]
