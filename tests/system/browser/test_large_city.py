@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from benchmarks.city import LargeCity, large_city
 from system.browser.helpers import expect, find_accessibility_violations, needs_browser
+from system.browser.large_city import LargeCity, large_city
 from system.browser.page_states import PageState, RunningCity
 
 if TYPE_CHECKING:
