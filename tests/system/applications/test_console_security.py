@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 
 import httpx2
 import pytest
@@ -13,6 +14,8 @@ from node.web.console.app import FORM_FIELDS_MAX
 pytestmark = pytest.mark.slow
 
 OWN_SITE = {"Sec-Fetch-Site": "same-origin"}
+
+NEXT_MONTH = str(datetime.now(UTC).date() + timedelta(days=30))
 
 
 @contextmanager
@@ -76,7 +79,7 @@ def test_malformed_form_is_rejected(node: DevConsortium, media_type: str, body: 
         ("/console/requests/{grant}", {"decision": "defer", "deferred_until": "0001-01-01"}),
         ("/console/requests/{grant}/amend", {"version": "1", "rate": "9" * 5_000}),
         ("/console/catalogue/registry/residents", {"until": "9999-12-31"}),
-        ("/console/catalogue/registry/residents", {"until": "2027-01-31", "rows_max": "9" * 5_000}),
+        ("/console/catalogue/registry/residents", {"until": NEXT_MONTH, "rows_max": "9" * 5_000}),
     ],
 )
 def test_absurd_form_values_are_rejected(
