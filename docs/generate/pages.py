@@ -255,13 +255,23 @@ def pitfalls_table(prefix: str) -> str:
     return table(("Pitfall", "Test"), (row for _, row in sorted(rows.items())))
 
 
+_DECISION_HEADER = re.compile(
+    r"# (?P<number>\d{4})\. (?P<title>.+)\n\n"
+    r"Status: (?P<status>Accepted|(Superseded|Partly superseded) by \[.+?\))\.\s"
+)
+
+
 def decisions_table() -> str:
-    """Return the table of decision records."""
+    """Return the table of decision records, with the first sentence of each status line."""
     rows = []
     for path in sorted((ROOT / "docs" / "internals" / "decisions").glob("[0-9]*.md")):
-        number, title = path.read_text(encoding="utf-8").splitlines()[0][2:].split(". ", 1)
-        rows.append((f"[{number}]({path.name})", title))
-    return table(("Record", "Decision"), rows)
+        header = _DECISION_HEADER.match(path.read_text(encoding="utf-8"))
+        if header is None:
+            raise ValueError(
+                f"{path.name} needs a line such as `Status: Accepted.` after its title"
+            )
+        rows.append((f"[{header['number']}]({path.name})", header["title"], header["status"]))
+    return table(("Record", "Decision", "Status"), rows)
 
 
 GENERATORS: dict[str, Callable[[], str]] = {
