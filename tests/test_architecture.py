@@ -54,6 +54,13 @@ def test_no_unexpected_top_level_package_exists() -> None:
     assert packages == {*PACKAGES, "benchmarks"}
 
 
+def test_tests_have_six_folders() -> None:
+    """docs/internals/testing.md says which of them a new test belongs in."""
+    tests = Path(__file__).resolve().parent
+    folders = {path.relative_to(tests).parts[0] for path in tests.glob("*/**/*.py")}
+    assert folders == {"conformance", "integration", "simulation", "support", "system", "unit"}
+
+
 def test_the_client_and_the_node_share_no_code() -> None:
     root = Path(__file__).resolve().parent.parent
     allowed = {"cryptography", "httpx2", "msgpack"}
