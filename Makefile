@@ -6,9 +6,6 @@ SHELL := /bin/bash
 VENV := .venv
 STAMP := $(VENV)/.ready
 DEMO_STAMP := $(VENV)/.demo-ready
-API_TOOLS := $(VENV)/api-tools
-REAL_SERVERS := $(VENV)/real-servers
-FIREBIRD := $(VENV)/firebird
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/pytest
 # One more worker than CPUs, because many tests spend their time waiting for nodes.
@@ -72,28 +69,8 @@ faults: $(STAMP) ## Run the fault injection tests: crashes, power loss, partitio
 soak: $(STAMP) ## Inject random faults under load, and report the failed lookups (MINUTES=30; SEED=… repeats a run; needs root)
 	PYTHONPATH=tests:examples $(BIN)/python -m system.faults.availability.soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
-$(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/conformance/tools/generated/,requirements.txt package.json npm-shrinkwrap.json)
-	$(BIN)/python -m venv $(API_TOOLS)
-	$(API_TOOLS)/bin/python -m pip install -qq --require-hashes --only-binary :all: -r tests/conformance/tools/generated/requirements.txt
-	cp tests/conformance/tools/generated/*.json $(API_TOOLS)
-	PATH="$$PWD/$(API_TOOLS)/bin:$$PATH" npm ci --prefix $(API_TOOLS) --silent --ignore-scripts --no-audit --no-fund
-	@touch $@
-
-# Kinto needs an older setuptools than the other tools have, and spyne needs Python 3.11.
-$(REAL_SERVERS)/.ready: $(STAMP) tests/conformance/differential/requirements.txt
-	rm -rf $(REAL_SERVERS)
-	micromamba create --quiet --yes --prefix "$$PWD/$(REAL_SERVERS)" --override-channels -c conda-forge python=3.11 pip gitea=1.25
-	$(REAL_SERVERS)/bin/python -m pip install -qq --require-hashes --only-binary :all: --no-binary spyne --use-pep517 -r tests/conformance/differential/requirements.txt
-	@touch $@
-
-$(FIREBIRD)/.ready: $(STAMP) tests/conformance/differential/sources/requirements.txt
-	rm -rf $(FIREBIRD)
-	$(BIN)/python -m pip install -qq --require-hashes --only-binary :all: --no-deps --target $(FIREBIRD) -r tests/conformance/differential/sources/requirements.txt
-	@touch $@
-
-interop-tools:
+interop-tools: $(STAMP)
 	bash scripts/install_interop_tools.sh
-	@$(MAKE) --no-print-directory $(API_TOOLS)/.ready $(REAL_SERVERS)/.ready $(FIREBIRD)/.ready
 
 # Root can install everything on Debian, so there a missing prerequisite fails its test.
 NO_SKIPS = $(shell [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && echo CI=true)

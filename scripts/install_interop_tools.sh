@@ -1,8 +1,11 @@
 #!/bin/bash
-# Install Keycloak, OpenAPI Generator, Tessera's fsck, MySQL, Helm and a Kubernetes control plane
-# for `make test-interop` in the user's cache, where all checkouts share them. The Debian packages
-# that the tests need are installed first.
+# Install the tools for `make test-interop`, unless they are up to date. Needs `make setup`.
+#   1. The Debian packages that the tests need.
+#   2. In the user's cache, where all checkouts share them: Keycloak, OpenAPI Generator, Tessera's
+#      fsck, MySQL, Helm and a Kubernetes control plane.
+#   3. In .venv, from this checkout's lock files: API tools, API servers and Firebird's driver.
 set -euo pipefail
+cd "$(dirname "$0")/.."
 
 keycloak_version=26.4.0  # also in tests/support/interop_tools.py
 generator_version=7.16.0 # likewise
@@ -13,6 +16,7 @@ mysql_version=9.6.0       # likewise
 helm_version=4.2.0
 etcd_version=3.4.16
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/concordat"
+venv="$PWD/.venv"
 
 # Checked first, so that nobody waits for the other downloads in vain.
 if ! type micromamba >/dev/null 2>&1; then
@@ -22,7 +26,7 @@ if ! type micromamba >/dev/null 2>&1; then
     exit 1
 fi
 
-bash "$(dirname "$0")/install_test_packages.sh" interop
+bash scripts/install_test_packages.sh interop
 if ! type javac mvn go >/dev/null 2>&1; then
     echo "Install JDK 17 or later, Maven and Go, then try again." >&2
     exit 1
@@ -87,8 +91,51 @@ install_tool() (
     mv "$1" "$cache"
 )
 
+pip_install() { "$1/bin/python" -m pip install -qq --require-hashes --only-binary :all: "${@:2}"; }
+
+build_api_tools() {
+    local directory="$1" requirements="$2" npm_files=("${@:3}")
+    "$venv/bin/python" -m venv "$directory"
+    pip_install "$directory" -r "$requirements"
+    cp "${npm_files[@]}" "$directory"
+    PATH="$directory/bin:$PATH" npm ci --prefix "$directory" \
+        --silent --ignore-scripts --no-audit --no-fund
+}
+
+# Kinto needs an older setuptools than the other tools have, and spyne needs Python 3.11.
+build_real_servers() {
+    local directory="$1" requirements="$2"
+    micromamba create --quiet --yes --prefix "$directory" --override-channels -c conda-forge \
+        python=3.11 pip gitea=1.25
+    pip_install "$directory" --no-binary spyne --use-pep517 -r "$requirements"
+}
+
+build_firebird() {
+    local directory="$1" requirements="$2"
+    pip_install "$venv" --no-deps --target "$directory" -r "$requirements"
+}
+
+# install_in_venv NAME BUILDER FILE...: unless .venv/NAME is newer than .venv and every FILE, call
+# BUILDER with that directory and the files. It builds in place, because environments cannot move.
+install_in_venv() {
+    local directory="$venv/$1" builder="$2" files=("${@:3}") file
+    for file in "$venv/.ready" "${files[@]}"; do
+        if [ "$file" -nt "$directory/.ready" ]; then
+            echo "Installing $directory"
+            rm -rf "$directory"
+            "$builder" "$directory" "${files[@]}"
+            touch "$directory/.ready"
+            return
+        fi
+    done
+}
+
 install_tool "keycloak-$keycloak_version" build_keycloak
 install_tool "openapi-generator-$generator_version" build_generator
 install_tool "tessera-$tessera_version" build_tessera
 install_tool "kubernetes-$kubernetes_version" build_kubernetes
 install_tool "mysql-$mysql_version" build_mysql
+install_in_venv api-tools build_api_tools \
+    tests/conformance/tools/generated/{requirements.txt,package.json,npm-shrinkwrap.json}
+install_in_venv real-servers build_real_servers tests/conformance/differential/requirements.txt
+install_in_venv firebird build_firebird tests/conformance/differential/sources/requirements.txt

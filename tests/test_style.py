@@ -186,8 +186,10 @@ def test_no_index_urls_keys_databases_or_logs_are_committed() -> None:
     assert not [name for name in tracked if name.endswith((".key", ".db", ".log"))]
 
 
-def test_test_paths_in_the_makefile_exist() -> None:
-    paths = re.findall(r"\btests/[\w/.]+", (ROOT / "Makefile").read_text(encoding="utf-8"))
+def test_test_paths_in_the_makefile_and_its_installer_exist() -> None:
+    paths = []
+    for name in ("Makefile", "scripts/install_interop_tools.sh"):
+        paths += re.findall(r"\btests/[\w/.]+", (ROOT / name).read_text(encoding="utf-8"))
     assert paths
     assert not [path for path in paths if not (ROOT / path).exists()]
 
