@@ -7,7 +7,7 @@ median of the runs, with their range. The same invocation measures the underlyin
 (signatures, hashes, synced writes), so results can be compared with a theoretical limit. Other
 systems are measured on the same work if they are installed. Speed is only reported, never asserted.
 
-`__main__` lists the workloads. `cluster`, `driver`, `measure` and `report` form the harness,
+`__main__` lists the workloads. `cluster`, `driver`, `measure` and `figures` form the harness,
 `limit` computes the theoretical limit, `baselines` runs the other systems, and `compare` alternates
 this version with another commit.
 """

@@ -31,23 +31,9 @@ DEFAULT_WORKLOADS = ("city-traffic", "exchanges", "personal-data", "throughput")
 SHARED_WORKLOADS = ("city-traffic", "personal-data", "scale-out")
 """Both versions run the working tree's copy of these, so that they read the same registers."""
 
-_RUN_SHARED_WORKLOAD = """
-import importlib, json, pathlib, sys, tempfile
-import bench
-package, name, output = sys.argv[1:]
-bench.__path__ = [package]
-from benchmarks.settings import QUICK
-workload = getattr(importlib.import_module(f"bench.{name}"), name)
-figures = {}
-with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
-    for each in workload(pathlib.Path(directory), QUICK):
-        figures |= each
-pathlib.Path(output).write_text(json.dumps(figures))
-"""
-
 _LIST_WORKLOADS = """
-import json
-from benchmarks.__main__ import WORKLOADS
+import importlib, json, sys
+WORKLOADS = importlib.import_module(f"{sys.argv[1]}.__main__").WORKLOADS
 print(json.dumps({function.__name__: name for name, function in WORKLOADS.items()}))
 """
 """A program that maps each workload's function to its name, which may differ between versions."""
@@ -67,7 +53,7 @@ print(json.dumps({function.__name__: name for name, function in WORKLOADS.items(
 def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path | None) -> None:
     """Run the working tree and COMMIT in alternation, and print the ratios of their figures."""
     other = check_out(commit)
-    other_names = json.loads(_run_python(other, "-c", _LIST_WORKLOADS))
+    other_names = json.loads(_run_python(other, "-c", _LIST_WORKLOADS, _get_package(other)))
     runs: dict[str, dict[str, list[Figures]]] = {}
     for workload in workloads:
         contenders = {"working tree": (ROOT, workload)}
@@ -108,6 +94,11 @@ def check_out(commit: str) -> Path:
     return directory
 
 
+def _get_package(tree: Path) -> str:
+    """Return the name of a tree's own benchmarks. In version 0.3.0, they are in `tests/bench`."""
+    return "benchmarks" if (tree / "benchmarks").is_dir() else "bench"
+
+
 def _run_python(tree: Path, *arguments: str) -> str:
     """Run Python in a tree's environment, and return its output. Raises ClickException."""
     process = subprocess.run(
@@ -139,11 +130,12 @@ def _alternate(contenders: Mapping[str, tuple[Path, str]], rounds: int) -> dict[
 def _measure(tree: Path, workload: str) -> Figures:
     with tempfile.NamedTemporaryFile(suffix=".json") as output:
         if workload in SHARED_WORKLOADS:
-            package, name = str(Path(__file__).resolve().parent), WORKLOADS[workload].__name__
-            messages = _run_python(tree, "-c", _RUN_SHARED_WORKLOAD, package, name, output.name)
+            script, name = ROOT / "benchmarks" / "run_shared.py", WORKLOADS[workload].__name__
+            messages = _run_python(tree, "-P", str(script), name, output.name)
             click.echo(messages, nl=False)
             return json.load(output)
-        _run_python(tree, "-m", "bench", "--quick", "--workload", workload, "--json", output.name)
+        options = ("--quick", "--workload", workload, "--json", output.name)
+        _run_python(tree, "-m", _get_package(tree), *options)
         report = json.load(output)
     figures = report.get("figures", {})
     for result in report["results"]:
