@@ -10,7 +10,6 @@ timestamps by instant, but text by code point. No refusal is tolerated unless a 
 
 from __future__ import annotations
 
-import atexit
 import json
 import re
 import tempfile
@@ -20,7 +19,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from functools import cache
 from typing import Any, Literal
 
 import duckdb
@@ -225,10 +223,10 @@ def _read_csv(content: bytes) -> list[Sequence[Any]]:
 
 
 def _read_parquet(content: bytes, fields: Sequence[SourceField]) -> list[Sequence[Any]]:
-    with tempfile.NamedTemporaryFile(suffix=".parquet") as file:
+    with tempfile.NamedTemporaryFile(suffix=".parquet") as file, connect_plain_duckdb() as database:
         file.write(content)
         file.flush()
-        table = get_plain_duckdb().read_parquet(file.name)
+        table = database.read_parquet(file.name)
         columns = []
         for field, declared in zip(fields, table.types, strict=True):
             assert re.fullmatch(_PARQUET_TYPES[field.type], str(declared)), (field.name, declared)
@@ -239,12 +237,10 @@ def _read_parquet(content: bytes, fields: Sequence[SourceField]) -> list[Sequenc
         return [table.columns, *texts]
 
 
-@cache
-def get_plain_duckdb() -> duckdb.DuckDBPyConnection:
-    """Return a shared database that has none of the product's settings or expressions."""
+def connect_plain_duckdb() -> duckdb.DuckDBPyConnection:
+    """Open a database that has none of the product's settings or expressions."""
     database = duckdb.connect(config={"threads": 1, "enable_external_file_cache": False})
     database.execute("SET TimeZone = 'UTC'")
-    atexit.register(get_plain_duckdb.cache_clear)  # or DuckDB reports a leak
     return database
 
 

@@ -73,7 +73,8 @@ def open_file(types: Sequence[str], rows: Sequence[Row]) -> Iterator[FileSource]
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "register.parquet"
         copy = f"COPY (SELECT {select}) TO '{path}' (ROW_GROUP_SIZE 2048)"
-        values.get_plain_duckdb().execute(copy, columns)
+        with values.connect_plain_duckdb() as database:
+            database.execute(copy, columns)
         with closing(FileSource("register", path=path, file_format="parquet")) as source:
             yield source
 
