@@ -18,6 +18,9 @@ DAY_S = 86_400
 FILE_DURATION_S_MAX = 360
 """The longest files in CI take three to four minutes."""
 
+LONG_FILE_DURATION_S_MAX = 1_800
+"""For a file with `extended` or `interop` tests. The availability suite takes 23 minutes."""
+
 _CURRENT_FILE = pytest.StashKey[Path]()
 
 
@@ -33,8 +36,14 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     if item.config.stash.get(_CURRENT_FILE, None) != item.path:
         item.config.stash[_CURRENT_FILE] = item.path
         remaining_s = DAY_S - time.time() % DAY_S
-        if remaining_s < FILE_DURATION_S_MAX:
+        if remaining_s < _get_file_duration_s_max(item):
             message = f"\nwaiting {remaining_s:.0f} s for midnight UTC to pass"
             print(message, file=sys.stderr)
             time.sleep(remaining_s + 1)
     return (yield)
+
+
+def _get_file_duration_s_max(first: pytest.Item) -> int:
+    selected = (item for item in first.session.items if item.path == first.path)
+    markers = {marker.name for item in selected for marker in item.iter_markers()}
+    return LONG_FILE_DURATION_S_MAX if markers & {"extended", "interop"} else FILE_DURATION_S_MAX
