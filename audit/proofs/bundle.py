@@ -16,6 +16,7 @@ from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import BundleStatement, InvalidProof, ItemPart, OpenedResponse
 from contracts.catalogue import get_dataset
 from contracts.exchanges import (
+    ROWS_MEDIA_TYPE,
     Acknowledgement,
     Receipt,
     Role,
@@ -204,7 +205,11 @@ def _match_content(
     if chunks is None:
         return "not-attached"
     head = () if opened.head is None else (opened.head,)
-    hashes = [leaf_hash(chunk) for chunk in chain(head, chunks)] or [leaf_hash(b"")]
+    hashes = [leaf_hash(chunk) for chunk in chain(head, chunks)]
+    if not hashes:
+        if opened.media_type == ROWS_MEDIA_TYPE:
+            return "does-not-match"  # even an empty result has a chunk, with its fields
+        hashes = [leaf_hash(b"")]
     computed = response_commitment(
         first_ledger_id, blinding=opened.blinding, media_type=opened.media_type, hashes=hashes
     )

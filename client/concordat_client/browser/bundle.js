@@ -84,6 +84,7 @@ async function merkleRoot(hashes) {
 async function matchContent(firstLedgerId, response, opened, chunks) {
   const hashes = opened.head ? [await sha([0], opened.head)] : [];
   for await (const chunk of chunks) hashes.push(await sha([0], chunk));
+  if (!hashes.length && opened.media_type === ROWS_MEDIA_TYPE) return "does-not-match";
   const root = hashes.length ? await merkleRoot(hashes) : await sha([0]);
   const computed = await commit(firstLedgerId, "response", opened, pack([opened.media_type, root]));
   return hex(computed) === response ? "matches" : "does-not-match";

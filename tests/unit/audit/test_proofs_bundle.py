@@ -1,6 +1,7 @@
 """`audit.proofs.bundle` and `bundle.js`: evidence bundles, and the commands for them."""
 
 import json
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from support.paths import PROJECT
 
 from audit.proofs.format import BundleOpenings, InvalidProof, parse_proof
 from audit.proofs.verify import check_proof
+from cli.audit.bundle_content import read_content
 from cli.main import main
 from contracts.exchanges import Acknowledgement, parse_item
 
@@ -176,3 +178,17 @@ def test_opening_cannot_add_a_line_to_the_statement(monkeypatch: pytest.MonkeyPa
 def test_one_token_is_not_sent_to_two_departments(command: str) -> None:
     done = CliRunner().invoke(main, ["audit", *command.split(), "--token=secret"])
     assert done.exit_code == 2 and ("own token" in done.output or "both nodes" in done.output)
+
+
+def test_unreadable_rows_do_not_match_a_commitment_to_an_empty_chunk(tmp_path: Path) -> None:
+    """Otherwise a dishonest provider could later present any such file as what it released."""
+    ledger = create_ledger()
+    exchange = ledger.exchange("A-1", chunks=(b"",))
+    openings = replace(exchange.openings, response=replace(exchange.openings.response, chunks=()))
+    bundle = ledger.prove(exchange, openings)
+    invented = tmp_path / "rows.csv"
+    invented.write_text("name\nAda\n")
+
+    verified = check_proof(bundle, ledger.branch.genesis, content=partial(read_content, invented))
+    assert verified.facts["content"] == "does-not-match"
+    assert "content matches" not in str(describe(ledger, bundle))
