@@ -14,7 +14,7 @@ from support.paths import PROJECT
 RUNTIME = ("asyncio", "socket", "ssl", "audit.sources", "fastapi", "duckdb", "networkx", "node")
 """Modules that no core may import, directly or indirectly."""
 
-CORES = ("ledger", "consensus", "contracts", "audit.verify.verifier")
+CORES = ("ledger", "consensus", "contracts", "audit.verify.verifier", "audit.proofs.verify")
 
 PACKAGES = {"ledger", "consensus", "contracts", "common", "audit", "node", "cli"}
 
@@ -40,7 +40,7 @@ def test_cores_import_no_runtime_modules(core: str) -> None:
 
 def test_replica_imports_no_runtime_modules() -> None:
     script = (
-        "import sys; import node.replication.replica; "
+        "import sys; import node.replication.replica.replica; "
         "runtime = {'asyncio', 'socket', 'audit.sources', 'fastapi'}; "
         "print(sorted(runtime & set(sys.modules)))"
     )

@@ -10,7 +10,7 @@ from simulation.replicas.bugs import BUGS, UNCAUGHT, Bug, seeded
 from simulation.replicas.runs import run_seed
 
 SEEDS_MAX = 100
-BROKEN_PATCH = ("AttributeError", "NameError", "TypeError")
+BROKEN_PATCH = ("AttributeError", "ImportError", "ModuleNotFoundError", "NameError", "TypeError")
 KNOWN = load_results()
 CAUGHT = [bug for bug in BUGS if bug.name not in UNCAUGHT]
 RUNS = sorted({(bug.mode, bug.profile, bug.scenario, KNOWN[bug.name]["seed"]) for bug in CAUGHT})

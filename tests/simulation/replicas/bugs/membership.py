@@ -83,8 +83,8 @@ MEMBERSHIP = (
             "node.replication.replica.execution:Executor._install",
             "self._raft.install(point, self._membership.configuration())",
             "known = self._membership.configuration()\n"
-            "            from contracts.consortium import target_voters\n"
-            "            voters = target_voters(self._chain.view)\n"
+            "            from contracts.consortium import get_target_voters\n"
+            "            voters = get_target_voters(self._chain.view)\n"
             "            rest = tuple(n for n in known.members if n not in voters)\n"
             "            self._raft.install(point, type(known)(voters, (), rest))",
         ),
