@@ -15,7 +15,13 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from audit.mirror import Mirror
-from contracts.access_lists import (
+from contracts.catalogue import parse_dataset
+from contracts.grants import Grant, get_subject_tag_key, parse_grant
+from contracts.periods import Period, get_cutoff_ms, get_provider_periods
+from contracts.retention import get_due_ms, get_holds
+from contracts.row_filters import format_row_filter
+from contracts.usage_index import get_index, is_disclosed
+from contracts.usage_index_proofs import (
     ACCESS_LOG,
     GrantProgress,
     SubjectAccesses,
@@ -25,12 +31,6 @@ from contracts.access_lists import (
     iter_providers,
     read_access,
 )
-from contracts.catalogue import parse_dataset
-from contracts.grants import Grant, get_subject_tag_key, parse_grant
-from contracts.periods import Period, get_cutoff_ms, get_provider_periods
-from contracts.retention import get_due_ms, get_holds
-from contracts.row_filters import format_row_filter
-from contracts.usage_index import get_index, is_disclosed
 from contracts.vocabularies import term_title
 from ledger.errors import LedgerError, ProofMismatch
 from ledger.store_keys import find_record, prefix_end, state_key

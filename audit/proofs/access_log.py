@@ -17,7 +17,6 @@ from typing import Any
 from audit.proofs.access_log_periods import AccessLogPeriods
 from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import AccessLogStatement, InvalidProof
-from contracts.access_lists import ACCESS_LOG, IndexedAccess, VerifiableAccessLog
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, get_grant
@@ -25,6 +24,7 @@ from contracts.periods import Period, get_period
 from contracts.row_filters import RowCondition, format_row_filter
 from contracts.state import PROVIDERS_LIST, View, index_key, provider_periods_key
 from contracts.usage_index import get_index
+from contracts.usage_index_proofs import ACCESS_LOG, IndexedAccess, VerifiableAccessLog
 from contracts.vocabularies import explain_term
 from ledger.timestamps import format_time
 from ledger.tree import matches_head

@@ -49,7 +49,6 @@ from audit.proofs.format import (
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof, receipt_lines
 from audit.verify.replay import Replay
-from contracts.access_lists import AccessListProof, OmittedAccess, OpenedTags, VerifiableAccessLog
 from contracts.consents import ConsentTerms, parse_consent
 from contracts.exchanges import (
     Acknowledgement,
@@ -76,6 +75,12 @@ from contracts.state import (
     registration_key,
 )
 from contracts.state_machine import parse_tip
+from contracts.usage_index_proofs import (
+    AccessListProof,
+    OmittedAccess,
+    OpenedTags,
+    VerifiableAccessLog,
+)
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, VoterSets, parse_any_leaf, parse_block_header

@@ -19,7 +19,6 @@ from audit.proofs.format import (
     ReceiptStatement,
     UsageIndexEntries,
 )
-from contracts.access_lists import AccessListProof, get_line_terms
 from contracts.exchanges import Receipt, ReceiptLine, subject_blinding, subject_leaf
 from contracts.grants import Grant
 from contracts.usage_index import (
@@ -30,6 +29,7 @@ from contracts.usage_index import (
     is_disclosed,
     untagged_key,
 )
+from contracts.usage_index_proofs import AccessListProof, get_line_terms
 from ledger.blocks import BlockHeader
 from ledger.proofs import check_inclusion
 from ledger.records import Record

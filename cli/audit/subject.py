@@ -19,7 +19,7 @@ from cli.output import (
     collapse_whitespace,
     output_options,
 )
-from contracts.access_lists import SubjectAccesses
+from contracts.usage_index_proofs import SubjectAccesses
 from ledger.timestamps import format_time
 
 COMPLETE = "The list is complete for these periods."

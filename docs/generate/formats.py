@@ -407,10 +407,10 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.consents:ConsentSet",
         "node.gateway.exchange.messages",
         "node.gateway.exchange.subject_tags",
-        "contracts.access_lists:OpenedTags",
+        "contracts.usage_index_proofs:OpenedTags",
         "node.privacy.access_logs.access_log:AccessDetailsRequest AccessDetails AccessLogResponse",
         "node.privacy.access_logs.recent_accesses:RecentAccesses RecentAccess",
-        "contracts.access_lists:VerifiableAccessLog SubjectAccessProof AccessListProof",
+        "contracts.usage_index_proofs:VerifiableAccessLog SubjectAccessProof AccessListProof",
     ),
     "frames": partial(docstring_table, "node.replication.peers.frames"),
     "peer formats": partial(

@@ -46,12 +46,12 @@ from node.gateway.drafting import config_editor
 from node.gateway.drafting.services import propose_service
 from node.replication.credentials.identity import load_identity
 from node.replication.credentials.record_signer import UnsignedRecord
-from node.replication.credentials.tls_certificate import HttpCertificate
-from node.replication.credentials.tokens import PREFIX
 from node.replication.replica import ports
 from node.roles import ROLES
 from node.system.files import write_atomically
 from node.web.handlers.context import DepartmentContext
+from node.web.tls_certificate import HttpCertificate
+from node.web.tokens import PREFIX
 
 YEAR_MS = 365 * 86_400_000
 

@@ -6,7 +6,6 @@ from typing import Any
 import msgspec
 
 from audit.proofs.build import Prover
-from contracts.access_lists import OpenedTags, VerifiableAccessLog, parse_tag_keys
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     RETENTION_DEFAULT_MS,
@@ -31,6 +30,7 @@ from contracts.retention import RetentionExpire
 from contracts.row_filters import RowCondition
 from contracts.subjects import SubjectsKey, subject_tag
 from contracts.usage_index import COVERED_GRANTS_KEY, SubjectsIndex, SubjectsRecount
+from contracts.usage_index_proofs import OpenedTags, VerifiableAccessLog, parse_tag_keys
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.vrf import VrfKey

@@ -21,7 +21,7 @@ import tomlkit
 
 from ledger.genesis import Setting
 from node.config import Config, load_config
-from node.replication.credentials.tokens import TokenStore
+from node.web.tokens import TokenStore
 from support import id_tokens
 from support.aged_history import (
     APPLICATION,

@@ -23,7 +23,6 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from contracts import exchanges
-from contracts.access_lists import get_line_terms
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, Field
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
@@ -35,6 +34,7 @@ from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.retention import RetentionDestroyed, RetentionExpire
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import encode_access_id
+from contracts.usage_index_proofs import get_line_terms
 from contracts.vocabularies import SUBJECT_ACCESS_TERMS
 from ledger.attachments import items_root
 from ledger.codec import Format, encode

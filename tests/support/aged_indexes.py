@@ -4,9 +4,9 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
-from contracts.access_lists import OpenedTags
 from contracts.periods import Period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
+from contracts.usage_index_proofs import OpenedTags
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ProviderEntry
 from node.privacy.usage_index import tree

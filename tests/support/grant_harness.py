@@ -30,11 +30,11 @@ from ledger.types import LeafIndex
 from node.admin.dev import YEAR_MS, _submit
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
-from node.replication.credentials.tokens import Token
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.exchange_history import search_exchanges
 from node.web.handlers.exchanges import create_exchange
 from node.web.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody
+from node.web.tokens import Token
 from support import node_pair
 
 PURPOSE = "dpv:ResearchAndDevelopment"

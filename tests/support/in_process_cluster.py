@@ -22,7 +22,7 @@ from node.admin.recovery_key import RecoveryKey
 from node.config import Config, load_config
 from node.replication.credentials.identity import load_identity
 from node.replication.credentials.pkcs11 import Pkcs11Uri
-from node.replication.credentials.tokens import TokenStore
+from node.web.tokens import TokenStore
 from support.cluster import CHINESE_TITLES, Cluster
 
 DAY_MS = 86_400_000

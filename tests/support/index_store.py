@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from contracts.access_lists import OpenedTags
+from contracts.usage_index_proofs import OpenedTags
 from node.privacy.usage_index.tree import ReceiptBatch, has_staged, merge_staged, stage_batch
 
 Store = dict[bytes, bytes]

@@ -15,9 +15,9 @@ from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.replication.credentials.identity import load_identity
 from node.replication.credentials.record_signer import UnsignedRecord
-from node.replication.credentials.tokens import Token
 from node.replication.replica import ports
 from node.web.handlers.context import DepartmentContext
+from node.web.tokens import Token
 from support.ports import free_ports
 
 STEWARD = Token("desk", "steward", "", 2**62)

@@ -12,13 +12,13 @@ import pytest
 from contracts.grants import Grant
 from contracts.membership import AddIssuer
 from node.privacy.access_logs import portal_grants
-from node.replication.credentials.tokens import Token
 from node.web.console import subject_sessions
 from node.web.console.app import Console
 from node.web.console.oidc import TokenResponse
 from node.web.console.views import my_data_sign_in
 from node.web.handlers import my_data
 from node.web.handlers.schemas.my_data import AccessLogRequest, AccessLogView
+from node.web.tokens import Token
 from support import id_tokens
 from support.node_pair import Pair, pass_proposal
 

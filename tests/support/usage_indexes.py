@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from contracts.access_lists import OpenedTags
 from contracts.admin_events import AdminEvent
 from contracts.exchanges import Receipt
 from contracts.periods import get_provider_periods
 from contracts.usage_index import IndexState, get_latest_index
+from contracts.usage_index_proofs import OpenedTags
 from ledger.genesis import Setting
 from node.admin.dev import _submit
 from node.web.handlers.context import DepartmentContext

@@ -16,9 +16,9 @@ from node.admin.commands.options import config_option, format_option, handle_err
 from node.config import Config, load_config
 from node.errors import ConfigInvalid, Unavailable
 from node.replication.credentials.identity import is_hosted
-from node.replication.credentials.tokens import TokenStore
 from node.replication.runtime.clock_guard import describe_hold, read_saved_clock
 from node.roles import ROLES
+from node.web.tokens import TokenStore
 
 
 @click.group(cls=SectionedGroup)

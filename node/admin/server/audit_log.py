@@ -20,13 +20,13 @@ from ledger.codec import text_error
 from node.config import SECTIONS, TABLES
 from node.errors import NodeError, SigningUnavailable
 from node.replication.credentials.record_signer import UnsignedRecord
-from node.replication.credentials.tokens import Token
 from node.replication.replica.ports import Accepted
 from node.replication.runtime.lifecycle import Lifecycle
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 from node.web.handlers.context import DepartmentContext
 from node.web.health.checks import read_last_backup_ms
+from node.web.tokens import Token
 
 FLUSH_INTERVAL_S = 60.0
 """Interval between flushes. Each writes at most one record of changes, and one per sign-in."""

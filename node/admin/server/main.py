@@ -13,7 +13,6 @@ from node.admin.server.reload import hot_reload
 from node.admin.server.setup import validate_setup
 from node.admin.server.wiring import run_node
 from node.config import Config, parse_address
-from node.replication.credentials.tls_certificate import HttpCertificate
 from node.replication.replica.errors import StateSyncDiverged
 from node.replication.sync.snapshot_transfer import (
     NO_SOURCE,
@@ -23,6 +22,7 @@ from node.replication.sync.snapshot_transfer import (
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
 from node.web.handlers.context import DepartmentContext
+from node.web.tls_certificate import HttpCertificate
 
 GC_THRESHOLD = 20_000
 """Threshold of the youngest garbage collector generation (allocations minus deallocations).

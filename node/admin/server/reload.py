@@ -20,11 +20,11 @@ from node.alarms import Alarm
 from node.config import Config, apply_reloadable, load_config, load_hosted_config
 from node.gateway.sources.base import SourceRegistry
 from node.gateway.sources.config import load_sources
-from node.replication.credentials.tls_certificate import FileVersion, HttpCertificate
 from node.system.periodic import Worker, background_tasks, run_periodically
 from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.health.checks import HealthCheck, catch_as_failed_check
+from node.web.tls_certificate import FileVersion, HttpCertificate
 
 CERTIFICATE_POLL_INTERVAL_S = 10.0
 """Interval between checks of the certificate files for changes."""

@@ -17,8 +17,6 @@ from node.gateway.exchange.external import bulk_journal
 from node.gateway.sources.config import load_sources
 from node.outbound.http import Outgoing
 from node.replication.credentials.identity import is_hosted, load_genesis, load_identity
-from node.replication.credentials.tls_certificate import HttpCertificate
-from node.replication.credentials.tokens import TokenStore
 from node.replication.replica.chain import Chain
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.replica.nonce_filter import NonceFilter
@@ -29,6 +27,8 @@ from node.replication.sync.trust_anchor import load_anchor
 from node.system.files import check_private, check_writable
 from node.system.listener import bind
 from node.web.health.checks import HealthCheck, catch_as_failed_check, check_directories, check_keys
+from node.web.tls_certificate import HttpCertificate
+from node.web.tokens import TokenStore
 
 _SPOOL_DATABASES = {"vault": vault.CORRUPTION_REMEDY, "bulk": bulk_journal.CORRUPTION_REMEDY}
 """The databases whose damage prevents a start, with the remedy for each."""

@@ -31,7 +31,6 @@ from node.privacy.retention.wiring import set_up_retention
 from node.privacy.usage_index.wiring import set_up_usage_index
 from node.replication.credentials.identity import Identity, load_identity
 from node.replication.credentials.record_signer import RecordSigner
-from node.replication.credentials.tokens import TokenStore
 from node.replication.runtime.lifecycle import Lifecycle
 from node.replication.runtime.node import Node
 from node.replication.storage.leveldb import LedgerStore
@@ -41,6 +40,7 @@ from node.web.handlers.service_files import set_up_service_files
 from node.web.health.siblings import DIGESTS_METHOD, SiblingComparison
 from node.web.health.wiring import set_up_health, set_up_key_monitor
 from node.web.statistics.wiring import set_up_statistics
+from node.web.tokens import TokenStore
 
 
 @contextlib.asynccontextmanager

@@ -23,10 +23,10 @@ from hashlib import sha256
 import structlog
 from cachetools import LRUCache
 
-from contracts.access_lists import iter_period_grants
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import period_of
 from contracts.subjects import SubjectsKey, is_key_due, verify_tag_proof
+from contracts.usage_index_proofs import iter_period_grants
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.store_keys import Get

@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
-from contracts.access_lists import SubjectAccesses, UnindexedAccess, iter_period_grants
 from contracts.catalogue import normalize_identifier
 from contracts.grants import Grant
 from contracts.periods import (
@@ -22,6 +21,7 @@ from contracts.periods import (
 )
 from contracts.subjects import subject_tag
 from contracts.usage_index import AccessTerms
+from contracts.usage_index_proofs import SubjectAccesses, UnindexedAccess, iter_period_grants
 from ledger.codec import encode
 from ledger.store_keys import Get
 from node.errors import Unavailable

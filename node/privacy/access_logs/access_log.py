@@ -23,12 +23,6 @@ from typing import Annotated, Any, cast
 
 from msgspec import Meta
 
-from contracts.access_lists import (
-    ACCESS_LOG_BYTES_MAX,
-    SubjectAccessProof,
-    VerifiableAccessLog,
-    parse_tag_keys,
-)
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
     Description,
@@ -45,6 +39,12 @@ from contracts.periods import get_period
 from contracts.state import View
 from contracts.subjects import tag_from_proof
 from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
+from contracts.usage_index_proofs import (
+    ACCESS_LOG_BYTES_MAX,
+    SubjectAccessProof,
+    VerifiableAccessLog,
+    parse_tag_keys,
+)
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.store_keys import Get

@@ -12,12 +12,12 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta
 
-from contracts.access_lists import iter_period_grants
 from contracts.catalogue import normalize_identifier
 from contracts.grants import Grant, serves_my_data
 from contracts.periods import GrantPeriod, Period, get_period
 from contracts.subjects import subject_tag
 from contracts.usage_index import ACCESS_ID_BYTES, AccessTerms, is_disclosed
+from contracts.usage_index_proofs import iter_period_grants
 from ledger.codec import Format
 from ledger.types import Hash, Natural
 from ledger.vrf import VrfKey

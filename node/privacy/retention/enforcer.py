@@ -9,7 +9,6 @@ A restored vault stays locked until a sweep has seen the current ledger.
 import asyncio
 from collections.abc import Callable, Sequence
 
-from contracts.access_lists import iter_providers
 from contracts.consortium import get_setting, is_retired
 from contracts.retention import (
     Custodian,
@@ -18,6 +17,7 @@ from contracts.retention import (
     get_latest_expiry_ms,
     has_recounted,
 )
+from contracts.usage_index_proofs import iter_providers
 from ledger.codec import Format
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
 from node.gateway.exchange.vault import Vault

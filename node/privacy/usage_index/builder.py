@@ -1,7 +1,7 @@
 """Extends a usage index in a background thread, with the tags from all of its provider's nodes.
 
-Providers and recounters build an index in the same way (`contracts.access_lists`). The work is
-divided into time slices, so that rebuilding an old period does not delay the current one. It is
+Providers and recounters build an index in the same way (`contracts.usage_index_proofs`). The work
+is divided into time slices, so that rebuilding an old period does not delay the current one. It is
 also throttled, so that it does not slow down exchanges.
 
 A provider's node keeps a copy of the tags that it fetches from the department's other nodes. They
@@ -18,10 +18,10 @@ from functools import cache, partial
 from threading import Event
 from typing import Any, TypeVar
 
-from contracts.access_lists import OpenedTags, PendingReceipt
 from contracts.exchanges import Receipt
 from contracts.grants import get_grant
 from contracts.periods import get_period
+from contracts.usage_index_proofs import OpenedTags, PendingReceipt
 from ledger.codec import Decoder, Format
 from ledger.errors import Malformed
 from ledger.store_keys import Get

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
-from contracts.access_lists import iter_period_grants
 from contracts.consortium import is_retired
 from contracts.periods import Period, get_period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, get_index, get_latest_index, needs_new_recount
+from contracts.usage_index_proofs import iter_period_grants
 from ledger.codec import Format
 from ledger.store_keys import Get
 from node.errors import Unavailable

@@ -12,7 +12,6 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from contracts.access_lists import OmittedAccess, iter_providers, read_access
 from contracts.consortium import is_retired
 from contracts.grants import get_grant
 from contracts.periods import get_period, get_provider_periods
@@ -24,6 +23,7 @@ from contracts.usage_index import (
     is_recount_settled,
     must_recount,
 )
+from contracts.usage_index_proofs import OmittedAccess, iter_providers, read_access
 from ledger.codec import Format
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES

@@ -38,20 +38,6 @@ from random import Random
 
 from msgspec.structs import replace
 
-from contracts.access_lists import (
-    ACCESS_TERMS,
-    ACCESSES_MAX,
-    AccessListProof,
-    GrantProgress,
-    IndexedAccess,
-    OmittedAccess,
-    OpenedTags,
-    PendingReceipt,
-    SubjectAccessProof,
-    iter_pending_receipts,
-    iter_period_grants,
-    list_terms_digests,
-)
 from contracts.exchanges import Receipt, TagGroup, subjects_root
 from contracts.grants import get_subject_tag_key
 from contracts.ledger_reader import read_item
@@ -69,6 +55,20 @@ from contracts.usage_index import (
     is_disclosed,
     parse_index_entry,
     untagged_key,
+)
+from contracts.usage_index_proofs import (
+    ACCESS_TERMS,
+    ACCESSES_MAX,
+    AccessListProof,
+    GrantProgress,
+    IndexedAccess,
+    OmittedAccess,
+    OpenedTags,
+    PendingReceipt,
+    SubjectAccessProof,
+    iter_pending_receipts,
+    iter_period_grants,
+    list_terms_digests,
 )
 from ledger.attachments import parse_items
 from ledger.codec import Decoder, Format, encode

@@ -33,13 +33,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from contracts.access_lists import (
-    GrantProgress,
-    OpenedTags,
-    PendingReceipt,
-    iter_pending_receipts,
-    iter_period_grants,
-)
 from contracts.grants import Grant
 from contracts.periods import (
     GrantPeriod,
@@ -49,6 +42,13 @@ from contracts.periods import (
     get_provider_periods,
 )
 from contracts.usage_index import is_disclosed
+from contracts.usage_index_proofs import (
+    GrantProgress,
+    OpenedTags,
+    PendingReceipt,
+    iter_pending_receipts,
+    iter_period_grants,
+)
 from ledger.errors import Malformed
 from ledger.store_keys import Get
 from node.errors import Unavailable

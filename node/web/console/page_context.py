@@ -15,7 +15,6 @@ from contracts.calendars import DAY_MS
 from contracts.consortium import get_setting
 from ledger.codec import has_long_marks, text_error
 from node.errors import LocalizedText
-from node.replication.credentials.tokens import Token
 from node.roles import ROLES
 from node.web.console.grant_cache import GrantCache
 from node.web.console.i18n import Translator
@@ -24,6 +23,7 @@ from node.web.console.sessions import Session
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.downloads import Download
 from node.web.handlers.problems import Problem
+from node.web.tokens import Token
 
 PUBLIC: tuple[str, ...] = ()
 """The `roles` of a page that requires no sign-in."""

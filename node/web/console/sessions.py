@@ -14,9 +14,9 @@ from typing import NamedTuple, TypeVar
 import msgspec
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
-from node.replication.credentials.tokens import Token, principal_key
 from node.roles import READER_ROLES
 from node.web.handlers.context import DepartmentContext
+from node.web.tokens import Token, principal_key
 
 T = TypeVar("T")
 

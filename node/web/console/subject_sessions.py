@@ -22,7 +22,6 @@ from contracts.issuers import get_issuers, get_portal
 from ledger.quotas import FairEvictionIndex
 from node.errors import LocalizedText
 from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX
-from node.replication.credentials.tokens import Token
 from node.web.console import csrf
 from node.web.console.oidc import ClientRegistration, OpenIdClient
 from node.web.console.page_context import PageContext, PageResponse
@@ -32,6 +31,7 @@ from node.web.handlers.context import DepartmentContext, SharedComponents
 from node.web.handlers.disconnects import cancel_on_disconnect
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.my_data import AccessLogRequest, AccessLogView
+from node.web.tokens import Token
 
 HOME = "/my-data"
 SESSION_COOKIE = "concordat-my-data"

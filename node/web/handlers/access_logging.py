@@ -7,11 +7,11 @@ from typing import Any
 
 from contracts.admin_events import AdminEvent
 from ledger.codec import text_error
-from node.replication.credentials.tokens import Token
 from node.system.threads import REQUEST_POOL, in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.handlers.submit import WriteOptions, write
+from node.web.tokens import Token
 
 SECRET_LENGTH_MIN = 4
 """Minimum length of a value that counts as leaked if the reason for an access contains it."""

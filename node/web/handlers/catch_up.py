@@ -10,11 +10,11 @@ from typing import TypeVar
 
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from node.gateway.exchange.errors import ExchangeRefused
-from node.replication.credentials.tokens import Token
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem
 from node.web.handlers.scope import check_may_use, get_visible_grant
+from node.web.tokens import Token
 
 CATCH_UP_S = 5.0
 """Timeout of the read barrier."""

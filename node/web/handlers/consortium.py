@@ -22,7 +22,6 @@ from contracts.membership import ACTIONS, Action, action_from_json, list_deregis
 from ledger.blocks import VoterSets
 from ledger.errors import LedgerError
 from ledger.genesis import SignedEnrolment, open_enrolment
-from node.replication.credentials.tokens import Token
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
@@ -31,6 +30,7 @@ from node.web.handlers.schemas import consortium as models
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.web.handlers.serializers import to_jsonable
 from node.web.handlers.submit import WriteOptions, write
+from node.web.tokens import Token
 
 
 def get_consortium(department: DepartmentContext) -> models.Consortium:

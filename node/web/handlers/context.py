@@ -22,12 +22,12 @@ from node.privacy.oidc.issuer_keys import IssuerKeys
 from node.privacy.retention.enforcer import RetentionEnforcer
 from node.privacy.usage_index.indexer import UsageIndexer
 from node.replication.credentials.record_signer import RecordSigner
-from node.replication.credentials.tokens import TokenStore
 from node.replication.runtime.node import Node
 from node.replication.witness_client import WitnessClient
 from node.system.throttled_cache import ThrottledCache
 from node.web.health.runtime_checks import Health
 from node.web.statistics.updater import UsageStats
+from node.web.tokens import TokenStore
 
 
 @dataclass(slots=True, kw_only=True)

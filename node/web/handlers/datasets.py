@@ -14,7 +14,6 @@ from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.review import check_expressions
 from node.gateway.drafting.source_checks import SourceCheck, examine_source
 from node.gateway.sources.base import SourceDataError, SourceUnavailable
-from node.replication.credentials.tokens import Token
 from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
@@ -29,6 +28,7 @@ from node.web.handlers.schemas.sharing import (
 from node.web.handlers.scope import check_scope
 from node.web.handlers.service_files import read_configured_file
 from node.web.handlers.submit import WriteOptions, write
+from node.web.tokens import Token
 
 _NO_SOURCE = (
     "this node has no source for the dataset, so nothing could be checked; add it to node.toml and "

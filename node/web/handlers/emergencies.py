@@ -4,11 +4,11 @@ import msgspec
 
 from contracts import emergencies as contract
 from contracts.catalogue import get_dataset
-from node.replication.credentials.tokens import Token
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grants import build_grant_request, catch_up_with_dataset
 from node.web.handlers.schemas.sharing import DryRunResult, EmergencyBody, WriteResult
 from node.web.handlers.submit import WriteOptions, write
+from node.web.tokens import Token
 
 
 async def declare_emergency(

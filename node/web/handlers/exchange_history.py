@@ -6,7 +6,6 @@ from functools import partial
 from contracts.grants import get_grant
 from ledger.timestamps import format_time
 from node.gateway.exchange.vault.entries import ConsumerEntry
-from node.replication.credentials.tokens import Token
 from node.replication.runtime.department_rpc import list_siblings
 from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import REQUEST_POOL, in_thread
@@ -17,6 +16,7 @@ from node.web.handlers.pagination import PAGE_ROWS_MAX
 from node.web.handlers.problems import Problem, explain_failure
 from node.web.handlers.schemas.sharing import ExchangePage, ExchangeSummary
 from node.web.handlers.scope import check_scope
+from node.web.tokens import Token
 
 
 async def list_exchanges(

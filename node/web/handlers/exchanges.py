@@ -10,7 +10,6 @@ from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.request_query import parse_request_query
 from node.gateway.exchange.spool import ResultDiscarded
-from node.replication.credentials.tokens import Token
 from node.system.threads import in_thread
 from node.web.handlers.catch_up import catch_up, get_usable_grant, retry_if_amended
 from node.web.handlers.consent_url import exchange_problem
@@ -18,6 +17,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
 from node.web.handlers.scope import check_is_table, check_may_use
+from node.web.tokens import Token
 
 PAGE_CHUNKS = 16
 """Maximum chunks in one response, about 4 MiB."""

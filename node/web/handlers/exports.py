@@ -6,12 +6,12 @@ from node.gateway.exchange.consumer.client import DataRequest, derive_owner
 from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.consumer.export_jobs import ExportJob, ExportKeyReused, UnknownExport
 from node.gateway.exchange.errors import ExchangeRefused
-from node.replication.credentials.tokens import Token
 from node.web.handlers.catch_up import catch_up, get_usable_grant
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem, explain_failure, refusal_problem
 from node.web.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
 from node.web.handlers.scope import check_is_table, check_may_use
+from node.web.tokens import Token
 
 
 async def start_export(

@@ -18,7 +18,6 @@ from contracts.consortium import get_setting
 from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import InvalidRowFilter, RowCondition, RowFilter, normalize_row_filter
 from contracts.vocabularies import get_current_terms
-from node.replication.credentials.tokens import Token
 from node.web.handlers.catch_up import catch_up, read_with_catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
@@ -31,6 +30,7 @@ from node.web.handlers.schemas.sharing import (
     WriteResult,
 )
 from node.web.handlers.submit import WriteOptions, write
+from node.web.tokens import Token
 
 YEAR_MS = 365 * 86_400_000
 """Default validity period of a grant."""

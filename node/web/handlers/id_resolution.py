@@ -5,9 +5,9 @@ import re
 from common.id_prefix import find_ids
 from contracts.consortium import get_member
 from contracts.state import View
-from node.replication.credentials.tokens import Token
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
+from node.web.tokens import Token
 
 RESTRICTED_PREFIX_LENGTH_MIN = 16
 """Shortest prefix for a restricted token, which could otherwise enumerate hidden IDs."""

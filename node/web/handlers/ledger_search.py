@@ -15,7 +15,6 @@ from contracts.consortium import get_node
 from contracts.registry import CONTRACTS
 from node.errors import LocalizedText
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
-from node.replication.credentials.tokens import Token
 from node.replication.storage.ledger_view import LedgerView, StoredBlock, StoredRecord
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import RESTRICTED_PREFIX_LENGTH_MIN, check_departments
@@ -26,6 +25,7 @@ from node.web.handlers.record_descriptions import RecordDescriber
 from node.web.handlers.schemas.sharing import BlockView, SearchResult
 from node.web.handlers.scope import may_see_record
 from node.web.handlers.serializers import to_jsonable
+from node.web.tokens import Token
 
 SCAN_LEAVES_MAX = 10_000
 """Maximum leaves that one request scans. It parses at most `PAGE_ROWS_MAX` of them."""

@@ -16,14 +16,6 @@ from audit.proofs.access_log_periods import AccessLogPeriods
 from audit.proofs.build import Unprovable
 from audit.proofs.format import PROOF_BYTES_MAX
 from common.error_codes import get_error_code, is_failure
-from contracts.access_lists import (
-    ACCESS_LOG_BYTES_MAX,
-    IndexedAccess,
-    VerifiableAccessLog,
-    get_line_terms,
-    iter_providers,
-    read_access,
-)
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member, get_setting
@@ -33,6 +25,14 @@ from contracts.periods import Period, get_provider_periods, period_end_ms, perio
 from contracts.retention import get_holds
 from contracts.state import View
 from contracts.usage_index import get_index, get_latest_index, is_disclosed
+from contracts.usage_index_proofs import (
+    ACCESS_LOG_BYTES_MAX,
+    IndexedAccess,
+    VerifiableAccessLog,
+    get_line_terms,
+    iter_providers,
+    read_access,
+)
 from contracts.vocabularies import is_consent
 from ledger.codec import encode
 from ledger.errors import LedgerError
@@ -54,7 +54,6 @@ from node.privacy.access_logs.access_log import (
 from node.privacy.access_logs.portal_grants import latest_portal_grant
 from node.privacy.access_logs.recent_accesses import RecentAccesses
 from node.privacy.oidc.id_token import VerifiedSubject, verify_id_token
-from node.replication.credentials.tokens import Token
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.department_rpc import call_department
 from node.replication.runtime.ledger_time import was_skipped_by_clock_jump
@@ -81,6 +80,7 @@ from node.web.handlers.schemas.my_data import (
     RecentView,
 )
 from node.web.handlers.schemas.sharing import RowFilterCondition
+from node.web.tokens import Token
 
 PROVIDER_TIMEOUT_S = 10.0
 """Time for which a department may be silent. One that is still working gets three times as long."""

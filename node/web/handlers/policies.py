@@ -5,7 +5,6 @@ from contracts import policies as contract
 from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
 from contracts.state import grants_list
-from node.replication.credentials.tokens import Token
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
@@ -13,6 +12,7 @@ from node.web.handlers.schemas.policies import PolicyBody, PolicySimulationResul
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.web.handlers.scope import check_scope
 from node.web.handlers.submit import WriteOptions, write
+from node.web.tokens import Token
 
 SIMULATED_MAX = 1_000
 """How many of the latest grant requests a simulation covers."""

@@ -3,13 +3,13 @@
 from typing import Literal
 
 from common.i18n import Language
-from node.replication.credentials.tokens import Token
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.downloads import Download, render_sheet
 from node.web.handlers.grant_descriptions import iter_grants
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.processing_record import build_processing_record
 from node.web.handlers.scope import check_unscoped
+from node.web.tokens import Token
 
 
 def get_processing_record(

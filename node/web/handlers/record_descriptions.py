@@ -12,13 +12,13 @@ from contracts.catalogue import get_dataset
 from contracts.exchanges import DenialLine, ReceiptLine, SummaryLine
 from contracts.governance import Propose
 from contracts.grants import Grant, get_grant
-from node.replication.credentials.tokens import Token
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.handlers.consortium import action_to_json
 from node.web.handlers.grant_descriptions import get_department_title
 from node.web.handlers.schemas.sharing import RecordView
 from node.web.handlers.scope import list_datasets, may_see_grant
 from node.web.handlers.serializers import to_jsonable
+from node.web.tokens import Token
 
 SENTENCES = {
     "consortium.propose": N_("%(by)s made a proposal to the consortium."),

@@ -17,11 +17,11 @@ from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import Record
 from node.gateway.exchange.errors import ExchangeRefused
-from node.replication.credentials.tokens import Token
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import check_leaf_backfilled
 from node.web.handlers.problems import Problem
+from node.web.tokens import Token
 
 
 def check_scope(token: Token, dataset: str) -> None:

@@ -15,7 +15,6 @@ from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import list_serving_nodes
 from contracts.services import Service
 from node.gateway.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
-from node.replication.credentials.tokens import Token
 from node.replication.peers.rpc import (
     TRANSFER_BYTES_PER_S_MIN,
     PeerUnavailable,
@@ -30,6 +29,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.downloads import Download
 from node.web.handlers.problems import Problem
 from node.web.handlers.scope import check_scope
+from node.web.tokens import Token
 
 SERVICE_FILE_METHOD = "service-file"
 

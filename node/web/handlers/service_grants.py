@@ -7,7 +7,6 @@ from functools import partial
 from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.state import consumer_grants_list
-from node.replication.credentials.tokens import Token
 from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 from node.web.handlers.catch_up import is_invalid, read_with_catch_up
@@ -15,6 +14,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem
 from node.web.handlers.scope import check_may_use, check_scope, may_see_grant
+from node.web.tokens import Token
 
 RECENT_GRANTS_MAX = 128
 """Only this many of a department's latest grants on a service are found without being named."""

@@ -4,7 +4,6 @@ from audit.proofs.format import BundleOpenings, OpenedText
 from contracts.writes import WriteState
 from node.gateway.exchange.consumer.client import derive_owner
 from node.gateway.exchange.errors import ExchangeRefused
-from node.replication.credentials.tokens import Token
 from node.system.threads import REQUEST_POOL, in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
@@ -12,6 +11,7 @@ from node.web.handlers.problems import Problem, refusal_problem
 from node.web.handlers.proofs import BUNDLE_LEAVES_MAX
 from node.web.handlers.schemas.service_writes import WriteStatus
 from node.web.handlers.scope import get_visible_grant
+from node.web.tokens import Token
 
 
 async def get_write(department: DepartmentContext, token: Token, key: str) -> WriteStatus:

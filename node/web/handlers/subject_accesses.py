@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 
-from contracts.access_lists import SubjectAccesses
+from contracts.usage_index_proofs import SubjectAccesses
 from node.gateway.sources.base import SourceUnavailable
 from node.privacy.access_logs.access_history import FoundAccesses
-from node.replication.credentials.tokens import Token
 from node.web.handlers.access_logging import log_data_access
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.handlers.scope import check_unscoped
+from node.web.tokens import Token
 
 RETRY_AFTER_MS = 10_000
 

@@ -16,7 +16,6 @@ from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from node.errors import Unavailable
 from node.gateway.exchange.batcher import TRANSIENT_REJECTIONS
 from node.replication.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
-from node.replication.credentials.tokens import Token, principal_key
 from node.replication.replica import ports
 from node.replication.runtime.node import OutcomeUnknown, Wait
 from node.system import tracing
@@ -25,6 +24,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.web.handlers.scope import check_write_scope
+from node.web.tokens import Token, principal_key
 
 
 class WriteOptions(BaseModel):

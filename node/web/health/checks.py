@@ -34,14 +34,14 @@ from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, NodeError
 from node.gateway.exchange.vault import check_vault_exists
 from node.privacy.oidc.issuer_keys import IssuerStatus
 from node.replication.credentials.identity import load_genesis, load_identity, read_disabled_marker
-from node.replication.credentials.tls_certificate import create_tls_context, tls_files
-from node.replication.credentials.tokens import Token, TokenStore
 from node.replication.peers import DialFailure
 from node.replication.runtime.clock_guard import HOLD_REMEDY, describe_hold
 from node.replication.runtime.peer_monitor import format_skew
 from node.replication.storage.leveldb import check_store_exists
 from node.system.files import FREE_BYTES_MIN, unavailable, write_atomically
 from node.system.trusted_time import ClockReading
+from node.web.tls_certificate import create_tls_context, tls_files
+from node.web.tokens import Token, TokenStore
 
 State = Literal["ok", "warning", "failed"]
 

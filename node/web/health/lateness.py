@@ -16,7 +16,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from contracts.access_lists import iter_providers
 from contracts.consortium import get_setting, is_retired
 from contracts.periods import (
     Period,
@@ -27,6 +26,7 @@ from contracts.periods import (
 )
 from contracts.retention import get_latest_expiry_ms
 from contracts.usage_index import IndexState, get_index, get_latest_index, get_recounters
+from contracts.usage_index_proofs import iter_providers
 from ledger.timestamps import format_date, format_time
 from node.errors import LocalizedText, Unavailable
 from node.privacy.retention.enforcer import RetentionEnforcer

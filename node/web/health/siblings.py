@@ -17,12 +17,12 @@ from ledger.types import NodeId
 from node.errors import LocalizedText
 from node.gateway.sources.base import SourceRegistry
 from node.gateway.sources.digests import FileDigest, LocalFile
-from node.replication.credentials.tokens import TokenStore
 from node.replication.peers import RpcError
 from node.replication.runtime.department_rpc import call_node, list_siblings
 from node.replication.runtime.node import Node
 from node.system.threads import run_in_daemon_thread
 from node.web.health.checks import HealthCheck, State, format_names
+from node.web.tokens import TokenStore
 
 DIGESTS_METHOD = "digests"
 """The RPC method. It returns JSON: a `FileCopy` by dataset name, with the tokens under ""."""

@@ -25,7 +25,6 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from ledger.quotas import FairQuota
 from node.config import HttpSection
 from node.gateway.protocols.headers import is_gzip
-from node.replication.credentials.tokens import Token, principal_key
 from node.system.disconnects import watch_client
 from node.system.listener import ConnectionSlot
 from node.system.rlimits import descriptors_max
@@ -34,6 +33,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.http.availability import check_backfilled, check_in_service
 from node.web.http.json_limits import check_json
+from node.web.tokens import Token, principal_key
 
 RETRY_AFTER_MS = 1_000
 

@@ -8,13 +8,13 @@ from typing import Annotated
 
 from fastapi import Depends, Path, Request
 
-from node.replication.credentials.tokens import Token
 from node.roles import READER_ROLES, ROLES
 from node.web.handlers.catch_up import resolve_grant_id
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import ShortId
+from node.web.tokens import Token
 
 
 def get_department(request: Request) -> DepartmentContext:

@@ -8,10 +8,10 @@ from fastapi import Request, Response
 from node.errors import Unavailable
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.spool import ResultDiscarded
-from node.replication.credentials.tokens import Token
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.disconnects import wait_for_disconnect
 from node.web.handlers.downloads import Download
+from node.web.tokens import Token
 
 
 def attachment_response(download: Download) -> Response:

@@ -21,7 +21,6 @@ from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.headers import is_digest, is_gzip, list_unforwarded_headers
 from node.gateway.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 from node.gateway.protocols.rest import remove_base_path
-from node.replication.credentials.tokens import Token
 from node.web.handlers.catch_up import retry_if_amended
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
@@ -29,6 +28,7 @@ from node.web.handlers.problems import Problem, refusal_problem
 from node.web.handlers.service_grants import find_call_grant
 from node.web.http.authorization import get_department
 from node.web.http.downloads import stream_download
+from node.web.tokens import Token
 
 INLINE_PARSE_BYTES_MAX = 8 * 1024
 """A larger request body is parsed in a thread."""

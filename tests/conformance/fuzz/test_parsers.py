@@ -18,12 +18,12 @@ from audit.openings import OpenedGroup, Opening, RequestOpening, parse_opening
 from common import leveldb_files
 from consensus import messages as raft
 from contracts import exchanges
-from contracts.access_lists import AccessListProof, VerifiableAccessLog
 from contracts.catalogue import Description, Field, QueryRefused, parse_description, parse_query
 from contracts.catalogue import SourceField as SourceField
 from contracts.grants import parse_grant
 from contracts.registry import CONTRACTS
 from contracts.state_machine import parse_candidate, parse_tip
+from contracts.usage_index_proofs import AccessListProof, VerifiableAccessLog
 from ledger import blocks, checkpoints, genesis, notes, records, state_tree, tree, witnesses
 from ledger.checkpoints import SIGNED_CHECKPOINT
 from ledger.codec import encode

@@ -116,9 +116,9 @@ def verify_omission(statement: Any) -> str:
 def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> None:
     from support.index_store import index_batch
 
-    from contracts.access_lists import OpenedTags, PendingReceipt
     from contracts.exchanges import Receipt, group_tags, subjects_root
     from contracts.usage_index import AccessTerms
+    from contracts.usage_index_proofs import OpenedTags, PendingReceipt
     from ledger.codec import encode
     from node.privacy.usage_index.tree import ReceiptBatch, get_index_summary, prove_access_list
 

@@ -20,7 +20,6 @@ from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
 from audit.proofs.verify import VerifiedProof, check_proof
-from contracts.access_lists import OpenedTags
 from contracts.calendars import DAY_MS
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
@@ -31,6 +30,7 @@ from contracts.membership import AddIssuer, RemoveIssuer
 from contracts.periods import get_provider_periods
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import SubjectsIndex
+from contracts.usage_index_proofs import OpenedTags
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.genesis import parse_genesis_file

@@ -32,10 +32,10 @@ from support.requirements import needs_tool
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import check_proof
 from cli.main import main
-from contracts.access_lists import VerifiableAccessLog
 from contracts.calendars import DAY_MS
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.row_filters import RowCondition
+from contracts.usage_index_proofs import VerifiableAccessLog
 from ledger.vrf import VrfKey, verify_proof
 
 pytestmark = pytest.mark.slow

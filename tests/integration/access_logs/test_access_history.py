@@ -18,11 +18,11 @@ from support.cluster import Cluster
 from support.grants import request_grant
 from support.in_process_cluster import bootstrap_cluster
 
-from contracts.access_lists import iter_state_list
 from contracts.calendars import DAY_MS
 from contracts.external_exchanges import Report
 from contracts.grants import GrantApprove
 from contracts.state import receipts_list
+from contracts.usage_index_proofs import iter_state_list
 from ledger.codec import encode
 from ledger.store_keys import find_record
 from node.admin.dev import _submit

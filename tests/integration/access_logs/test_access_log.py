@@ -22,11 +22,11 @@ from support.terminal import Terminal
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
-from contracts.access_lists import VerifiableAccessLog
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, GrantDecision, get_grant
 from contracts.membership import AddIssuer, RetireDepartment
 from contracts.state import View, consumer_grants_list
+from contracts.usage_index_proofs import VerifiableAccessLog
 from node.admin.dev import YEAR_MS, _submit
 from node.admin.server.app import make_app
 from node.gateway.exchange.consumer.client import DataRequest

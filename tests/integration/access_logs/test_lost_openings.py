@@ -26,12 +26,12 @@ from node.gateway.exchange.vault import Vault
 from node.privacy.usage_index import indexer
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 from node.replication.credentials.identity import load_identity
-from node.replication.credentials.tokens import Token
 from node.replication.runtime import department_rpc
 from node.web.handlers.access_report import build_access_report
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.exchange_history import list_exchanges
 from node.web.handlers.recipient_list import build_recipient_list
+from node.web.tokens import Token
 
 pytestmark = pytest.mark.slow
 

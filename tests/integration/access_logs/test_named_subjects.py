@@ -16,9 +16,9 @@ from support.service_pair import run_with_service
 from support.services import JSON, RegistryService, Reply
 
 from audit.openings import OpenedGroup, Opening, parse_opening
-from contracts.access_lists import OpenedTags
 from contracts.catalogue import DatasetOffer
 from contracts.services import Operation, Service, SubjectLocator
+from contracts.usage_index_proofs import OpenedTags
 from ledger.codec import encode
 from ledger.vrf import VrfKey
 from node.admin.dev import _submit

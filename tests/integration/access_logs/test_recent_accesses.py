@@ -18,8 +18,8 @@ from support.sibling_cluster import DESK, FIRST, SECOND, Siblings
 from support.subject_portal import TOKEN, Browsers, enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, add_block, publish_index
 
-from contracts.access_lists import PendingReceipt
 from contracts.calendars import DAY_MS
+from contracts.usage_index_proofs import PendingReceipt
 from ledger.genesis import Setting
 from node.privacy.access_logs import recent_accesses
 from node.privacy.usage_index.builder import IndexBuilder

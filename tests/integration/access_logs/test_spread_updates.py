@@ -15,7 +15,7 @@ from support.node_pair import Pair, exchange_for_case, run
 from support.residents import ADA
 from support.subject_portal import enable_portal, fetch_access_log
 
-from contracts.access_lists import PendingReceipt
+from contracts.usage_index_proofs import PendingReceipt
 from node.privacy.usage_index import builder, unindexed_accesses
 from node.privacy.usage_index.builder import IndexBuilder
 from node.privacy.usage_index.indexer import UsageIndexer

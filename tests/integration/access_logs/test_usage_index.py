@@ -24,11 +24,11 @@ from support.usage_indexes import (
 )
 
 from audit.proofs.verify import check_proof
-from contracts.access_lists import OpenedTags
 from contracts.exchanges import Receipt, group_tags, subjects_root
 from contracts.grants import Grant, get_grant
 from contracts.periods import period_of
 from contracts.subjects import subject_tag
+from contracts.usage_index_proofs import OpenedTags
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange.vault.entries import ProviderEntry

@@ -11,9 +11,9 @@ from support.grant_harness import Harness, run
 from integration.auditing.auditor_client import get_as_auditor
 from node.admin.server import audit_log
 from node.admin.server.audit_log import AuditLog
-from node.replication.credentials.tokens import TokenStore
 from node.web.console.sessions import Sessions
 from node.web.health.checks import BACKUP_FILE
+from node.web.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,6 @@ from starlette.requests import Request
 from support.grant_harness import Harness, run
 
 from node.gateway.exchange.consumer.client import DataRequest
-from node.replication.credentials.tokens import Token
 from node.roles import Role
 from node.web.console.grant_cache import GrantCache
 from node.web.console.i18n import Translator
@@ -18,6 +17,7 @@ from node.web.console.sessions import Sessions
 from node.web.console.views import exchange
 from node.web.handlers import exchange_follow_ups
 from node.web.handlers.exchange_history import search_exchanges
+from node.web.tokens import Token
 
 pytestmark = pytest.mark.slow
 

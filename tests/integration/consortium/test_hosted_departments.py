@@ -20,7 +20,7 @@ from support.runbook_commands import page_command
 from support.write_load import has_converged, verify, wait_for
 
 from cli.output import CommandError
-from node.replication.credentials.tokens import TokenStore
+from node.web.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
 

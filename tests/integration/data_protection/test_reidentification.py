@@ -31,10 +31,10 @@ from support.usage_indexes import (
     publish_index,
 )
 
-from contracts.access_lists import OpenedTags
 from contracts.exchanges import Role, commitment
 from contracts.grants import get_subject_tag_key
 from contracts.subjects import verify_tag_proof
+from contracts.usage_index_proofs import OpenedTags
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.admin.server.source_monitor import find_source_errors, published_fields

@@ -33,10 +33,10 @@ from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.privacy.access_logs import portal_grants
 from node.privacy.usage_index import indexer
-from node.replication.credentials.tokens import Token
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.exchange_history import get_exchange
 from node.web.handlers.problems import Problem
+from node.web.tokens import Token
 
 CASE, HELD_CASE = "CASE-EXPIRES-17", "CASE-HELD-18"
 

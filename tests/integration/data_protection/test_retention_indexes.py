@@ -10,13 +10,13 @@ from support.node_pair import Pair, run
 from support.residents import ADA, EVE
 from support.usage_indexes import exchange_about, get_index
 
-from contracts.access_lists import parse_tag_keys
 from contracts.catalogue import DatasetOffer
 from contracts.grants import Grant, GrantDecision
 from contracts.periods import get_provider_periods
 from contracts.retention import get_due_ms, list_unconfirmed_custodians
 from contracts.subjects import subject_tag
 from contracts.usage_index import COVERED_GRANTS_KEY
+from contracts.usage_index_proofs import parse_tag_keys
 from integration.data_protection.retention_settings import SETTINGS
 from node.admin import dev
 from node.admin.dev import _submit

@@ -30,13 +30,13 @@ from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.gateway.exchange.vault.journals import UnfinishedExchange
 from node.privacy.consent.lookup import ConsentLookup
 from node.replication.credentials.record_signer import UnsignedRecord
-from node.replication.credentials.tokens import Token
 from node.replication.peers.frames import Request
 from node.replication.peers.rpc import ResponsePart, RpcError, RpcServer
 from node.replication.replica.ports import Rejected
 from node.replication.runtime.node import OutcomeUnknown
 from node.web.handlers.problems import Problem
 from node.web.handlers.submit import block_releases, stopped_grant_id, submit_signed
+from node.web.tokens import Token
 
 pytestmark = pytest.mark.slow
 

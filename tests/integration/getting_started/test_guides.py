@@ -27,7 +27,7 @@ from support.terminal import Terminal
 from support.write_load import has_converged, wait_for
 
 from cli.output import CommandError
-from node.replication.credentials.tokens import TokenStore
+from node.web.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
 

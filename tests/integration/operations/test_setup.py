@@ -33,9 +33,9 @@ from node.config import SECTIONS, load_config
 from node.errors import NodeError
 from node.gateway.sources.config import _SCHEMAS
 from node.replication.credentials.identity import destroy_keys, mark_keys_disabled
-from node.replication.credentials.tls_certificate import HttpCertificate
 from node.replication.peers.tls import create_certificate
 from node.replication.replica.chain import STORE_NAME, STORE_VERSION
+from node.web.tls_certificate import HttpCertificate
 
 PREPARE = runpy.run_path(str(PROJECT / "docker/helm/concordat/files/prepare.py"))
 

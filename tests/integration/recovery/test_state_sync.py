@@ -17,12 +17,12 @@ from node.admin.server.http_server import HttpServer
 from node.admin.server.main import bind_http_socket
 from node.admin.server.wiring import run_node
 from node.config import Config, load_config
-from node.replication.credentials.tokens import TokenStore
 from node.replication.peers import PeerUnavailable
 from node.replication.replica.state_sync import ROWS_REQUEST
 from node.replication.sync import snapshot_transfer
 from node.roles import Role
 from node.web.handlers.context import DepartmentContext
+from node.web.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
 

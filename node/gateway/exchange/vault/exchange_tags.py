@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from contracts.access_lists import OpenedTags
+from contracts.usage_index_proofs import OpenedTags
 from node.gateway.exchange.vault.entries import EntryStore, ProviderEntry
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.storage.scope_schedule import Scope

@@ -12,7 +12,6 @@ from contracts.vocabularies import ApplicationTitle, Term, Vocabulary, get_curre
 from ledger.codec import Format, encode
 from ledger.translations import to_translations
 from node.errors import NodeError
-from node.replication.credentials.tokens import Token
 from node.web.handlers import datasets, service_files
 from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
 from node.web.handlers.context import DepartmentContext
@@ -43,6 +42,7 @@ from node.web.http.downloads import attachment_response
 from node.web.http.openapi_bodies import BYTES_TYPE, produces
 from node.web.http.parameters import Consistent, CursorQuery, LimitQuery, Options
 from node.web.http.routing import StrictRoute
+from node.web.tokens import Token
 
 router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
 

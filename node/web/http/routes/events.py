@@ -18,7 +18,6 @@ from cachetools import LRUCache
 from fastapi import APIRouter, Header, Query, Request
 from starlette.responses import StreamingResponse
 
-from node.replication.credentials.tokens import Token
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.handlers.context import DepartmentContext
@@ -31,6 +30,7 @@ from node.web.http.authorization import DepartmentDep, ReaderOrApp
 from node.web.http.openapi_bodies import UNBUFFERED, produces
 from node.web.http.parameters import KindQuery
 from node.web.http.routing import StrictRoute
+from node.web.tokens import Token
 
 router = APIRouter(tags=["events"], route_class=StrictRoute)
 

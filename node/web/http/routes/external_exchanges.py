@@ -29,7 +29,6 @@ from node.gateway.exchange.external.bulk import (
 from node.gateway.protocols.bodies import get_media_type
 from node.gateway.protocols.messages import CallRefused, HttpRequest
 from node.gateway.protocols.subrequests import parse_subrequest
-from node.replication.credentials.tokens import Token
 from node.web.handlers.catch_up import catch_up, catch_up_with_grant
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem, refusal_problem
@@ -37,6 +36,7 @@ from node.web.handlers.scope import get_external_grant
 from node.web.http.authorization import DepartmentDep, Reporter
 from node.web.http.openapi_bodies import BYTES_TYPE, consumes
 from node.web.http.routing import StrictRoute
+from node.web.tokens import Token
 
 router = APIRouter(prefix="/reports", tags=["exchanges"], route_class=StrictRoute)
 

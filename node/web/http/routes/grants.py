@@ -7,7 +7,6 @@ from fastapi import APIRouter, Query
 from contracts import grants as contract
 from contracts.grants import has_ended
 from contracts.state import grant_events_list, receipts_list
-from node.replication.credentials.tokens import Token
 from node.web.handlers import grants
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import check_departments
@@ -32,6 +31,7 @@ from node.web.handlers.submit import write
 from node.web.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
 from node.web.http.parameters import Consistent, CursorQuery, LimitQuery, Options
 from node.web.http.routing import StrictRoute
+from node.web.tokens import Token
 
 router = APIRouter(prefix="/grants", tags=["grants"], route_class=StrictRoute)
 

@@ -10,7 +10,6 @@ from starlette.responses import StreamingResponse
 
 from ledger.timestamps import LATEST_MS
 from node.gateway.exchange.openings import export_openings
-from node.replication.credentials.tokens import Token
 from node.replication.runtime.department_rpc import list_siblings
 from node.web.handlers.access_logging import log_data_access
 from node.web.handlers.catch_up import resolve_grant_id
@@ -23,6 +22,7 @@ from node.web.http.authorization import Auditor, DepartmentDep
 from node.web.http.openapi_bodies import UNBUFFERED, produces
 from node.web.http.parameters import ReasonQuery
 from node.web.http.routing import StrictRoute
+from node.web.tokens import Token
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

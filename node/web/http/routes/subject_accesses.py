@@ -5,7 +5,7 @@ import base64
 from fastapi import APIRouter, Request
 from pydantic import BaseModel, Field
 
-from contracts.access_lists import UnindexedAccess
+from contracts.usage_index_proofs import UnindexedAccess
 from node.privacy.oidc.id_token import IDENTIFIER_LENGTH_MAX
 from node.web.handlers.access_logging import contains_identifier
 from node.web.handlers.disconnects import cancel_on_disconnect

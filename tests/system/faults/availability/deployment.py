@@ -35,7 +35,7 @@ from support.write_load import wait_for
 
 from ledger.genesis import Setting, parse_genesis_file
 from node.admin.init import init_node
-from node.replication.credentials.tokens import TokenStore
+from node.web.tokens import TokenStore
 from system.faults.network import Network, assign_hosts, temporary_network
 
 PROVIDER_NODES = FIRST_NODE, SECOND_NODE = ("registry", "registry-2")

@@ -17,8 +17,8 @@ from support.forged_ledgers import Branch, write_store
 
 from audit.analysis.subject_accesses import Coverage, SubjectAudit
 from audit.mirror import Mirror, sync_mirror
-from contracts.access_lists import SubjectAccesses, UnindexedAccess, VerifiableAccessLog
 from contracts.calendars import DAY_MS
+from contracts.usage_index_proofs import SubjectAccesses, UnindexedAccess, VerifiableAccessLog
 from ledger.codec import encode
 
 Sample = tuple[PatientRegister, Mirror]

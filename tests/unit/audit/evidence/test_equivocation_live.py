@@ -28,9 +28,9 @@ from ledger.evidence import ProposedTwice
 from ledger.evidence import SignedProposal as KeptProposal
 from node.admin.server.app import make_app
 from node.config import HttpSection
-from node.replication.credentials.tokens import TokenStore
 from node.replication.runtime.metrics import Metrics
 from node.web.handlers.context import DepartmentContext
+from node.web.tokens import TokenStore
 
 
 class Snapshot(Branch):

@@ -34,8 +34,8 @@ from node.errors import BackupDamaged, BackupTruncated
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ProviderEntry
 from node.replication.credentials.identity import Identity, identity_for_vault, load_identity
-from node.replication.credentials.tokens import TokenStore
 from node.replication.storage.leveldb import LedgerStore
+from node.web.tokens import TokenStore
 
 RECOVERY_KEY_TEXT = get_recovery_key("housing").format_for_paper()
 HOUR_MS = 3_600_000

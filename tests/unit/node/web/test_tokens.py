@@ -18,10 +18,10 @@ from support.requirements import needs_root
 from common.files import copy_owner
 from node.admin.commands import main
 from node.errors import ConfigInvalid
-from node.replication.credentials.tokens import TokenStore
 from node.roles import Role
 from node.web.handlers.problems import Problem
 from node.web.http.routes import openings
+from node.web.tokens import TokenStore
 
 
 def test_token_is_found_by_secret_and_stored_as_hash(tmp_path: Path) -> None:

@@ -14,9 +14,9 @@ import node.admin.server.reload
 from node.admin.server.reload import hot_reload
 from node.admin.server.wiring import run_node
 from node.config import Config, load_config
-from node.replication.credentials.tls_certificate import HttpCertificate
-from node.replication.credentials.tokens import TokenStore
 from node.replication.peers.tls import create_certificate
+from node.web.tls_certificate import HttpCertificate
+from node.web.tokens import TokenStore
 
 
 async def until(condition: Callable[[], bool]) -> None:

@@ -15,13 +15,6 @@ from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset,
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.verify import check_proof
 from contracts import exchanges
-from contracts.access_lists import (
-    OmittedAccess,
-    OpenedTags,
-    VerifiableAccessLog,
-    parse_tag_keys,
-    read_access,
-)
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantApprove, GrantDefer
 from contracts.periods import get_period
@@ -33,6 +26,13 @@ from contracts.usage_index import (
     SubjectsRecount,
     get_index,
     untagged_key,
+)
+from contracts.usage_index_proofs import (
+    OmittedAccess,
+    OpenedTags,
+    VerifiableAccessLog,
+    parse_tag_keys,
+    read_access,
 )
 from ledger.attachments import items_root
 from ledger.codec import encode

@@ -10,9 +10,9 @@ from support.in_process_cluster import bootstrap_single_node
 
 from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.replication.credentials.tokens import TokenStore
 from node.web.console.oidc import is_safe_redirect
 from node.web.console.sessions import CookieSigner, Session, SessionContent, Sessions
+from node.web.tokens import TokenStore
 
 
 def test_session_ends_on_sign_out_or_token_revocation(tmp_path: Path) -> None:

@@ -17,7 +17,6 @@ from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.blocks import BlockHeader, VoterSets
 from ledger.types import Height, LeafIndex
-from node.replication.credentials.tokens import Token, TokenStore
 from node.replication.runtime.notifier import Notifier
 from node.replication.storage.ledger_view import KeyRange, LedgerView, StoredRecord
 from node.web.handlers import exchange_history
@@ -25,6 +24,7 @@ from node.web.handlers.pagination import PAGE_ROWS_MAX, paginate
 from node.web.handlers.schemas.sharing import ExchangeSummary, RecordView
 from node.web.http.routes import events as streams
 from node.web.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
+from node.web.tokens import Token, TokenStore
 
 SERVICE = MagicMock()
 SERVICE.node.config.http.page_max = 5

@@ -9,11 +9,11 @@ from common.i18n import LOCALES, Language
 from contracts.registry import CONTRACTS
 from ledger.blocks import parse_any_leaf
 from ledger.records import RecordLeaf, parse_leaf
-from node.replication.credentials.tokens import Token
 from node.replication.storage.ledger_view import StoredRecord
 from node.web.console.views.ledger import KIND_LABELS
 from node.web.handlers.ledger_search import KIND_GROUPS
 from node.web.handlers.record_descriptions import SENTENCES, VARIANTS, RecordDescriber
+from node.web.tokens import Token
 from unit.contracts.golden import golden_ledger
 
 

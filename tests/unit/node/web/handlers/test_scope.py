@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from node.replication.credentials.tokens import Token
 from node.web.handlers.problems import Problem
 from node.web.handlers.scope import check_may_use
+from node.web.tokens import Token
 from unit.contracts.harness import grant_request
 
 

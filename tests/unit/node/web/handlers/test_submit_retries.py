@@ -11,10 +11,10 @@ from contracts.grants import GrantApprove
 from ledger.records import Record
 from node.replication.credentials.identity import create_identity
 from node.replication.credentials.record_signer import VALID_MS, RecordSigner
-from node.replication.credentials.tokens import Token
 from node.replication.replica.ports import Accepted, Rejected
 from node.web.handlers.schemas.sharing import WriteResult
 from node.web.handlers.submit import WriteOptions, write
+from node.web.tokens import Token
 
 STEWARD = Token("desk", "steward", "", 2**62)
 

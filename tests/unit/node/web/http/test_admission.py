@@ -17,11 +17,11 @@ from node.admin.server.app import make_app
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange.consumer.client import Consumer
-from node.replication.credentials.tokens import TokenStore
 from node.web.handlers import exchanges
 from node.web.handlers.problems import Problem
 from node.web.http import admission
 from node.web.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
+from node.web.tokens import TokenStore
 
 EXCHANGE = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "A", "query": {}}
 

@@ -14,8 +14,8 @@ from support.in_process_cluster import bootstrap_single_node
 from node.admin.server.app import make_app
 from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.replication.credentials.tokens import TokenStore
 from node.web.console.sessions import SESSION_COOKIE
+from node.web.tokens import TokenStore
 
 OFFER = {
     "name": "trees",

@@ -14,9 +14,9 @@ from starlette.types import Receive, Scope, Send
 from support.openapi import APP
 
 from contracts.services import Method
-from node.replication.credentials.tokens import Token
 from node.roles import ROLES, Role
 from node.web.handlers.problems import ERROR_HEADER
+from node.web.tokens import Token
 
 STAFF = "steward delegate auditor dpo operator"
 

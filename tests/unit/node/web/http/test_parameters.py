@@ -9,8 +9,8 @@ from starlette.types import Receive, Scope, Send
 from support.openapi import APP
 from support.paths import PROJECT
 
-from node.replication.credentials.tokens import Token
 from node.web.handlers.problems import MEDIA_TYPE, TYPE_PREFIX
+from node.web.tokens import Token
 
 ROUTES = [
     (verb, path)

@@ -15,8 +15,8 @@ from ledger.types import Height
 from node.admin.server.app import make_app
 from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.replication.credentials.tokens import TokenStore
 from node.replication.runtime.node import Node
+from node.web.tokens import TokenStore
 
 
 def test_entries_include_certificate_that_is_reported_but_not_stored(

@@ -14,10 +14,10 @@ from node.admin.server.http_server import HttpServer
 from node.admin.server.main import bind_http_socket
 from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.replication.credentials.tokens import TokenStore
 from node.web.statistics import updater
 from node.web.statistics.reader import UsageStatsReader
 from node.web.statistics.updater import DATABASE_FILE
+from node.web.tokens import TokenStore
 
 
 @pytest.mark.parametrize("counts", [True, False])
