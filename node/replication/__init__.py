@@ -1,14 +1,14 @@
 """Keeps this node's copy of the ledger: orders, executes, certifies and stores records.
 
-This part must not know a department's data sources, the people in them, or the HTTP API. The other
-parts submit records and read the ledger through `runtime.node.Node`.
+This part must not know how data is read and exchanged, or how an HTTP request is handled. The other
+parts use `runtime.node.Node` to submit records, read the ledger and update the node's metrics.
 
 Start with `node.replication.replica.replica`.
 
     replica/           the deterministic state machine, which the simulator runs too
     peers/             connections and RPC between nodes
     storage/           the ledger's store, and the stores that the other parts build on
-    credentials/       private keys, certificates and API tokens
+    credentials/       private keys, and the signing of records
     runtime/           drives the replica with a real network, disk and clock
     sync/              fetches blocks and snapshots for a node that no leader replicates to
     announcer          records this node's address and supported rules version

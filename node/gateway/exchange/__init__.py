@@ -14,11 +14,11 @@ nothing to the application before it has verified that receipt in its own copy o
 Promise P2: once a provider's node has executed or is submitting a revocation, it sends no further
 chunk.
 
-The three subpackages do not import each other. The docstring of each lists its steps:
+These three subpackages do not import each other. The docstring of each lists its steps:
 
 - `provider`: what the provider does with a request.
 - `consumer`: how the consumer sends a request and verifies the response.
-- `reported`: the import of exchanges that took place outside the nodes.
+- `external`: the import of exchanges that took place outside the nodes.
 
 `wiring` sets them up. They share the other modules of this package, which import none of the three:
 
@@ -27,6 +27,6 @@ The three subpackages do not import each other. The docstring of each lists its 
 | the protocol between the nodes   | `messages`, `request_query`                            |
 | buffering content                | `spool`                                                |
 | secrets and their use in audits  | `vault`, `subject_tags`, `openings`                    |
-| receipts and acknowledgements    | `batcher`, `receipt_lookup`, `report_receipts`         |
-| errors, tracing, background work | `errors`, `span_attributes`, `task_set` |
+| receipts and acknowledgements    | `batcher`, `receipt_lookup`, `external_receipts`       |
+| errors, tracing, background work | `errors`, `span_attributes`, `task_set`                |
 """

@@ -1,1 +1,1 @@
-"""Private keys, API tokens, roles and TLS certificates of a node."""
+"""A node's private keys, and the signing of records. Start with `identity`."""

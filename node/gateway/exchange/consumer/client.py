@@ -9,7 +9,7 @@ application. Each attempt is an exchange of its own, and may get its own receipt
 import asyncio
 import json
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -56,7 +56,7 @@ from node.gateway.exchange.consumer.release_fetcher import (
     LONG_IDLE_S,
     Attempt,
     IncomingTransfer,
-    Progress,
+    ProgressCallback,
     ReleaseFetcher,
 )
 from node.gateway.exchange.errors import ExchangeRefused
@@ -194,7 +194,7 @@ class Consumer:
         return await self._run(data_request, kind)
 
     async def export(
-        self, data_request: DataRequest, *, progress: Progress | None = None
+        self, data_request: DataRequest, *, progress: ProgressCallback | None = None
     ) -> DataResponse:
         """Fetch a snapshot of a dataset as a file, under a certified receipt.
 
@@ -233,13 +233,20 @@ class Consumer:
             raise ExchangeRefused("query-refused", str(error)) from None
         template = self._build_template(call_request, grant, (parsed.operation.name,), query)
         timeout_s = self._node.config.http.wait_timeout_ms / 1000
-        create: Callable[..., Call] = Call
+        traceparent = call_request.traceparent
+        kind: Call
         if parsed.operation.effect == "write":
-            blinding = blinding or secrets.token_bytes(32)
-            create = partial(Write, blinding=blinding, verifier=self._verifier)
-        kind = create(
-            template, grant, parsed, traceparent=call_request.traceparent, timeout_s=timeout_s
-        )
+            kind = Write(
+                template,
+                grant,
+                parsed,
+                traceparent=traceparent,
+                timeout_s=timeout_s,
+                blinding=blinding or secrets.token_bytes(32),
+                verifier=self._verifier,
+            )
+        else:
+            kind = Call(template, grant, parsed, traceparent=traceparent, timeout_s=timeout_s)
         return await self._run(call_request, kind)
 
     def serve_body(self, sender: bytes, body: bytes) -> AsyncIterator[bytes]:
@@ -250,7 +257,7 @@ class Consumer:
         self,
         caller: DataRequest | CallRequest,
         kind: ExchangeKind,
-        progress: Progress | None = None,
+        progress: ProgressCallback | None = None,
     ) -> DataResponse:
         """Send a request, and record its outcome and latency, which the ledger cannot know."""
         metrics, provider = self._node.metrics, kind.grant.request.provider
@@ -273,7 +280,10 @@ class Consumer:
         return response
 
     async def _try_nodes(
-        self, caller: DataRequest | CallRequest, kind: ExchangeKind, progress: Progress | None
+        self,
+        caller: DataRequest | CallRequest,
+        kind: ExchangeKind,
+        progress: ProgressCallback | None,
     ) -> DataResponse:
         """Try the provider's nodes in a concurrency slot, until one serves or none is left."""
         if not self._slots.acquire(caller.actor):
@@ -284,7 +294,7 @@ class Consumer:
             self.balancer,
             kind.grant,
             key=kind.choose_routing_key(),
-            is_repeatable=kind.may_repeat(),
+            is_repeatable=kind.is_repeatable(),
             has_short_deadline=kind.timeout_s < self._node.config.http.wait_timeout_ms / 1000,
             deadline_s=deadline.node_due_s,
         )

@@ -75,7 +75,7 @@ class ExchangeKind(ABC):
         """Start the timeout. By default, a response may take as long as an export."""
         return Deadline(self.timeout_s, extension_s=limits.export_timeout_ms / 1000)
 
-    def may_repeat(self) -> bool:
+    def is_repeatable(self) -> bool:
         """Return True if another node may execute the request a second time."""
         return True
 
@@ -182,7 +182,7 @@ class AccessLogQuery(_DatasetRead):
 class Export(_DatasetRead):
     """A copy of a table, as a file."""
 
-    def may_repeat(self) -> bool:
+    def is_repeatable(self) -> bool:
         """Return False, because an export can take an hour and a large part of a quota."""
         return False
 
@@ -229,7 +229,7 @@ class Call(ExchangeKind):
         if re.match(tracing.TRACEPARENT_PATTERN, traceparent):
             self.traceparent = traceparent
 
-    def may_repeat(self) -> bool:
+    def is_repeatable(self) -> bool:
         """Return True if the HTTP method is safe."""
         return self._method in SAFE_METHODS
 
@@ -275,7 +275,7 @@ class Write(Call):
         self._blinding = blinding
         self._verifier = verifier
 
-    def may_repeat(self) -> bool:
+    def is_repeatable(self) -> bool:
         """Return False, whatever the HTTP method."""
         return False
 

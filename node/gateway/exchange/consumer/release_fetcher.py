@@ -53,7 +53,7 @@ LONG_IDLE_S = 90.0
 
 CLOSE_TIMEOUT_S = 1.0
 
-Progress = Callable[[int, int], None]
+ProgressCallback = Callable[[int, int], None]
 """Receives the bytes received so far and the total. Called on the event loop."""
 
 
@@ -75,7 +75,7 @@ class IncomingTransfer:
         self,
         result: SpooledResult,
         media_type: str = ROWS_MEDIA_TYPE,
-        progress: Progress | None = None,
+        progress: ProgressCallback | None = None,
     ) -> None:
         self.result = result
         self.header: ReleaseHeader | None = None

@@ -58,7 +58,7 @@ class Preparation:
         self.error: RpcError | None = None
         self._loop = asyncio.get_running_loop()
         self._deadline_s = self._loop.time() + request.timeout_ms / 1000
-        self._dismissed: asyncio.Future[None] = self._loop.create_future()
+        self._waiters_failed: asyncio.Future[None] = self._loop.create_future()
         self._read_interrupted_by: tuple[Interruption, ...] = ()
         self._waiters = 0
         self.interruption: asyncio.Future[RpcError] = self._loop.create_future()
@@ -74,7 +74,7 @@ class Preparation:
         """Return the certified exchange, or raise `RpcError`."""
         self._waiters += 1
         try:
-            outcomes = (self.task, self._dismissed)
+            outcomes = (self.task, self._waiters_failed)
             await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._waiters -= 1
@@ -84,11 +84,11 @@ class Preparation:
             raise self.error
         return self.task.result()
 
-    def dismiss(self, code: str, detail: str) -> None:
+    def fail_waiters(self, code: str, detail: str) -> None:
         """End the consumer's wait with an error. The task continues."""
         if self.error is None:
             self.error = RpcError(code, detail)
-            self._dismissed.set_result(None)
+            self._waiters_failed.set_result(None)
 
     def start_reading(self, adapter: Adapter) -> None:
         """Protect the task from cancellation, now that it has a slot of its source."""
@@ -100,7 +100,7 @@ class Preparation:
         """Cancel a waiting exchange, or end a read that this cause may end."""
         if self.state is PreparationState.WAITING:
             if self.task.cancel():
-                self.dismiss(code, detail)
+                self.fail_waiters(code, detail)
         elif self.state is PreparationState.READING and cause in self._read_interrupted_by:
             self.state = PreparationState.INTERRUPTED
             self.interruption.set_result(RpcError(code, detail))

@@ -395,7 +395,7 @@ class Provider:
                 # 7. Read the data, and build the receipt.
                 prepared = await self._builder.prepare(job, slot.run, preparation.interruption)
             # 8. Certify the receipt.
-            on_stall = partial(preparation.dismiss, TIMED_OUT.code, TIMED_OUT.detail)
+            on_stall = partial(preparation.fail_waiters, TIMED_OUT.code, TIMED_OUT.detail)
             exchange = await self._certifier.certify(prepared, on_stall)
             return exchange
         finally:

@@ -183,7 +183,7 @@ class WriteExecutor:
         """Certify the receipt for the named persons. If this node cannot, another one may."""
         try:
             prepared = await self._builder.prepare(job, in_thread)
-            on_stall = partial(preparation.dismiss, "not-ready", STALLED)
+            on_stall = partial(preparation.fail_waiters, "not-ready", STALLED)
             return await self._certifier.certify(prepared, on_stall)
         except RpcError as error:
             if is_failure(error.code):
@@ -195,7 +195,7 @@ class WriteExecutor:
         await self._write_marker(never_sent)
         certified = asyncio.create_task(self._certify("write.request", write))
         if not await self._readiness.wait_for_ledger(certified):
-            preparation.dismiss("not-certified", STALLED)
+            preparation.fail_waiters("not-certified", STALLED)
         try:
             await certified
         except RpcError:

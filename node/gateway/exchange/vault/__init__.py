@@ -189,7 +189,7 @@ class Vault:
 
     def check_secret(self) -> None:
         """Raise `StoreCorrupt` if the vault was created under another secret. Blocking."""
-        self._storage.get_plaintext(b"v")
+        self._storage.read_decrypted(b"v")
 
     async def flush(self) -> None:
         """Write all queued changes, as far as the disk allows."""

@@ -40,7 +40,7 @@ class FieldUsageStore:
 
     def get(self, grant_id: bytes) -> FieldUsage | None:
         """Return which fields were requested under a grant, or None if there are none. Blocking."""
-        content = self._storage.get_plaintext(self._store_key(grant_id))
+        content = self._storage.read_decrypted(self._store_key(grant_id))
         if content is None:
             return None
         exchanges, first = json.loads(content)
@@ -88,7 +88,7 @@ class ChargeStore:
         """Return the exact rows and bytes that this node has charged to a grant version."""
         store_key = self._store_key(grant_id, version)
         if store_key not in self._cache:
-            content = self._storage.get_plaintext(store_key)
+            content = self._storage.read_decrypted(store_key)
             rows, size_bytes = (0, 0) if content is None else json.loads(content)
             self._cache[store_key] = Counts(0, rows, size_bytes)
         return self._cache[store_key]

@@ -27,7 +27,7 @@ class VaultStorage:
         stored = self.store.get(store_key)
         return None if stored is None else Scope.from_bytes(stored)
 
-    def get_plaintext(self, store_key: bytes) -> bytes | None:
+    def read_decrypted(self, store_key: bytes) -> bytes | None:
         """Return a value that was encrypted with `cipher`, or None."""
         ciphertext = self.store.get(store_key)
         return None if ciphertext is None else self.cipher.decrypt(store_key, ciphertext)
