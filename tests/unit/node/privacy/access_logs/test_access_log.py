@@ -35,7 +35,7 @@ def test_future_block_timestamps_do_not_disclose_deferred_access(
         store=SimpleNamespace(get=None),
         certificate=SimpleNamespace(height=1),
     )
-    vault: Any = SimpleNamespace(get=lambda _: SECRET)
+    vault: Any = SimpleNamespace(entries=SimpleNamespace(get=lambda _: SECRET))
     here: Any = SimpleNamespace(_node=node, _vault=vault)
     assert AccessLogService._get_details(here, [bytes(32)], frozenset({"Ada"})) == [None]
     assert UsageIndexer.settled_ms(here) == DAY_MS, "indexing stops at the local clock"

@@ -93,7 +93,10 @@ def test_exchange_search_scans_bounded_entries_per_page(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(exchange_history, "_summarize", shown)
     monkeypatch.setattr(exchange_history, "list_siblings", lambda *_: [])
-    vault = SimpleNamespace(find_requests=entries, list_gaps=list)
+    vault = SimpleNamespace(
+        entries=SimpleNamespace(find_requests=entries),
+        restore_state=SimpleNamespace(list_gaps=list),
+    )
     service: Any = SimpleNamespace(name="desk", vault=vault, node=MagicMock())
     after, pages, found = b"", 0, []
     while pages == 0 or after:
