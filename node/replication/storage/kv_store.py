@@ -10,6 +10,7 @@ The ledger store does not recover in this way: a failed write there stops the no
 """
 
 import os
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
@@ -79,6 +80,7 @@ class KeyValueStore:
         self._write_lock = Lock()
         self._condition = Condition()
         self._shared_count = 0
+        self._dropped_snapshots: list[Any] = []
         self._is_exclusive = False
         self._is_closed = False
         self._failed = False
@@ -107,6 +109,9 @@ class KeyValueStore:
                     raise Unavailable(f"{self.path} was reopened")
                 return self._read(snapshot, key)
 
+        # The binding would release the snapshot in whichever thread drops `get`, and crash if
+        # another one is closing the database. The next access releases it under the lock instead.
+        weakref.finalize(get, self._dropped_snapshots.append, snapshot)
         return get
 
     def scan(self, prefix: bytes, after: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
@@ -184,6 +189,8 @@ class KeyValueStore:
                 raise Unavailable(f"{self.path} was closed")
             if self._db is None:
                 self._db = self._open()
+            while self._dropped_snapshots:
+                self._dropped_snapshots.pop().close()
             self._shared_count += 1
         try:
             yield self._db

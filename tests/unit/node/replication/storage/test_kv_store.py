@@ -1,12 +1,15 @@
 """`kv_store`: a full disk fails only the writes made while it is full."""
 
 import resource
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
 from queue import SimpleQueue
+from threading import Barrier
+from typing import Any
 
 import pytest
 
@@ -132,3 +135,33 @@ def test_store_closed_after_a_failed_write_is_not_reopened(tmp_path: Path) -> No
     store.close()
     with pytest.raises(Unavailable, match="was closed"):
         store.write({b"b": b"2"})
+
+
+def test_store_can_be_closed_while_other_threads_drop_its_snapshots(tmp_path: Path) -> None:
+    """If LevelDB releases a snapshot while it is being closed, the process crashes."""
+
+    def drop(getters: list[Any], barrier: Barrier) -> None:
+        barrier.wait()
+        getters.clear()
+
+    for _ in range(40):
+        store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+        kept, barrier = store.snapshot_getter(), Barrier(5)
+        with ThreadPoolExecutor(4) as pool:
+            for _ in range(4):
+                pool.submit(drop, [store.snapshot_getter() for _ in range(300)], barrier)
+            barrier.wait()
+            time.sleep(0)  # yields to the other threads
+            store.close()
+        with pytest.raises(Unavailable):
+            kept(b"a")
+
+
+def test_next_access_releases_a_dropped_snapshot(tmp_path: Path) -> None:
+    with closing(KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)) as store:
+        store.snapshot_getter()
+        [snapshot] = store._dropped_snapshots
+        store.write({b"a": b"1"})
+        assert not store._dropped_snapshots
+        with pytest.raises(RuntimeError, match="closed"):
+            snapshot.get(b"a")
