@@ -57,8 +57,8 @@ def forged(branch: Branch) -> Branch:
     return other
 
 
-def audited(branch: Branch, judge: SegmentSubmitter) -> AuditResult:
-    return Verifier(branch.genesis, branch, submit=judge).run()
+def audited(branch: Branch, submitter: SegmentSubmitter) -> AuditResult:
+    return Verifier(branch.genesis, branch, submit=submitter).run()
 
 
 @pytest.fixture
@@ -71,9 +71,9 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("small")
 def test_worker_processes_match_inline_verification(branch: Branch) -> None:
     bad = forged(branch)
-    with LocalWorkerPool(2) as judge:
-        assert audited(branch, judge).is_valid
-        found = audited(bad, judge)
+    with LocalWorkerPool(2) as submitter:
+        assert audited(branch, submitter).is_valid
+        found = audited(bad, submitter)
         assert 1 <= len(multiprocessing.active_children()) <= 2
     assert found == audited(bad, verify_inline)
     assert [finding.code for finding in found.findings] == ["bad-signature", "wrong-block"]
@@ -88,12 +88,12 @@ def test_garbage_collector_thresholds_are_restored() -> None:
 
 @pytest.mark.usefixtures("small")
 def test_worker_crash_is_reported(branch: Branch) -> None:
-    with LocalWorkerPool(1) as judge:
-        judge(next(segment for segment, _ in verify_segments(branch, verify_inline)))()
+    with LocalWorkerPool(1) as submitter:
+        submitter(next(segment for segment, _ in verify_segments(branch, verify_inline)))()
         [worker] = multiprocessing.active_children()
         worker.kill()
         with pytest.raises(WorkersUnavailable, match="a worker process terminated"):
-            audited(branch, judge)
+            audited(branch, submitter)
 
 
 KILLED_PARENT = """
@@ -130,22 +130,22 @@ def test_dask_cluster_matches_inline_verification(
             dashboard_address=None,
             protocol="tcp",
         ) as cluster,
-        DaskCluster(cluster.scheduler_address) as judge,
+        DaskCluster(cluster.scheduler_address) as submitter,
     ):
-        assert audited(branch, judge).is_valid
-        assert audited(bad, judge) == audited(bad, verify_inline)
+        assert audited(branch, submitter).is_valid
+        assert audited(bad, submitter) == audited(bad, verify_inline)
         monkeypatch.setattr(workers, "CLUSTER_POLL_INTERVAL_S", 0.1)
         monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
         cluster.scale(0)
         with pytest.raises(WorkersUnavailable, match=r"the Dask cluster at .* has no workers left"):
-            audited(branch, judge)
+            audited(branch, submitter)
         with pytest.raises(WorkersUnavailable, match="has no worker"):
             DaskCluster(cluster.scheduler_address)
 
 
 def test_small_ledger_starts_no_processes(branch: Branch) -> None:
-    with LocalWorkerPool(2) as judge:
-        assert audited(branch, judge).is_valid
+    with LocalWorkerPool(2) as submitter:
+        assert audited(branch, submitter).is_valid
         assert not multiprocessing.active_children()
 
 
@@ -198,5 +198,5 @@ def test_cores_are_counted_without_cpu_affinity_support(
     monkeypatch: pytest.MonkeyPatch, branch: Branch
 ) -> None:
     monkeypatch.delattr(os, "sched_getaffinity", raising=False)
-    with LocalWorkerPool() as judge:
-        assert audited(branch, judge).is_valid
+    with LocalWorkerPool() as submitter:
+        assert audited(branch, submitter).is_valid
