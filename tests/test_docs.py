@@ -13,6 +13,7 @@ from xml.etree import ElementTree
 
 import pytest
 from support import runbook_commands
+from support.paths import PROJECT
 
 from common import cedar
 from common.error_codes import EXCHANGE_ERRORS, EXTERNAL_EXCHANGE_REFUSALS
@@ -33,13 +34,12 @@ from node.replication.replica.rollback_guard import ReplicaStatus
 from node.web.handlers.problems import PROBLEMS
 from node.web.health import lateness
 
-ROOT = Path(__file__).resolve().parent.parent
-DOCS = ROOT / "docs"
-EXAMPLE = ROOT / "docker" / "node.example.toml"
+DOCS = PROJECT / "docs"
+EXAMPLE = PROJECT / "docker" / "node.example.toml"
 
 HEALTH_SECTION = "Run the health checks"
 
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *(ROOT / "docker").rglob("*.md")])
+PAGES = sorted([*PROJECT.glob("*.md"), *DOCS.rglob("*.md"), *(PROJECT / "docker").rglob("*.md")])
 
 
 def read(name: str) -> str:
@@ -80,7 +80,7 @@ class Call(NamedTuple):
 @cache
 def calls_in(directory: str, containing: str = "") -> set[Call]:
     """Return every call with a positional argument in the source files that contain a string."""
-    sources = (path.read_text("utf-8") for path in sorted((ROOT / directory).rglob("*.py")))
+    sources = (path.read_text("utf-8") for path in sorted((PROJECT / directory).rglob("*.py")))
     trees = (ast.parse(source) for source in sources if containing in source)
     nodes = (node for tree in trees for node in ast.walk(tree))
     return {
@@ -235,10 +235,10 @@ def test_links_resolve() -> None:
         for target in links(page):
             name, _, anchor = target.partition("#")
             path = (page.parent / name).resolve() if name else page
-            if not (ROOT / "docker").exists() and path.is_relative_to(ROOT / "docker"):
+            if not (PROJECT / "docker").exists() and path.is_relative_to(PROJECT / "docker"):
                 continue
             if not path.exists() or (anchor and anchor not in anchors(path)):
-                broken.append(f"{page.relative_to(ROOT)}: {target}")
+                broken.append(f"{page.relative_to(PROJECT)}: {target}")
     assert broken == []
 
 
@@ -258,25 +258,25 @@ def outline(page: Path) -> dict[str, list[str]]:
 
 @pytest.mark.parametrize("name", ["README.md", "docs/concepts/from-dataset-to-audit.md"])
 def test_chinese_page_matches_the_english_one(name: str) -> None:
-    english = ROOT / name
+    english = PROJECT / name
     chinese = english.with_suffix(".zh-Hans.md")
     assert chinese.name in links(english) and english.name in links(chinese)
     assert outline(chinese) == outline(english)
 
 
 def count_lines(*packages: str) -> int:
-    paths = (path for package in packages for path in (ROOT / package).rglob("*.py"))
+    paths = (path for package in packages for path in (PROJECT / package).rglob("*.py"))
     return sum(path.read_bytes().count(b"\n") for path in paths)
 
 
 @pytest.mark.parametrize("name", ["README.md", "README.zh-Hans.md"])
 def test_readme_states_the_size_of_the_core_and_the_product(name: str) -> None:
     """The figures have two significant digits, and may be off by one in the second."""
-    lines = (ROOT / name).read_text(encoding="utf-8").splitlines()
+    lines = (PROJECT / name).read_text(encoding="utf-8").splitlines()
     [paragraph] = [line for line in lines if "#reading-path" in line]
     core, product = (int(text.replace(",", "")) for text in re.findall(r"\d+,000", paragraph))
     core_packages = re.findall(r"`([a-z/]+)`", paragraph)
-    packages = list_packages(ROOT) - {"benchmarks"}
+    packages = list_packages(PROJECT) - {"benchmarks"}
     assert core == pytest.approx(count_lines(*core_packages), abs=1_000)
     assert product == pytest.approx(count_lines(*packages, "client/concordat_client"), abs=10_000)
 
@@ -310,7 +310,7 @@ def test_every_decision_record_is_listed() -> None:
 
 def test_cited_tests_exist() -> None:
     defined: set[str] = set()
-    for path in (ROOT / "tests").rglob("test_*.py"):
+    for path in (PROJECT / "tests").rglob("test_*.py"):
         defined |= set(re.findall(r"^def (test_\w+)\(", path.read_text(encoding="utf-8"), re.M))
     for page in ("internals/threat-model-appendix.md", "internals/pitfalls.md"):
         cited = set(re.findall(r"`(test_\w+)`", read(page)))
@@ -355,7 +355,7 @@ def test_cited_pitfall_and_promise_numbers_exist() -> None:
         text = path.read_text(encoding="utf-8")
         cited = set(re.findall(r"(?<![\w&.-])[RAP][1-9][0-9]*\b", text))
         cited |= {name.upper() for name in re.findall(r"\btest_([rap][0-9]+)_", text)}
-        unknown += [f"{path.relative_to(ROOT)}: {name}" for name in sorted(cited - known)]
+        unknown += [f"{path.relative_to(PROJECT)}: {name}" for name in sorted(cited - known)]
     assert unknown == []
 
 
@@ -372,7 +372,7 @@ def text_files() -> Iterator[Path]:
         "node",
         "tests",
     ):
-        for path in sorted((ROOT / directory).rglob("*")):
+        for path in sorted((PROJECT / directory).rglob("*")):
             if path.suffix in {".py", ".md", ".txt", ".tape"}:
                 yield path
 
@@ -382,7 +382,7 @@ def test_cited_files_exist() -> None:
     cited = set(re.findall(r"`((?:[a-z_]+/)+(?:[a-z_]+\.(?:py|toml))?)`", pages))
     features = section(pages, "Where to find a feature")
     cited |= {f"contracts/{name}" for name in re.findall(r"`([a-z_]+\.py)`", features)}
-    assert [name for name in sorted(cited) if not (ROOT / name).exists()] == []
+    assert [name for name in sorted(cited) if not (PROJECT / name).exists()] == []
 
 
 def list_packages(directory: Path) -> set[str]:
@@ -393,7 +393,7 @@ def test_package_diagram_matches_the_code() -> None:
     """A size may be off by a tenth before the picture has to be updated."""
     picture = ElementTree.parse(DOCS / "images" / "packages.svg")
     boxes = {box.attrib["id"].replace(".", "/"): box for box in picture.iterfind("{*}g")}
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))
     linter = project["tool"]["importlinter"]
     [layers] = [
         each["layers"] for each in linter["contracts"] if each.get("containers") == ["node"]
@@ -407,7 +407,7 @@ def test_package_diagram_matches_the_code() -> None:
         assert size == pytest.approx(count_lines(name), rel=0.1), name
     for part in parts:
         folders = re.findall(r"\w+", boxes[part].findtext("*[@class='folders']", ""))
-        assert set(folders) == list_packages(ROOT / part)
+        assert set(folders) == list_packages(PROJECT / part)
 
 
 def test_commands_cited_in_remedies_exist() -> None:

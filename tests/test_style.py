@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
+from support.paths import PROJECT
 from support.requirements import needs_tool
 
-ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("ledger", "consensus", "contracts", "common", "audit", "node", "cli")
 CORES = ("ledger", "consensus", "contracts")
 
@@ -35,11 +35,11 @@ BANNED_NAMES = {"utils", "common", "helpers", "misc", "manager", "stuff"}
 
 
 def source_files(*packages: str) -> list[Path]:
-    return [path for package in packages for path in sorted((ROOT / package).rglob("*.py"))]
+    return [path for package in packages for path in sorted((PROJECT / package).rglob("*.py"))]
 
 
 def relative(path: Path) -> str:
-    return str(path.relative_to(ROOT))
+    return str(path.relative_to(PROJECT))
 
 
 SOURCES = source_files(*PACKAGES, "client")
@@ -89,7 +89,7 @@ def test_functions_that_return_a_refusal_are_not_named_like_checks() -> None:
     problem_type = re.compile(r"(Refusal|Refused|Rejected|Problem|Error|Reason|Corruption)\b")
     violations = []
     for path in SOURCES:
-        if path.relative_to(ROOT).parts[0] in CORES:
+        if path.relative_to(PROJECT).parts[0] in CORES:
             continue
         for node in ast.walk(parse(path)):
             if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) or node.returns is None:
@@ -102,7 +102,7 @@ def test_functions_that_return_a_refusal_are_not_named_like_checks() -> None:
 def test_banned_calls_are_absent() -> None:
     violations = []
     for path in SOURCES:
-        is_core = path.relative_to(ROOT).parts[0] in CORES
+        is_core = path.relative_to(PROJECT).parts[0] in CORES
         may_sleep = relative(path).startswith(("node/", "cli/", "client/"))
         banned = BANNED_CALLS | (BANNED_IN_CORES if is_core else {})
         for node in ast.walk(parse(path)):
@@ -157,20 +157,20 @@ def test_cores_never_iterate_over_unsorted_sets() -> None:
 def test_no_module_has_a_generic_name() -> None:
     for path in SOURCES:
         assert path.stem not in BANNED_NAMES, f"{relative(path)}: name it after what it defines"
-        subpackages = path.relative_to(ROOT).parts[1:]
+        subpackages = path.relative_to(PROJECT).parts[1:]
         assert not BANNED_NAMES.intersection(subpackages), relative(path)
 
 
 def test_no_todo_markers_remain() -> None:
     marker = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
-    for path in [*SOURCES, *sorted((ROOT / "docs").rglob("*.md"))]:
+    for path in [*SOURCES, *sorted((PROJECT / "docs").rglob("*.md"))]:
         assert not marker.search(path.read_text(encoding="utf-8")), relative(path)
 
 
 def test_lock_files_have_hashes_and_no_urls() -> None:
-    lock = (ROOT / "requirements.lock").read_text(encoding="utf-8")
+    lock = (PROJECT / "requirements.lock").read_text(encoding="utf-8")
     assert "://" not in lock and "--hash=sha256:" in lock
-    packages = (ROOT / "tests/conformance/tools/generated/npm-shrinkwrap.json").read_text(
+    packages = (PROJECT / "tests/conformance/tools/generated/npm-shrinkwrap.json").read_text(
         encoding="utf-8"
     )
     assert '"resolved"' not in packages and '"integrity": "sha512-' in packages
@@ -179,7 +179,7 @@ def test_lock_files_have_hashes_and_no_urls() -> None:
 def test_no_index_urls_keys_databases_or_logs_are_committed() -> None:
     needs_tool("git")
     tracked = subprocess.run(
-        ["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=False
+        ["git", "ls-files"], cwd=PROJECT, capture_output=True, text=True, check=False
     ).stdout.splitlines()
     forbidden = {"uv.lock", "pylock.toml", "package-lock.json"}
     assert not [name for name in tracked if Path(name).name in forbidden]
@@ -189,9 +189,9 @@ def test_no_index_urls_keys_databases_or_logs_are_committed() -> None:
 def test_test_paths_in_the_makefile_and_its_installer_exist() -> None:
     paths = []
     for name in ("Makefile", "scripts/install_interop_tools.sh"):
-        paths += re.findall(r"\btests/[\w/.]+", (ROOT / name).read_text(encoding="utf-8"))
+        paths += re.findall(r"\btests/[\w/.]+", (PROJECT / name).read_text(encoding="utf-8"))
     assert paths
-    assert not [path for path in paths if not (ROOT / path).exists()]
+    assert not [path for path in paths if not (PROJECT / path).exists()]
 
 
 WHOLE_PACKAGE = {
@@ -206,11 +206,11 @@ WHOLE_PACKAGE = {
 
 def test_unit_tests_mirror_the_source_tree() -> None:
     """The tests of `node/system/logs.py` are `tests/unit/node/system/test_logs[_topic].py`."""
-    unit = ROOT / "tests" / "unit"
+    unit = PROJECT / "tests" / "unit"
     unmatched = set()
     for path in unit.glob("*/**/test_*.py"):
         test_path = path.relative_to(unit)
-        modules = [entry.stem.strip("_") for entry in (ROOT / test_path.parent).iterdir()]
+        modules = [entry.stem.strip("_") for entry in (PROJECT / test_path.parent).iterdir()]
         if not any(f"{path.stem}_".startswith(f"test_{module}_") for module in modules):
             unmatched.add(str(test_path))
     assert unmatched == WHOLE_PACKAGE
@@ -268,7 +268,7 @@ def test_tests_use_the_demo_only_through_support_modules() -> None:
 
 
 def test_examples_do_not_import_test_code() -> None:
-    packages = {path.parent.name for path in (ROOT / "tests").glob("*/__init__.py")}
+    packages = {path.parent.name for path in (PROJECT / "tests").glob("*/__init__.py")}
     assert find_importers(source_files("examples"), {"tests", "benchmarks", *packages}) == set()
 
 

@@ -38,7 +38,7 @@ class VerifiedReceipt:
     acknowledgement: Acknowledgement | None = None
 
 
-class Content(NamedTuple):
+class VerifiedContent(NamedTuple):
     """What is known about a result once it is verified. Each kind fills in its own attributes.
 
     Attributes:
@@ -69,7 +69,7 @@ class DataResponse:
     exchange_id: bytes
     authorization: Authorization
     receipt: VerifiedReceipt
-    content: Content
+    content: VerifiedContent
     result: SpooledResult
 
     @property

@@ -14,7 +14,7 @@ from contracts.services import CALL_MEDIA_TYPE, SAFE_METHODS
 from ledger.codec import encode
 from ledger.tree import leaf_hash
 from node.config import LimitsSection
-from node.gateway.exchange.consumer.data_response import Content
+from node.gateway.exchange.consumer.data_response import VerifiedContent
 from node.gateway.exchange.consumer.deadlines import Deadline, StrictDeadline
 from node.gateway.exchange.consumer.receipt_verifier import (
     Expected,
@@ -109,7 +109,6 @@ class ExchangeKind(ABC):
 
     def get_encoded_head(self, result: SpooledResult) -> bytes | None:
         """Return the part of the result that the vault keeps (`ConsumerEntry.head`), if any."""
-        del result
         return None
 
     def get_receipt_hashes(self, header: ReleaseHeader) -> Sequence[bytes]:
@@ -117,7 +116,7 @@ class ExchangeKind(ABC):
         return header.hashes
 
     @abstractmethod
-    async def verify_content(self, release: Release) -> Content:
+    async def verify_content(self, release: Release) -> VerifiedContent:
         """Verify the result against its receipt, or raise `ExchangeRefused`."""
 
     def record_latency(self, metrics: Metrics, latency_s: float) -> None:
@@ -150,14 +149,14 @@ class _DatasetRead(ExchangeKind):
         )
         super().__init__(template, grant, expected, timeout_s)
 
-    async def verify_content(self, release: Release) -> Content:
+    async def verify_content(self, release: Release) -> VerifiedContent:
         """Verify the fields and the number of the rows."""
         request, _, receipt, result = release
         if result.is_small:
             chunk = verify_rows(request, receipt, result)
         else:
             chunk = await in_thread(verify_rows, request, receipt, result)
-        return Content(ROWS_MEDIA_TYPE, single_chunk=chunk)
+        return VerifiedContent(ROWS_MEDIA_TYPE, single_chunk=chunk)
 
 
 class TableQuery(_DatasetRead):
@@ -165,7 +164,6 @@ class TableQuery(_DatasetRead):
 
     def start_deadline(self, limits: LimitsSection) -> Deadline:
         """Apply the caller's timeout to the response too."""
-        del limits
         return StrictDeadline(self.timeout_s)
 
 
@@ -190,11 +188,11 @@ class Export(_DatasetRead):
         """Tell the provider to stop reading."""
         await close()
 
-    async def verify_content(self, release: Release) -> Content:
+    async def verify_content(self, release: Release) -> VerifiedContent:
         """Verify the size of the file."""
         _, header, receipt, result = release
         verify_file(receipt, result, rows=header.rows)
-        return Content(header.media_type, rows=header.rows, warnings=header.warnings)
+        return VerifiedContent(header.media_type, rows=header.rows, warnings=header.warnings)
 
     def record_latency(self, metrics: Metrics, latency_s: float) -> None:
         """Record nothing, because the duration depends on the size of the table."""
@@ -246,11 +244,11 @@ class Call(ExchangeKind):
         """Return the status and headers, without which the body cannot be proven."""
         return result.chunk(0)
 
-    async def verify_content(self, release: Release) -> Content:
+    async def verify_content(self, release: Release) -> VerifiedContent:
         """Verify the head of the response, and its body like a file."""
         head = read_head(self._method, release.result)
         verify_file(release.receipt, release.result, rows=1, start=1)
-        return Content(CALL_MEDIA_TYPE, head=head)
+        return VerifiedContent(CALL_MEDIA_TYPE, head=head)
 
 
 class Write(Call):
@@ -285,14 +283,13 @@ class Write(Call):
 
     def get_receipt_hashes(self, header: ReleaseHeader) -> Sequence[bytes]:
         """Return the hash of one empty chunk, because the receipt precedes the response."""
-        del header
         return (leaf_hash(b""),)
 
-    async def verify_content(self, release: Release) -> Content:
+    async def verify_content(self, release: Release) -> VerifiedContent:
         """Verify the response against the certified outcome."""
         request, header, receipt, result = release
         head = read_head(self._method, result)
         verify_chunk_sizes(result.sizes[1:])
         verify_amounts(receipt, rows=1, size_bytes=0)
         await self._verifier.verify_outcome(request, self.grant, header, head, self.timeout_s)
-        return Content(CALL_MEDIA_TYPE, head=head, outcome_record=header.outcome_record)
+        return VerifiedContent(CALL_MEDIA_TYPE, head=head, outcome_record=header.outcome_record)

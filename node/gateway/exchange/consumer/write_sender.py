@@ -24,8 +24,8 @@ from node.errors import Unavailable, describe_unavailable
 from node.gateway.exchange.consumer.client import CallRequest, Consumer, derive_owner
 from node.gateway.exchange.consumer.data_response import (
     Authorization,
-    Content,
     DataResponse,
+    VerifiedContent,
     VerifiedReceipt,
 )
 from node.gateway.exchange.consumer.idempotency_store import IdempotencyEntry, IdempotencyStore
@@ -195,7 +195,7 @@ class WriteSender:
             exchange_id=entry.exchange_id,
             authorization=authorization,
             receipt=receipt,
-            content=Content(CALL_MEDIA_TYPE, head=RESPONSE_HEAD.decode(result.chunk(0))),
+            content=VerifiedContent(CALL_MEDIA_TYPE, head=RESPONSE_HEAD.decode(result.chunk(0))),
             result=result,
         )
 

@@ -3,8 +3,8 @@
 from contracts.exchanges import ROWS_MEDIA_TYPE, Acknowledgement
 from node.gateway.exchange.consumer.data_response import (
     Authorization,
-    Content,
     DataResponse,
+    VerifiedContent,
     VerifiedReceipt,
 )
 from node.gateway.exchange.spool import SpooledResult
@@ -26,6 +26,6 @@ def build_response(exchange_id: bytes, result: SpooledResult) -> DataResponse:
         exchange_id=exchange_id,
         authorization=Authorization(ZERO, 1),
         receipt=receipt,
-        content=Content(ROWS_MEDIA_TYPE),
+        content=VerifiedContent(ROWS_MEDIA_TYPE),
         result=result,
     )
