@@ -124,6 +124,7 @@ def audit() -> None:
             "recover-key": "cli.consortium.proposals:recover_key",
             "assemble": "cli.consortium.genesis:assemble",
             "enrolment": "cli.consortium.genesis:enrolment",
+            "invite": "cli.consortium.genesis:invite",
             "merge": "cli.consortium.genesis:merge",
             "propose": "cli.consortium.proposals:propose",
             "publish": "cli.consortium.proposals:publish_document",

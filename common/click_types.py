@@ -38,9 +38,10 @@ ExistingFile = _ExistingPath(path_type=Path, dir_okay=False, exists=True)
 ExistingDirectory = _ExistingPath(path_type=Path, file_okay=False, exists=True)
 
 
-def _parse_translations(
+def parse_translations(
     _ctx: click.Context, _param: click.Parameter, values: tuple[str, ...]
 ) -> Translations:
+    """Convert the values of a repeatable option TAG=TITLE. Raises `click.BadParameter`."""
     texts = {tag: text for tag, _, text in (value.partition("=") for value in values)}
     if len(texts) < len(values):
         raise click.BadParameter("give each language only once.")
@@ -61,6 +62,6 @@ translation_option = click.option(
     "translations",
     multiple=True,
     metavar="TAG=TITLE",
-    callback=_parse_translations,
+    callback=parse_translations,
     help="The title in another language, such as de=Wohnungsamt; repeatable.",
 )

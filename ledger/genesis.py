@@ -250,7 +250,7 @@ class _EnrolmentJson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     signatures: tuple[str, ...]
 
 
-_Content = TypeVar("_Content", _GenesisJson, _EnrolmentJson)
+_Content = TypeVar("_Content", bound=msgspec.Struct)
 
 
 def fingerprint(digest: bytes) -> str:
@@ -524,7 +524,7 @@ def parse_genesis(data: bytes) -> Genesis:
 
 def parse_genesis_file(data: bytes) -> GenesisFile:
     """Parse a genesis file without verifying the founders' signatures. Raises Malformed."""
-    content = _parse_json(data, _GenesisJson, "genesis file")
+    content = parse_json_file(data, _GenesisJson, "genesis file")
     count, oldest = 1, content
     while oldest.continues is not None:
         count, oldest = count + 1, oldest.continues
@@ -563,7 +563,7 @@ def _build_genesis_file(content: _GenesisJson) -> GenesisFile:
 
 def parse_enrolment_file(data: bytes) -> EnrolmentFile:
     """Parse an enrolment file without verifying its signatures. Raises Malformed."""
-    content = _parse_json(data, _EnrolmentJson, "enrolment file")
+    content = parse_json_file(data, _EnrolmentJson, "enrolment file")
     enrolment_bytes = _from_base64(content.enrolment, "enrolment file")
     signatures = tuple(_from_base64(text, "enrolment file") for text in content.signatures)
     parsed = EnrolmentFile(_parse_enrolment(enrolment_bytes), enrolment_bytes, signatures)
@@ -584,7 +584,8 @@ def _parse_enrolment(data: bytes) -> Enrolment:
     return enrolment
 
 
-def _parse_json(data: bytes, file_type: type[_Content], what: str) -> _Content:
+def parse_json_file(data: bytes, file_type: type[_Content], what: str) -> _Content:
+    """Parse a small JSON file that may have been emailed. Raises Malformed."""
     if len(data) > GENESIS_FILE_BYTES_MAX:
         raise Malformed(what, f"{len(data)} bytes, at most {GENESIS_FILE_BYTES_MAX} allowed")
     data = normalize_text(data).removesuffix(b"\n")  # so that truncation is reported as such

@@ -1,4 +1,4 @@
-"""`concordat consortium` commands that assemble and sign a genesis file.
+"""`concordat consortium` commands that assemble, sign and pass on a genesis file.
 
 No department shares a private key. Each creates its enrolment with `concordat-node init`. One
 person assembles the enrolments into a genesis, and the founders compare its fingerprint by
@@ -8,12 +8,13 @@ telephone. Each then signs it on its own machine.
 import time
 from collections.abc import Sequence
 from difflib import get_close_matches
-from itertools import count
 from pathlib import Path
 from typing import Any
 
 import click
 
+from audit.proofs.invitation import Invitation
+from cli.client import connect, node_options
 from cli.consortium.offline_signer import LocalRecordKey
 from cli.files import open_output_file
 from cli.output import (
@@ -24,22 +25,27 @@ from cli.output import (
     format_option,
     output_options,
     print_fields,
-    print_table,
 )
-from cli.proof_files import write_new_file
+from cli.proof_files import check_path_is_free, write_new_file
 from common.click_types import ExistingFile, translation_option
-from contracts.consortium import SETTINGS, check_genesis
+from common.founding import (
+    assemble_genesis,
+    check_before_signing,
+    check_voters,
+    describe_fault_tolerance,
+    matches_fingerprint,
+    print_genesis,
+    settings_option,
+    voters_option,
+)
 from contracts.text_formatting import format_count
 from ledger.checkpoints import signatures_needed
-from ledger.codec import encode
 from ledger.errors import LedgerError
 from ledger.genesis import (
     EnrolledDepartment,
-    Genesis,
     GenesisFile,
     Setting,
     parse_enrolment_file,
-    parse_genesis,
     parse_genesis_file,
 )
 from ledger.translations import Translations
@@ -60,17 +66,8 @@ FilePath = click.Path(path_type=Path, dir_okay=False)
     show_default=True,
     help="File to create; it must not exist.",
 )
-@click.option(
-    "--voter", "voters", multiple=True, help="A voting department; repeatable. Default: all."
-)
-@click.option(
-    "--set",
-    "settings",
-    multiple=True,
-    help=(
-        "A setting as name=value, such as byzantine-voters=1; see docs/reference/format-fields.md."
-    ),
-)
+@voters_option
+@settings_option
 @format_option
 def assemble(
     enrolments: tuple[Path, ...],
@@ -78,7 +75,7 @@ def assemble(
     translations: Translations,
     output_path: Path,
     voters: tuple[str, ...],
-    settings: tuple[str, ...],
+    settings: tuple[Setting, ...],
     output: Output,
 ) -> None:
     """Create an unsigned genesis from the departments' ENROLMENTS.
@@ -104,36 +101,18 @@ def assemble(
                 f"{path}: {name} was given twice", "Pass one enrolment per department."
             )
         departments.append(file.enrolment.department)
-    departments.sort(key=lambda entry: entry.department)
-    names = {entry.department for entry in departments}
-    for name in voters:
-        if name not in names:
-            raise CommandError(
-                f"{name} has no enrolment", f"Enrolled departments: {', '.join(names)}"
-            )
-    genesis = Genesis(
-        version=1,
-        title=title,
-        translations=translations,
-        created_ms=time.time_ns() // 1_000_000,
-        departments=tuple(departments),
-        voters=tuple(
-            sorted(
-                node.node_id
-                for entry in departments
-                if not voters or entry.department in voters
-                for node in entry.nodes
-            )
-        ),
-        settings=tuple(sorted(_parse_settings(settings), key=lambda entry: entry.name)),
-    )
-    data = encode(genesis)
+    check_voters(voters, [entry.department for entry in departments])
     try:
-        parse_genesis(data)
-        check_genesis(genesis)
+        file = assemble_genesis(
+            departments,
+            title=title,
+            translations=translations,
+            created_ms=time.time_ns() // 1_000_000,
+            voters=voters,
+            settings=settings,
+        )
     except LedgerError as error:
         raise CommandError(str(error), error.remedy) from None
-    file = GenesisFile(genesis, data, ())
     write_new_file(output_path, file.to_json())
     output.result(_summarize_file(output_path, file), lambda: _print_assembled(output_path, file))
 
@@ -144,7 +123,7 @@ def _print_assembled(output_path: Path, file: GenesisFile) -> None:
         f"{output_path}: {format_count(len(genesis.departments), 'department')}, "
         f"{format_count(len(genesis.voters), 'voter')}"
     )
-    _print_quorum_table(genesis)
+    print_genesis(genesis)
     console.print(f"fingerprint: {file.fingerprint}")
     console.print(
         f"next: send {output_path} to every founder, who compares the fingerprint by telephone"
@@ -207,21 +186,11 @@ def sign(
             f"Sign on the node's machine: `concordat-node recover-ledger {genesis_path.name}`. If "
             "the keys there are lost, add --recover.",
         )
-    try:
-        expected = fingerprint or click.prompt("Fingerprint received by telephone", err=True)
-    except click.Abort:
-        raise CommandError(
-            "nothing was signed, because no fingerprint was given",
-            "Enter the fingerprint that you received by telephone, or pass --fingerprint.",
-        ) from None
-    if "".join(expected.split()) != "".join(file.fingerprint.split()):
-        raise CommandError(
-            f"the fingerprint is {file.fingerprint}",
-            "It does not match yours. Ask the person who assembled the genesis for the right file.",
-            exit_code=ExitCode.FINDING,
-        )
+    _confirm_fingerprint(file, fingerprint)
     output.note(describe_fault_tolerance(len(file.genesis.voters), file.genesis.byzantine_voters))
     signer = LocalRecordKey(keys)
+    if file.predecessor is None:
+        _check_own_entry(file, keys.resolve().with_name(f"{department}.enrolment.json"))
     try:
         signed = file.signed(department, signer)
     except LedgerError as error:
@@ -238,6 +207,35 @@ def sign(
         _print_recovery_hint(output_path, output)
     elif merged.signatures_missing:
         output.note("next: send it to the person who assembled it, for `consortium merge`")
+
+
+def _confirm_fingerprint(file: GenesisFile, fingerprint: str | None) -> None:
+    try:
+        expected = fingerprint or click.prompt("Fingerprint received by telephone", err=True)
+    except click.Abort:
+        raise CommandError(
+            "nothing was signed, because no fingerprint was given",
+            "Enter the fingerprint that you received by telephone, or pass --fingerprint.",
+        ) from None
+    if not matches_fingerprint(expected, file):
+        raise CommandError(
+            f"the fingerprint is {file.fingerprint}",
+            "It does not match yours. Ask the person who assembled the genesis for the right file.",
+            exit_code=ExitCode.FINDING,
+        )
+
+
+def _check_own_entry(file: GenesisFile, enrolment_path: Path) -> None:
+    if not enrolment_path.exists():
+        raise CommandError(
+            f"{enrolment_path} does not exist, so the genesis cannot be compared with it",
+            "Pass the department's own key directory, and keep its enrolment file next to it.",
+        )
+    try:
+        own = parse_enrolment_file(enrolment_path.read_bytes()).enrolment.department
+        check_before_signing(file, own, now_ms=time.time_ns() // 1_000_000)
+    except LedgerError as error:
+        raise CommandError(str(error), error.remedy, exit_code=ExitCode.FINDING) from None
 
 
 @click.command()
@@ -369,7 +367,7 @@ def show(genesis_path: Path, output: Output) -> None:
 
     def print_text() -> None:
         print_fields(str(genesis_path), values)
-        _print_quorum_table(file.genesis)
+        print_genesis(file.genesis)
 
     output.result(values, print_text)
 
@@ -397,59 +395,34 @@ def enrolment(enrolment_path: Path, output: Output) -> None:
     output.result(values, lambda: print_fields(str(enrolment_path), values))
 
 
-def describe_fault_tolerance(voters: int, byzantine_voters: int) -> str:
-    """Describe the signature quorum and how many crashed or Byzantine voters it tolerates."""
-    needed = signatures_needed(voters, byzantine_voters=byzantine_voters)
-    return (
-        f"{needed} of {voters} voters must sign a block: {voters - needed} may be down, and "
-        f"{_byzantine_tolerance(voters, needed)} may be Byzantine without causing conflicting "
-        "certificates"
+@click.command()
+@click.option(
+    "-o",
+    "--output",
+    "output_path",
+    type=FilePath,
+    default=Path("invitation.json"),
+    show_default=True,
+    help="File to create; it must not exist.",
+)
+@node_options
+@format_option
+def invite(url: str, token: str | None, output_path: Path, output: Output) -> None:
+    """Write the invitation file for a new department or node.
+
+    It contains this ledger's genesis and a trust anchor, for `concordat-node init --join`. It is
+    not secret, and the members still vote on the enrolment that comes back.
+    """
+    check_path_is_free(output_path)
+    client = connect(url, token)
+    genesis = parse_genesis_file(client.request("GET", "/verify/genesis.json").content)
+    invitation = Invitation(genesis, client.request("GET", "/verify/voters.json").content)
+    write_new_file(output_path, invitation.to_json())
+    values = {"file": output_path, "fingerprint": invitation.fingerprint}
+    output.result(values, lambda: print_fields("invitation", values))
+    output.note(
+        "next: send it to the new node's operator, and compare this fingerprint by telephone"
     )
-
-
-def _byzantine_tolerance(voters: int, needed: int) -> int:
-    """Return how many voters may be Byzantine without causing two certificates for one height."""
-    return 2 * needed - voters - 1
-
-
-def _print_quorum_table(genesis: Genesis) -> None:
-    """Print the genesis's signature quorum alongside the alternatives."""
-    voters, byzantine = len(genesis.voters), genesis.byzantine_voters
-    quorum = signatures_needed(voters, byzantine_voters=byzantine)
-    columns = ("signatures needed", "nodes that may be down", "Byzantine voters tolerated", "")
-    rows = [
-        (
-            f"{needed} of {voters}",
-            voters - needed,
-            _byzantine_tolerance(voters, needed),
-            "this genesis" if needed == quorum else "",
-        )
-        for needed in range(signatures_needed(voters, byzantine_voters=0), voters + 1)
-    ]
-    print_table("signature quorum", columns, rows)
-    if quorum == voters:
-        voters_needed = next(
-            total
-            for total in count(voters)
-            if signatures_needed(total, byzantine_voters=byzantine) < total
-        )
-        console.print(
-            "Every voter must sign. While one is down, no receipt is certified and no data is "
-            "released. If one is lost permanently, the departments must recover into a successor "
-            f"ledger. With {voters_needed} voters, one may be lost."
-        )
-
-
-def _parse_settings(pairs: tuple[str, ...]) -> list[Setting]:
-    settings = []
-    for pair in pairs:
-        name, _, value = pair.partition("=")
-        if name not in SETTINGS or not (value.isascii() and value.isdigit()):
-            raise CommandError(
-                f"--set {pair} is not setting=number", f"Valid settings: {', '.join(SETTINGS)}"
-            )
-        settings.append(Setting(name, int(value)))
-    return settings
 
 
 def _parse_file(parse: Any, data: bytes, name: str) -> Any:

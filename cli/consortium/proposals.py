@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from cli.client import Client, connect, node_options, parse_dataset_name
-from cli.consortium.genesis import describe_fault_tolerance
 from cli.output import (
     CommandError,
     Output,
@@ -24,6 +23,7 @@ from cli.terms import summarize_rows
 from cli.write_options import Writer, governance_command, write_command
 from common.click_help import SectionedGroup
 from common.click_types import ExistingFile
+from common.founding import describe_fault_tolerance
 from common.i18n import Language
 from common.id_prefix import PREFIX_LENGTH_MIN, normalize_id
 from common.terms.proposals import list_action_rows

@@ -7,6 +7,7 @@ Start with `node.admin.server.wiring`.
 
     server/     starts, reloads and stops the process
     doctor/     diagnoses a node's set-up
+    founding/   founds a consortium over the network
     commands/   the command line
 
 The modules beside them do the work of commands such as `init`, `dev` and `backup`.

@@ -26,14 +26,14 @@ import click
 import structlog
 import uvicorn
 
+from common.founding import assemble_genesis
 from contracts.catalogue import AccessMode, DatasetOffer, Delivery, Description, Field
 from contracts.grants import GrantApprove, GrantRequest, find_grant_refusal, parse_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
 from ledger import store_keys
 from ledger.codec import Format, encode
-from ledger.genesis import FounderSignature, Genesis, GenesisFile, Setting
-from ledger.statements import genesis_statement
+from ledger.genesis import Setting
 from node.admin import sample_api
 from node.admin.init import init_node
 from node.admin.server.http_server import HttpServer
@@ -44,7 +44,7 @@ from node.config import load_config
 from node.errors import ConfigInvalid, Unavailable
 from node.gateway.drafting import config_editor
 from node.gateway.drafting.services import propose_service
-from node.replication.credentials.identity import load_identity
+from node.replication.credentials.identity import load_signer
 from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.replica import ports
 from node.roles import ROLES
@@ -356,24 +356,16 @@ def _create_consortium(
         ).enrolment.department
         for number, name in enumerate(names)
     ]
-    genesis = Genesis(
-        version=1,
+    genesis = assemble_genesis(
+        enrolments,
         title="A developer's consortium",
         translations=(("zh-Hans", "开发用联盟"),),
         created_ms=time.time_ns() // 1_000_000,
-        departments=tuple(enrolments),
-        voters=tuple(sorted(entry.nodes[0].node_id for entry in enrolments)),
         settings=settings,
     )
-    data = encode(genesis)
-    statement = genesis_statement(sha256(data).digest())
-    identities = [load_identity(base / name / "keys") for name in names]
-    signatures = tuple(
-        FounderSignature(name, identity.record_key, identity.sign_record(statement))
-        for name, identity in zip(names, identities, strict=True)
-    )
+    copies = [genesis.signed(name, load_signer(base / name / "keys/record.key")) for name in names]
     for name in names:
-        (base / name / "genesis.json").write_bytes(GenesisFile(genesis, data, signatures).to_json())
+        (base / name / "genesis.json").write_bytes(genesis.merged(copies).to_json())
     with closing(sqlite3.connect(base / names[0] / "residents.db")) as database, database:
         database.execute("CREATE TABLE residents (id_number, name, born, registered INTEGER)")
         database.executemany("INSERT INTO residents VALUES (?, ?, ?, ?)", _PEOPLE)

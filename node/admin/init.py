@@ -19,13 +19,14 @@ from ledger.genesis import (
     GenesisFile,
     RecordKey,
     Title,
+    parse_enrolment_file,
 )
 from ledger.statements import NO_LEDGER, enrolment_statement
 from ledger.translations import Translations
 from ledger.types import Identifier
 from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
 from node.admin.recovery_key import RecoveryKey
-from node.config import Config, HttpSection, RpcSection
+from node.config import Config, HttpSection, RpcSection, load_config
 from node.errors import ConfigInvalid
 from node.replication.credentials.identity import (
     Identity,
@@ -34,11 +35,13 @@ from node.replication.credentials.identity import (
     enrolment_path,
     find_pkcs11_token,
     load_genesis,
+    load_identity,
     load_signer,
 )
 from node.replication.credentials.pkcs11 import Pkcs11Uri
 from node.system.files import make_directory, write_atomically
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
+from node.web.tls_certificate import create_tls_context, tls_files
 
 CONFIG_TEMPLATE = """\
 # Configuration of a Concordat node. All settings are described in node.example.toml, in the
@@ -53,13 +56,15 @@ listen = "{rpc_listen}"
 
 [http]
 listen = "{http_listen}"
-
+{http_settings}
 # [sources.residents]
 # kind = "sql"
 # dataset = "residents"
 # url = "sqlite:///residents.db"
 # table = "residents"
 """
+
+_TLS_SETTINGS = 'tls_certificate = "https.crt"\ntls_key = "https.key"\n'
 
 _EXISTS_REMEDY = "Choose another directory, or move the existing files away first."
 
@@ -70,25 +75,31 @@ def init_node(
     department: str,
     title: str,
     rpc_address: str,
-    http_listen: str,
+    http_listen: str | None = None,
     rpc_listen: str | None = None,
+    tls: tuple[Path, Path] | None = None,
     join: GenesisFile | None = None,
+    voters: bytes | None = None,
     recovery: RecoveryKey | None = None,
+    show_recovery_key: Callable[[], None] = lambda: None,
     translations: Translations = (),
     token: Pkcs11Uri | None = None,
     trust_clock: bool = False,
+    resume: bool = False,
 ) -> EnrolmentFile:
     """Create a node's keys, configuration and enrolment file in `directory`.
 
-    Nothing is overwritten, and a failure leaves no partial node behind.
+    The configuration is written last. An error removes the new keys again.
 
     Args:
-        rpc_listen: Defaults to the port of `rpc_address`.
+        tls: The HTTP API's certificate and key, which are copied into the directory.
         join: The genesis of an existing ledger, which is saved next to the configuration.
+        voters: The trust anchor of that ledger, likewise.
         recovery: The department's recovery key, which also decrypts the node's backups. Only its
             public keys and the backup key that derives from it are stored.
+        show_recovery_key: Called before the node is complete, so that a crash cannot lose the key.
         token: The token in which to generate the checkpoint and record keys, if any.
-        trust_clock: The setting `node.trust_clock`.
+        resume: Use the keys of a founder that was killed before it wrote the configuration.
 
     Raises:
         IdentityInvalid: Keys already exist.
@@ -96,15 +107,12 @@ def init_node(
         Unavailable: A file cannot be written.
     """
     check_names(department=department, title=title)
-    check_host_port("--rpc-address", rpc_address)
-    rpc_listen = rpc_listen or _default_rpc_listen(rpc_address)
-    check_host_port("--rpc-listen", rpc_listen)
-    check_host_port("--http-listen", http_listen)
-    path = directory / "node.toml"
-    if path.exists():
-        raise ConfigInvalid(f"{path} already exists", remedy=_EXISTS_REMEDY)
-    make_directory(directory)
-    identity = create_identity(directory / "keys", token=token)
+    files = _build_config_files(department, rpc_address, rpc_listen, http_listen, tls, trust_clock)
+    if (directory / "node.toml").exists():
+        raise ConfigInvalid(f"{directory / 'node.toml'} already exists", remedy=_EXISTS_REMEDY)
+    keys = directory / "keys"
+    has_keys = resume and _has_unused_founder_keys(directory)
+    identity = load_identity(keys) if has_keys else create_identity(keys, token=token)
     try:
         enrolment = enrol(
             identity,
@@ -118,20 +126,92 @@ def init_node(
         write_atomically(enrolment_path(directory, department), enrolment.to_json())
         if join is not None:
             write_atomically(directory / "genesis.json", join.to_json())
+        if voters is not None:
+            write_atomically(directory / "voters.json", voters)
         if recovery is not None:
-            BackupKey.derive(recovery).save(directory / "keys")
-        TrustedTimeFile(directory / "keys").write(system_time_ms())
-        settings = {
-            "rpc_listen": rpc_listen,
-            "http_listen": http_listen,
-            "node_settings": "trust_clock = true\n" if trust_clock else "",
-        }
-        write_atomically(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
+            BackupKey.derive(recovery).save(keys)
+        TrustedTimeFile(keys).write(system_time_ms())
+        show_recovery_key()
+        for name, content in files.items():
+            write_atomically(directory / name, content, mode=0o600)
     except BaseException:
-        for created in (path, *(directory / "keys").glob("*.key")):
+        for created in (directory / "node.toml", *(() if has_keys else keys.glob("*.key"))):
             created.unlink(missing_ok=True)
         raise
     return enrolment
+
+
+def _build_config_files(
+    department: str,
+    rpc_address: str,
+    rpc_listen: str | None,
+    http_listen: str | None,
+    tls: tuple[Path, Path] | None,
+    trust_clock: bool,
+) -> dict[str, bytes]:
+    """Validate the options, and return the content of any TLS files and then of node.toml."""
+    check_host_port("--rpc-address", rpc_address)
+    rpc_listen = rpc_listen or _default_rpc_listen(rpc_address)
+    check_host_port("--rpc-listen", rpc_listen)
+    http_listen = http_listen or ("0.0.0.0:8400" if tls else HttpSection().listen)
+    check_host_port("--http-listen", http_listen)
+    files = {}
+    if tls is not None:
+        create_tls_context(*tls)
+        files = {"https.crt": tls[0].read_bytes(), "https.key": tls[1].read_bytes()}
+    config = CONFIG_TEMPLATE.format(
+        department=department,
+        rpc_listen=rpc_listen,
+        http_listen=http_listen,
+        http_settings=_TLS_SETTINGS if tls else "",
+        node_settings="trust_clock = true\n" if trust_clock else "",
+    )
+    return files | {"node.toml": config.encode()}
+
+
+def _has_unused_founder_keys(directory: Path) -> bool:
+    """Return True if a directory has keys, and no sign that they belong to a ledger."""
+    enrolments = (path.read_bytes() for path in directory.glob("*.enrolment.json"))
+    return (
+        (directory / "keys/record.key").exists()
+        and not any((directory / name).exists() for name in ("genesis.json", "keys/watermark"))
+        and all(parse_enrolment_file(each).enrolment.ledger_id == NO_LEDGER for each in enrolments)
+    )
+
+
+def load_founder(directory: Path, **options: Any) -> EnrolmentFile:
+    """Return the enrolment of a founder's existing node.
+
+    Raises:
+        ConfigInvalid: The node is not a founder's, or differs from these options of `init_node`.
+    """
+    config = load_config(directory / "node.toml")
+    file = parse_enrolment_file(enrolment_path(directory, config.node.department).read_bytes())
+    if file.enrolment.ledger_id != NO_LEDGER:
+        raise ConfigInvalid(f"{directory} has joined another ledger", remedy=_EXISTS_REMEDY)
+    own = file.enrolment.department
+    certificate = options["tls"] and [path.read_bytes() for path in options["tls"]]
+    comparisons = {
+        "--department": (options["department"], own.department),
+        "--title": (options["title"], own.title),
+        "--translation": (options["translations"], own.translations),
+        "--rpc-address": (options["rpc_address"], own.nodes[0].rpc_address),
+        "--rpc-listen": (options["rpc_listen"], config.rpc.listen),
+        "--http-listen": (options["http_listen"], config.http.listen),
+        "--tls": (certificate, [path.read_bytes() for path in tls_files(config)]),
+        "--pkcs11": (options["token"], find_pkcs11_token(config.path(config.node.keys))),
+    }
+    for option, (given, existing) in comparisons.items():
+        if given and given != existing:
+            raise ConfigInvalid(
+                f"{directory} is already set up with another {option}",
+                remedy=(
+                    "Repeat the earlier options; listen addresses and TLS can be changed in "
+                    "node.toml. To start afresh, if you have not signed yet, move the directory's "
+                    "content away and ask the coordinator to restart its command."
+                ),
+            )
+    return file
 
 
 def _default_rpc_listen(rpc_address: str) -> str:
@@ -313,6 +393,7 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
     settings = {
         "rpc_listen": RpcSection().listen,
         "http_listen": HttpSection().listen,
+        "http_settings": "",
         "node_settings": f"host_backup_key = {host_backup_key}\n",
     }
     write_atomically(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())

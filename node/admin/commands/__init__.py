@@ -18,6 +18,7 @@ from node.admin.commands import (
     clock,
     diagnostics,
     enrolment,
+    found,
     keys,
     pseudonyms,
     recovery,
@@ -26,6 +27,7 @@ from node.admin.commands import (
 )
 
 COMMANDS = (
+    found.found,
     enrolment.init,
     enrolment.enrol,
     enrolment.host,
@@ -53,7 +55,7 @@ COMMANDS = (
     commands=COMMANDS,
     sections={
         "For application developers": ("dev",),
-        "For operators: set up": ("init", "enrol", "host", "check", "public-keys"),
+        "For operators: set up": ("found", "init", "enrol", "host", "check", "public-keys"),
         "For operators: run": ("run", "doctor", "maintenance", "confirm-time"),
         "For operators: manage access": ("token", "record-key", "resolve-pseudonym"),
         "For operators: back up and recover": (

@@ -2,13 +2,18 @@
 
 import json
 import os
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import click
 
+from audit.proofs.invitation import Invitation, parse_invitation
 from common.click_types import ExistingFile, translation_option
 from contracts.consortium import genesis_state
-from ledger.genesis import parse_enrolment_file
+from contracts.text_formatting import escape_control_characters
+from ledger.errors import WrongFileKind
+from ledger.genesis import GenesisFile, parse_enrolment_file
 from ledger.translations import Translations
 from node.admin.commands.keys import write_record_key
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
@@ -24,43 +29,78 @@ from node.replication.credentials.identity import (
 )
 from node.replication.credentials.pkcs11 import select_token
 
-
-@click.command()
-@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
-@click.option(
-    "--department", required=True, help="Short name: lower-case letters, digits, hyphens."
+_DEPARTMENT_OPTIONS = (
+    click.argument("directory", type=click.Path(path_type=Path, file_okay=False)),
+    click.option(
+        "--department", required=True, help="Short name: lower-case letters, digits, hyphens."
+    ),
+    click.option("--title", required=True, help="Full name of the department."),
+    translation_option,
+    pkcs11_option("none"),
 )
-@click.option("--title", required=True, help="Full name of the department.")
-@translation_option
-@click.option("--rpc-address", required=True, help="host:port that peers connect to.")
-@click.option(
-    "--rpc-listen",
-    help=(
-        "host:port to listen on for peers. Default: the port of --rpc-address on all interfaces, "
-        "or only on loopback if --rpc-address is a loopback address."
+
+_NODE_OPTIONS = (
+    click.option("--rpc-address", required=True, help="host:port that peers connect to."),
+    click.option(
+        "--rpc-listen",
+        help="host:port to listen on for peers. Default: the port of --rpc-address on all "
+        "interfaces, or only on loopback if --rpc-address is a loopback address.",
+    ),
+    click.option(
+        "--http-listen",
+        help="host:port of the HTTP API. Default: 127.0.0.1:8400, or 0.0.0.0:8400 with --tls.",
+    ),
+    click.option(
+        "--tls",
+        type=(ExistingFile, ExistingFile),
+        metavar="CERTIFICATE KEY",
+        help="Serve HTTPS with these PEM files. They are copied to https.crt and https.key.",
     ),
 )
-@click.option(
-    "--http-listen", default="127.0.0.1:8400", show_default=True, help="host:port of the HTTP API."
-)
+
+
+def _combine(*options: Callable[[Any], Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate
+
+
+new_node_options = _combine(*_DEPARTMENT_OPTIONS, *_NODE_OPTIONS)
+"""The directory, `pkcs11`, and further options that are named as `init_node` expects."""
+
+
+def _read_invitation(path: Path) -> tuple[GenesisFile, Invitation | None]:
+    """Read an invitation, or a genesis file by itself."""
+    try:
+        invitation = parse_invitation(path.read_bytes())
+    except WrongFileKind:
+        return load_genesis(path), None
+    return invitation.genesis, invitation
+
+
+def _print_invitation(genesis: GenesisFile, invitation: Invitation | None) -> None:
+    click.echo(f"joining:     {escape_control_characters(genesis.genesis.title)}")
+    if invitation is None:
+        click.echo(f"genesis:     {genesis.fingerprint}")
+    else:
+        click.echo(f"invitation:  {invitation.fingerprint}")
+    click.echo("             Compare both numbers with the sender by telephone")
+
+
+@click.command()
+@new_node_options
 @click.option(
     "--join",
-    "genesis_path",
+    "invitation_path",
     type=ExistingFile,
-    help="Genesis file of the ledger to join. Omit it for a founding member.",
+    help="The file from a member's `concordat consortium invite`. Omit it for a founding member.",
 )
-@pkcs11_option("none")
 @handle_errors
 def init(
-    directory: Path,
-    department: str,
-    title: str,
-    translations: Translations,
-    rpc_address: str,
-    rpc_listen: str | None,
-    http_listen: str,
-    genesis_path: Path | None,
-    pkcs11: str | None,
+    directory: Path, department: str, invitation_path: Path | None, pkcs11: str | None, **node: Any
 ) -> None:
     """Create a node's keys, configuration and enrolment file.
 
@@ -69,28 +109,33 @@ def init(
     \b
     concordat-node init /var/lib/concordat --department housing \\
         --title "Housing Bureau" --rpc-address housing.example:7400
-    concordat-node init /var/lib/concordat --join genesis.json \\
+    concordat-node init /var/lib/concordat --join invitation.json \\
         --department fisheries --title "Fisheries" \\
         --rpc-address fisheries.example:7400
     """
-    genesis = None if genesis_path is None else load_genesis(genesis_path)
+    genesis, invitation = _read_invitation(invitation_path) if invitation_path else (None, None)
     recovery = RecoveryKey.generate()
     enrolment = init_node(
         directory,
         department=department,
-        title=title,
-        translations=translations,
-        rpc_address=rpc_address,
-        rpc_listen=rpc_listen,
-        http_listen=http_listen,
         join=genesis,
+        voters=invitation.voters if invitation else None,
         recovery=recovery,
         token=select_token(pkcs11),
+        **node,
     )
+    if genesis is not None and invitation is None:
+        click.echo(
+            "warning: a genesis file has no trust anchor, so this node trusts the founding voters "
+            "even if they have left. Save a member's /verify/voters.json next to node.toml.",
+            err=True,
+        )
     path = enrolment_path(directory, department)
     click.echo(f"keys:        {directory / 'keys'}  (never copy them, never back them up)")
     click.echo(f"enrolment:   {path}")
     click.echo(f"fingerprint: {enrolment.fingerprint}")
+    if genesis is not None:
+        _print_invitation(genesis, invitation)
     print_recovery_key(recovery, is_first=genesis is None)
     if genesis is None:
         click.echo(f"next:        send {path.name} to the person who assembles the genesis")
@@ -109,28 +154,22 @@ def init(
 
 
 @click.command()
-@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
-@click.option(
-    "--department", required=True, help="Short name: lower-case letters, digits, hyphens."
-)
-@click.option("--title", required=True, help="Full name of the department.")
-@translation_option
+@_combine(*_DEPARTMENT_OPTIONS)
 @click.option(
     "--join",
-    "genesis_path",
+    "invitation_path",
     type=ExistingFile,
     required=True,
-    help="Genesis file of the ledger to join.",
+    help="The invitation or genesis file of the ledger to join.",
 )
 @click.option("--recover", is_flag=True, help="Replace an existing member's lost or stolen key.")
-@pkcs11_option("none")
 @handle_errors
 def enrol(
     directory: Path,
     department: str,
     title: str,
     translations: Translations,
-    genesis_path: Path,
+    invitation_path: Path,
     recover: bool,
     pkcs11: str | None,
 ) -> None:
@@ -144,10 +183,10 @@ def enrol(
     department's other keys, including its host's.
 
     \b
-    concordat-node enrol transport-keys --join genesis.json \\
+    concordat-node enrol transport-keys --join invitation.json \\
         --department transport --title "Transport Bureau"
     """
-    genesis = load_genesis(genesis_path)
+    genesis, invitation = _read_invitation(invitation_path)
     recovery = read_recovery_key() if recover else RecoveryKey.generate()
     enrolment = enrol_without_node(
         directory,
@@ -164,6 +203,7 @@ def enrol(
     )
     click.echo(f"enrolment:   {path}")
     click.echo(f"fingerprint: {enrolment.fingerprint}")
+    _print_invitation(genesis, invitation)
     if recover:
         content = build_record_key_fields(
             load_signer(directory / "keys" / "record.key"),

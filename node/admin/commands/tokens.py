@@ -20,6 +20,9 @@ from node.replication.runtime.clock_guard import describe_hold, read_saved_clock
 from node.roles import ROLES
 from node.web.tokens import TokenStore
 
+TOKEN_DAYS = 90
+"""The default validity period of a token."""
+
 
 @click.group(cls=SectionedGroup)
 def token() -> None:
@@ -38,7 +41,7 @@ def token() -> None:
 @click.option(
     "--days",
     type=click.IntRange(1, 3650),
-    default=90,
+    default=TOKEN_DAYS,
     show_default=True,
     help="Validity period, in days.",
 )

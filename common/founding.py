@@ -1,0 +1,194 @@
+"""The steps of founding a ledger that `concordat-node found` and `concordat consortium` share."""
+
+from collections.abc import Sequence
+from itertools import count
+
+import click
+
+from common.terminal import get_width, print_table, wrap
+from contracts.consortium import SETTINGS, check_genesis
+from ledger.checkpoints import signatures_needed
+from ledger.codec import encode
+from ledger.errors import LedgerError
+from ledger.genesis import EnrolledDepartment, Genesis, GenesisFile, Setting, parse_genesis
+from ledger.timestamps import format_time
+from ledger.translations import Translations
+
+CLOCK_SKEW_MS_MAX = 5 * 60_000
+"""How far a genesis may be dated ahead of its signer's clock. Nodes trust its timestamp."""
+
+
+class UnsafeGenesis(LedgerError):
+    """A founder must not sign this genesis."""
+
+    remedy = "Do not sign it. Tell the other founders, and ask the coordinator for the reason."
+
+
+def _parse_settings(
+    _ctx: click.Context, _param: click.Parameter, pairs: tuple[str, ...]
+) -> tuple[Setting, ...]:
+    settings = []
+    for pair in pairs:
+        name, _, value = pair.partition("=")
+        if name not in SETTINGS or not (value.isascii() and value.isdigit()):
+            raise click.BadParameter(
+                f"{pair} is not setting=number. Valid settings: {', '.join(SETTINGS)}"
+            )
+        rule = SETTINGS[name]
+        if not rule.minimum <= int(value) <= rule.maximum:
+            raise click.BadParameter(f"{pair} is not within {rule.minimum} … {rule.maximum}")
+        settings.append(Setting(name, int(value)))
+    return tuple(settings)
+
+
+settings_option = click.option(
+    "--set",
+    "settings",
+    multiple=True,
+    callback=_parse_settings,
+    help="A setting as name=value, such as byzantine-voters=1; see "
+    "docs/reference/format-fields.md.",
+)
+
+voters_option = click.option(
+    "--voter", "voters", multiple=True, help="A voting department; repeatable. Default: all."
+)
+
+
+def check_voters(voters: Sequence[str], founders: Sequence[str]) -> None:
+    """Raise `click.UsageError` unless every value of `--voter` is a founder."""
+    for name in voters:
+        if name not in founders:
+            raise click.UsageError(
+                f"--voter {name} is not a founder. The founders are {', '.join(founders)}."
+            )
+
+
+def assemble_genesis(
+    departments: Sequence[EnrolledDepartment],
+    *,
+    title: str,
+    created_ms: int,
+    translations: Translations = (),
+    voters: Sequence[str] = (),
+    settings: Sequence[Setting] = (),
+) -> GenesisFile:
+    """Return an unsigned genesis. Raises `LedgerError` if no node would accept it.
+
+    Args:
+        voters: The departments whose nodes vote. If it is empty, all do.
+    """
+    voting = [entry for entry in departments if not voters or entry.department in voters]
+    genesis = Genesis(
+        version=1,
+        title=title,
+        translations=translations,
+        created_ms=created_ms,
+        departments=tuple(sorted(departments, key=lambda entry: entry.department)),
+        voters=tuple(sorted(node.node_id for entry in voting for node in entry.nodes)),
+        settings=tuple(sorted(settings, key=lambda entry: entry.name)),
+    )
+    data = encode(genesis)
+    check_genesis(parse_genesis(data))
+    return GenesisFile(genesis, data, ())
+
+
+def check_before_signing(file: GenesisFile, founder: EnrolledDepartment, *, now_ms: int) -> None:
+    """Check what a founder cannot see in a new genesis. Raises `LedgerError`.
+
+    Its entry must be exactly its enrolment. With another key in it, whoever assembled the genesis
+    could act as this department.
+    """
+    genesis = file.genesis
+    check_genesis(genesis)
+    if genesis.continues is not None or file.predecessor is not None:
+        raise UnsafeGenesis("genesis", "it continues another ledger")
+    if founder not in genesis.departments:
+        raise UnsafeGenesis(
+            "genesis", f"it does not list {founder.department} exactly as in its enrolment"
+        )
+    if genesis.created_ms > now_ms + CLOCK_SKEW_MS_MAX:
+        raise UnsafeGenesis(
+            "genesis",
+            f"it is dated {format_time(genesis.created_ms)}, but this machine's clock shows "
+            f"{format_time(now_ms)}",
+        )
+
+
+def matches_fingerprint(typed: str, file: GenesisFile) -> bool:
+    """Compare a typed fingerprint with that of a genesis, ignoring whitespace."""
+    return "".join(typed.split()) == "".join(file.fingerprint.split())
+
+
+def print_genesis(genesis: Genesis) -> None:
+    """Print what the founders agree to: the members, their nodes, the settings and the quorum."""
+    members = [
+        (
+            entry.department,
+            _join_titles(entry),
+            ", ".join(node.rpc_address for node in entry.nodes),
+            str(sum(node.node_id in genesis.voters for node in entry.nodes)),
+        )
+        for entry in genesis.departments
+    ]
+    title = f"consortium: {_join_titles(genesis)}, dated {format_time(genesis.created_ms)}"
+    print_table(title, ("department", "title", "nodes", "voters"), members)
+    values = {entry.name: entry.value for entry in genesis.settings}
+    settings = [
+        (name, str(values[name]), str(rule.default), rule.meaning)
+        for name, rule in SETTINGS.items()
+        if name in values
+    ]
+    if settings:
+        print_table("settings", ("name", "value", "default", "meaning"), settings)
+    else:
+        click.echo("settings: all have their defaults")
+    _print_quorum_table(genesis)
+
+
+def _join_titles(titled: Genesis | EnrolledDepartment) -> str:
+    return " / ".join((titled.title, *dict(titled.translations).values()))
+
+
+def describe_fault_tolerance(voters: int, byzantine_voters: int) -> str:
+    """Describe the signature quorum and how many crashed or Byzantine voters it tolerates."""
+    needed = signatures_needed(voters, byzantine_voters=byzantine_voters)
+    return (
+        f"{needed} of {voters} voters must sign a block: {voters - needed} may be down, and "
+        f"{_byzantine_tolerance(voters, needed)} may be Byzantine without causing conflicting "
+        "certificates"
+    )
+
+
+def _byzantine_tolerance(voters: int, needed: int) -> int:
+    """Return how many voters may be Byzantine without causing two certificates for one height."""
+    return 2 * needed - voters - 1
+
+
+def _print_quorum_table(genesis: Genesis) -> None:
+    """Print the genesis's signature quorum alongside the alternatives."""
+    voters, byzantine = len(genesis.voters), genesis.byzantine_voters
+    quorum = signatures_needed(voters, byzantine_voters=byzantine)
+    columns = ("signatures needed", "nodes that may be down", "Byzantine voters tolerated", "")
+    rows = [
+        (
+            f"{needed} of {voters}",
+            str(voters - needed),
+            str(_byzantine_tolerance(voters, needed)),
+            "this genesis" if needed == quorum else "",
+        )
+        for needed in range(signatures_needed(voters, byzantine_voters=0), voters + 1)
+    ]
+    print_table("signature quorum", columns, rows)
+    if quorum == voters:
+        voters_needed = next(
+            total
+            for total in count(voters)
+            if signatures_needed(total, byzantine_voters=byzantine) < total
+        )
+        warning = (
+            "Every voter must sign. While one is down, no receipt is certified and no data is "
+            "released. If one is lost permanently, the departments must recover into a successor "
+            f"ledger. With {voters_needed} voters, one may be lost."
+        )
+        click.echo("\n".join(wrap(warning, get_width())))

@@ -1,0 +1,209 @@
+"""`found`: create a node, and found a consortium with the other founders over the network."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+from anyio.from_thread import start_blocking_portal
+
+from common.click_types import parse_translations
+from common.founding import (
+    assemble_genesis,
+    check_before_signing,
+    check_voters,
+    matches_fingerprint,
+    print_genesis,
+    settings_option,
+    voters_option,
+)
+from common.terminal import get_width, wrap
+from contracts.calendars import DAY_MS
+from ledger.genesis import EnrolledDepartment, EnrolmentFile, GenesisFile, Setting
+from ledger.translations import Translations
+from node.admin.commands.enrolment import new_node_options
+from node.admin.commands.options import handle_errors
+from node.admin.commands.prompts import print_recovery_key
+from node.admin.commands.tokens import TOKEN_DAYS
+from node.admin.founding.coordinator import Coordinator
+from node.admin.founding.founder import CeremonyFailed, Founder
+from node.admin.init import check_host_port, check_names, init_node, load_founder
+from node.admin.recovery_key import RecoveryKey
+from node.config import Config, load_config
+from node.errors import Unavailable
+from node.replication.credentials.identity import load_genesis
+from node.replication.credentials.pkcs11 import select_token
+from node.system.files import drop_privileges
+from node.system.trusted_time import system_time_ms
+from node.web.tokens import TokenStore
+
+GENESIS_TIME_STEP_MS = 6 * 3_600_000
+"""The genesis is dated in steps from the coordinator's enrolment.
+
+A restarted coordinator therefore proposes the same genesis again, but never a stale one.
+"""
+
+
+@click.command()
+@new_node_options
+@click.option("--coordinator", metavar="HOST:PORT", help="The coordinator's --rpc-address.")
+@click.option("--consortium", metavar="TITLE", help="Be the coordinator of this consortium.")
+@click.option(
+    "--consortium-translation",
+    "consortium_translations",
+    multiple=True,
+    metavar="TAG=TITLE",
+    callback=parse_translations,
+    help="The consortium's title in another language; repeatable.",
+)
+@click.option(
+    "--founder", "others", multiple=True, help="Short name of another founder; repeatable."
+)
+@voters_option
+@settings_option
+@handle_errors
+def found(
+    directory: Path,
+    coordinator: str | None,
+    consortium: str | None,
+    consortium_translations: Translations,
+    others: tuple[str, ...],
+    voters: tuple[str, ...],
+    settings: tuple[Setting, ...],
+    **node: Any,
+) -> None:
+    """Create a node, and found a consortium with other departments.
+
+    One founder is the coordinator, and passes --consortium and the options that follow it below.
+    The others pass --coordinator. All of them then compare a fingerprint on one telephone call.
+    The command ends with a node in DIRECTORY that is ready to start, and a steward's token. If it
+    is interrupted, run it again.
+
+    \b
+    concordat-node found /var/lib/concordat --department housing \\
+        --title "Housing Bureau" --rpc-address housing.example:7400 \\
+        --consortium "Our city" --founder health --founder tourism
+    concordat-node found /var/lib/concordat --department health \\
+        --title "Health Commission" --rpc-address health.example:7400 \\
+        --coordinator housing.example:7400
+    """
+    has_coordinator_options = consortium or consortium_translations or others or voters or settings
+    if coordinator and not has_coordinator_options:
+        check_host_port("--coordinator", coordinator)
+    elif consortium and others and not coordinator:
+        for name in others:
+            check_names(department=name, title=consortium)
+        check_voters(voters, (node["department"], *others))
+    else:
+        raise click.UsageError(
+            "The coordinator passes --consortium, a --founder for each other department, and any "
+            "--voter or --set. Every other founder passes --coordinator instead."
+        )
+    config, enrolment = _prepare_node(directory.resolve(), **node)
+
+    def assemble(departments: Sequence[EnrolledDepartment]) -> GenesisFile:
+        now_ms = system_time_ms()
+        return assemble_genesis(
+            departments,
+            title=str(consortium),
+            translations=consortium_translations,
+            created_ms=now_ms - (now_ms - enrolment.enrolment.created_ms) % GENESIS_TIME_STEP_MS,
+            voters=voters,
+            settings=settings,
+        )
+
+    own = enrolment.enrolment.department
+    role = coordinator or Coordinator(own, others, assemble=assemble, report=_report)
+    _finish_node(config, _run_ceremony(config, enrolment, role))
+
+
+def _prepare_node(
+    directory: Path, *, pkcs11: str | None, **options: Any
+) -> tuple[Config, EnrolmentFile]:
+    """Create the node unless an earlier run has done so, and become the node's user."""
+    path, token = directory / "node.toml", select_token(pkcs11)
+    if path.exists():
+        enrolment = load_founder(directory, token=token, **options)
+        _report(f"using the keys in {directory}, and the recovery key that was shown with them")
+    else:
+        recovery = RecoveryKey.generate()
+        enrolment = init_node(
+            directory,
+            recovery=recovery,
+            show_recovery_key=lambda: print_recovery_key(recovery, is_first=True),
+            token=token,
+            resume=True,
+            **options,
+        )
+    drop_privileges(path)
+    return load_config(path), enrolment
+
+
+def _run_ceremony(
+    config: Config, enrolment: EnrolmentFile, coordinator: Coordinator | str
+) -> dict[str, str | None]:
+    """Obtain the signed genesis, and return the results of `Founder.test_connections`, if any."""
+    path = config.path(config.node.genesis)
+    try:
+        with start_blocking_portal() as portal:
+            founder = Founder(config, enrolment, coordinator, portal=portal, report=_report)
+            if path.exists():
+                genesis = load_genesis(path)
+                own = enrolment.enrolment.department
+                check_before_signing(genesis, own, now_ms=system_time_ms())
+                with suppress(Unavailable), founder.listen():  # the node may be running by now
+                    founder.finish(genesis)
+                return {}
+            with founder.listen():
+                genesis = founder.enrol()
+                _confirm(genesis)
+                connections = founder.test_connections(genesis)
+                founder.finish(founder.sign(genesis))
+                return connections
+    except (KeyboardInterrupt, click.Abort):
+        raise CeremonyFailed("the ceremony was interrupted") from None
+
+
+def _confirm(genesis: GenesisFile) -> None:
+    print_genesis(genesis.genesis)
+    names = ", ".join(entry.department for entry in genesis.genesis.departments)
+    click.echo(f"fingerprint: {genesis.fingerprint}")
+    _report(f"Hold one telephone call with all founders: {names}.")
+    _report("Nobody signs until each of them has read out this same fingerprint.")
+    prompt = "To sign, enter the fingerprint that you heard"
+    while not matches_fingerprint(click.prompt(prompt, err=True), genesis):
+        _report("That does not match. Unless you mistyped it, tell everybody to press Ctrl-C.")
+
+
+def _finish_node(config: Config, connections: dict[str, str | None]) -> None:
+    """Print the result with a steward's token, and fail if the node is not ready to start."""
+    from node.admin.server.setup import validate_setup
+
+    path = config.path(config.node.genesis)
+    click.echo(f"founded:     {path} is signed by all founders")
+    click.echo(f"fingerprint: {load_genesis(path).fingerprint}")
+    for name, error in connections.items():
+        click.echo(f"connection to {name}: {error or 'ok'}")
+    tokens = config.path(config.node.tokens)
+    if tokens.exists():
+        click.echo("for another token: concordat-node token add NAME --role steward")
+    else:
+        expires_at_ms = system_time_ms() + TOKEN_DAYS * DAY_MS
+        secret = TokenStore(tokens).add(name="steward", role="steward", expires_at_ms=expires_at_ms)
+        click.echo(f"steward's token: {secret}")
+        click.echo(f"             It is shown only once, and is valid for {TOKEN_DAYS} days")
+    validate_setup(config)
+    if unreachable := [name for name, error in connections.items() if error]:
+        raise Unavailable(
+            f"the consortium is founded, but this machine cannot reach {', '.join(unreachable)}",
+            remedy=(
+                "Open the port in the firewalls. If an address is wrong, its owner sets "
+                "rpc.address in node.toml. Then start the nodes, and run `concordat-node doctor`."
+            ),
+        )
+    click.echo("next:        start the node, for example with `systemctl start concordat`")
+
+
+def _report(line: str) -> None:
+    click.echo("\n".join(wrap(line, get_width())), err=True)
