@@ -40,6 +40,7 @@ nav:
       - Glossary: concepts/glossary.md
   - Guides:
       - The example city: guides/example-city.md
+      - Run a pilot: guides/run-a-pilot.md
       - Building an application: guides/building-an-application.md
       - Writing to a service: guides/writing-to-a-service.md
       - Exporting a dataset: guides/exporting-data.md

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from cli.client import Client
@@ -11,6 +12,15 @@ from support.cluster import Cluster, Department, build_command, run
 from support.write_load import wait_for
 
 ROLES = ("steward", "operator", "delegate")
+
+
+def write_invitation(cluster: Cluster, name: str) -> Path:
+    """Have the first department write an invitation for the department `name`."""
+    member = next(iter(cluster.departments.values()))
+    path = cluster.folder / f"{name}.invitation.json"
+    options = ("-o", str(path), "--url", member.url, "--token", member.tokens["operator"])
+    run(build_command("concordat", "consortium", "invite", *options))
+    return path
 
 
 def init_new_department(cluster: Cluster, name: str) -> Department:

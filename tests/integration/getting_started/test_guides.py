@@ -27,6 +27,9 @@ from support.terminal import Terminal
 from support.write_load import has_converged, wait_for
 
 from cli.output import CommandError
+from node.config import load_config
+from node.replication.credentials.identity import load_genesis
+from node.replication.sync.trust_anchor import load_anchor
 from node.web.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
@@ -62,21 +65,20 @@ def delegate_terminal(department: Department) -> Terminal:
 def found_consortium(cluster: Cluster) -> None:
     founders = {name: server_terminal(cluster[name]) for name in TITLES}
     coordinator = Terminal(cluster.folder, {"/var/lib/concordat": str(cluster.folder)})
-    init = page_section("1. Create each department's keys", guide="founding-a-consortium.md")
+    init, assemble, show, sign, merge, check, add_steward = page_section(
+        "Found by email", guide="founding-a-consortium.md"
+    )
     for name, founder in founders.items():
         assert "recovery key: " in founder.run(init)
         shutil.copy(founder.directory / f"{name}.enrolment.json", cluster.folder)
-    coordinator.run(page_section("2. Assemble the genesis file", guide="founding-a-consortium.md"))
+    coordinator.run(assemble)
 
-    show, sign = page_section(
-        "3. Compare the fingerprint and sign", guide="founding-a-consortium.md"
-    )
     [fingerprint] = re.findall(r"fingerprint\W+([0-9 ]+[0-9])", coordinator.run(show))
     for name, founder in founders.items():
         shutil.copy(cluster.genesis, founder.directory)
         founder.run(sign, typed=f"{fingerprint}\n")
         shutil.copy(founder.directory / f"{name}.genesis.json", cluster.folder)
-    coordinator.run(page_section("4. Merge the signatures", guide="founding-a-consortium.md"))
+    coordinator.run(merge)
 
     add_delegate = page_section("Get a delegate's token", guide="governance.md")
     for name, founder in founders.items():
@@ -85,7 +87,8 @@ def found_consortium(cluster: Cluster) -> None:
         cluster[name].tokens["operator"] = TokenStore(founder.directory / "tokens.json").add(
             name="tests", role="operator", expires_at_ms=NEVER_MS
         )
-    founders["housing"].run(page_section("5. Configure the node", guide="founding-a-consortium.md"))
+    founders["housing"].run(check)
+    cluster["housing"].tokens["steward"] = founders["housing"].run(add_steward).strip()
 
 
 @pytest.fixture(scope="module")
@@ -118,8 +121,6 @@ def get_departments(cluster: Cluster) -> dict[str, Any]:
 
 def test_founded_consortium_serves_stewards(cluster: Cluster) -> None:
     housing = cluster["housing"]
-    add_token = page_section("6. Start the nodes", guide="founding-a-consortium.md")
-    housing.tokens["steward"] = server_terminal(housing).run(add_token).strip()
     assert housing.client("steward").get("/v1/datasets")["items"] == []
     assert get_departments(cluster).keys() >= TITLES.keys()
 
@@ -144,7 +145,9 @@ def test_operator_validates_configuration(cluster: Cluster) -> None:
 def test_operator_creates_replacement_without_backup(cluster: Cluster, tmp_path: Path) -> None:
     replacement = server_terminal(Department("housing", tmp_path / "new", *cluster.spare_ports))
     replacement.directory = tmp_path
-    shutil.copy(cluster.genesis, tmp_path)
+    delegate_terminal(cluster["health"]).run(
+        f"concordat consortium invite -o {tmp_path}/invitation.json"
+    )
     replacement.run(page_section("Lost machine without a backup"))
     replace = "concordat consortium propose replace-node housing {} --votes --reason lost --dry-run"
     enrolment = tmp_path / "new" / "housing.enrolment.json"
@@ -193,9 +196,14 @@ def test_delegate_proposes_identity_provider(cluster: Cluster) -> None:
 def test_delegates_admit_a_department(cluster: Cluster) -> None:
     fisheries = Department("fisheries", cluster.folder / "fisheries", *cluster.spare_ports)
     newcomer = server_terminal(fisheries)
-    newcomer.directory = cluster.folder
-    init, admit = page_section("Admit a department", guide="governance.md")
-    newcomer.run(init)
+    newcomer.directory = cluster["housing"].folder
+    invite, init, admit = page_section("Admit a department", guide="governance.md")
+    [fingerprint] = re.findall(
+        r"(?:\d{5} ){11}\d{5}", delegate_terminal(cluster["housing"]).run(invite)
+    )
+    assert fingerprint in newcomer.run(init)
+    anchor = load_anchor(load_config(fisheries.folder / "node.toml"), load_genesis(cluster.genesis))
+    assert anchor is not None and anchor.height > 0
     shutil.copy(fisheries.folder / "fisheries.enrolment.json", cluster["housing"].folder)
 
     voter = delegate_terminal(cluster["health"])

@@ -72,6 +72,7 @@ class Machine:
 
     def __init__(self, name: str, root: Path, network: Network) -> None:
         self.name, self.root = name, root
+        self.address = network.addresses[name]
         self._network = network
         self._process: subprocess.Popen[bytes] | None = None
         self._init_pid = ""
@@ -122,6 +123,11 @@ class Machine:
             typed: Standard input.
             internet: Use the host's network, to reach package indexes.
         """
+        arguments = self.build_command(command, internet=internet)
+        return subprocess.run(arguments, input=typed, capture_output=True, text=True, check=False)
+
+    def build_command(self, command: str, *, internet: bool = False) -> list[str]:
+        """Return the arguments that run a shell command as `run_unchecked` does."""
         env = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
         env |= {"HOME": "/root", "LANG": "C.UTF-8"}
         namespaces = ["--mount", "--uts", "--ipc", "--pid", "--cgroup"]
@@ -129,14 +135,10 @@ class Machine:
             env |= {key: value for key, value in environ.items() if key.startswith("PIP_")}
         else:
             namespaces.append("--net")
-        return subprocess.run(
+        return (
             ["nsenter", "--target", self._init_pid, *namespaces]
             + ["env", "-i", *(f"{key}={value}" for key, value in env.items())]
-            + ["bash", "-uc", f"cd && {command}"],
-            input=typed,
-            capture_output=True,
-            text=True,
-            check=False,
+            + ["bash", "-uc", f"cd && {command}"]
         )
 
     def run(self, command: str, *, typed: str = "", internet: bool = False) -> str:
