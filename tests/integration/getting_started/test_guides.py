@@ -9,6 +9,7 @@ import json
 import re
 import shutil
 import sqlite3
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -20,6 +21,7 @@ from concordat_client import Client, Problem
 from support.cluster import Cluster, Department
 from support.dev_consortium import DevConsortium, run_dev_consortium
 from support.id_tokens import issuer_json
+from support.proposals import write_invitation
 from support.requirements import needs_tool
 from support.runbook_commands import code_blocks, page_line, page_section
 from support.shown_output import assert_shows
@@ -152,6 +154,19 @@ def test_operator_creates_replacement_without_backup(cluster: Cluster, tmp_path:
     replace = "concordat consortium propose replace-node housing {} --votes --reason lost --dry-run"
     enrolment = tmp_path / "new" / "housing.enrolment.json"
     delegate_terminal(cluster["health"]).run(replace.format(enrolment))
+
+
+def test_altered_invitation_is_refused_before_keys_are_created(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    path = write_invitation(cluster, "altered")
+    content = json.loads(path.read_text())
+    chain = re.sub(rb'("tree_size": ?)', rb"\g<1>9", b64decode(content["voters"]))
+    path.write_text(json.dumps(content | {"voters": b64encode(chain).decode()}))
+    newcomer = server_terminal(Department("housing", tmp_path, *cluster.spare_ports))
+    newcomer.replacements["invitation.json"] = str(path)
+    assert "what to do" in newcomer.run(page_section("Lost machine without a backup"), status=1)
+    assert not (tmp_path / "keys").exists()
 
 
 def test_department_rotates_its_record_key(cluster: Cluster) -> None:
