@@ -5,7 +5,14 @@ import re
 from node.replication.runtime.node import Node
 from node.web.handlers.problems import Problem, blocks_missing
 
-ALWAYS_SERVED = ("/healthz", "/readyz", "/v1/status", "/v1/metrics", "/v1/openapi.json")
+ALWAYS_SERVED = (
+    "/healthz",
+    "/readyz",
+    "/v1/status",
+    "/v1/whoami",
+    "/v1/metrics",
+    "/v1/openapi.json",
+)
 """Routes that a node still serves when it is out of service."""
 
 STATIC_PREFIX = "/console/static/"

@@ -853,6 +853,15 @@ class Readiness(BaseModel):
     not_ready_reason: str | None
 
 
+class TokenIdentity(BaseModel):
+    """The name and role of a token, and the department and ledger that it belongs to."""
+
+    name: str
+    role: str
+    department: str
+    ledger_id: Hex32
+
+
 class NodeStatus(BaseModel):
     """The status of this node.
 

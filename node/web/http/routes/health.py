@@ -10,9 +10,9 @@ from starlette.responses import JSONResponse
 from node.web.handlers import node_status
 from node.web.handlers.node_status import get_not_ready_reason
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.sharing import NodeStatus, Readiness
+from node.web.handlers.schemas.sharing import NodeStatus, Readiness, TokenIdentity
 from node.web.health.runtime_checks import NODE_HEADER
-from node.web.http.authorization import DepartmentDep, Operator, ReaderOrApp
+from node.web.http.authorization import AnyRole, DepartmentDep, Operator, ReaderOrApp
 from node.web.http.metrics import render_metrics
 from node.web.http.openapi_bodies import produces
 from node.web.http.routing import StrictRoute
@@ -60,6 +60,15 @@ async def get_status(department: DepartmentDep, _: ReaderOrApp) -> NodeStatus:
     hosted department sees no checks or alarms, because they belong to its host.
     """
     return node_status.get_status(department)
+
+
+@router.get("/whoami")
+async def get_identity(department: DepartmentDep, token: AnyRole) -> TokenIdentity:
+    """Get the name, role and department of this request's token."""
+    ledger_id = department.node.ledger_id.hex()
+    return TokenIdentity(
+        name=token.name, role=token.role, department=department.name, ledger_id=ledger_id
+    )
 
 
 @router.get("/metrics", **produces("text/plain"))

@@ -24,6 +24,7 @@ ROUTES_BY_ROLES = {
     " ".join(ROLES): """
         GET /healthz, GET /readyz, GET /catalogue, GET /v1/openapi.json, GET /docs,
         GET /docs/{name}""",
+    f"{STAFF} app portal reporter": "GET /v1/whoami",
     f"{STAFF} app portal": "GET /v1/records/{record_id}/proof, GET /v1/ledger/voters",
     f"{STAFF} app": """
         GET /v1/status, GET /v1/events, GET /v1/checkpoint, GET /v1/ledger/consistency,
