@@ -12,7 +12,7 @@ import sys
 
 import click
 
-from common.click_help import SectionedGroup
+from common.click_options import CONTEXT_SETTINGS
 from node.admin.commands import (
     backup,
     clock,
@@ -24,6 +24,7 @@ from node.admin.commands import (
     server,
     tokens,
 )
+from node.admin.commands.options import JsonGroup
 
 COMMANDS = (
     enrolment.init,
@@ -49,7 +50,8 @@ COMMANDS = (
 
 
 @click.group(
-    cls=SectionedGroup,
+    cls=JsonGroup,
+    context_settings=CONTEXT_SETTINGS,
     commands=COMMANDS,
     sections={
         "For application developers": ("dev",),

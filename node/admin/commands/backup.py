@@ -14,6 +14,7 @@ from node.admin.commands.prompts import (
     print_revocation_steps,
     read_recovery_key,
 )
+from node.admin.output import report
 from node.config import Config, load_config
 from node.replication.credentials.identity import enrolment_path, load_genesis
 
@@ -46,9 +47,10 @@ def backup(config_path: Path, file: Path, verify: bool) -> None:
             contents = read_backup(stream, key)
     else:
         contents = create_backup(config_path, file)
+    report(backup=file, department=contents.department, created_at=contents.created_at)
     click.echo(f"backup:      {file}  of {contents.department}'s node, {contents.created_at}")
-    click.echo(f"files:       {', '.join(contents.files)}")
-    click.echo(f"vault:       {contents.vault_bytes} bytes")
+    report(f"files:       {', '.join(contents.files)}", files=contents.files)
+    report(f"vault:       {contents.vault_bytes} bytes", vault_bytes=contents.vault_bytes)
     if contents.token is not None:
         click.echo(f"not in it:   the PIN and the keys of the token {contents.token.token}")
 
@@ -66,7 +68,9 @@ def backup_key(config_path: Path) -> None:
     config = load_config(config_path)
     key = BackupKey.derive(read_recovery_key())
     key.save(config.path(config.node.keys))
-    click.echo(f"backup key:  future backups are encrypted for {key.recipient}")
+    report(
+        f"backup key:  future backups are encrypted for {key.recipient}", recipient=key.recipient
+    )
 
 
 @click.command()
@@ -102,8 +106,8 @@ def restore(
         _print_rehosting_steps(result.config)
         return
     path = enrolment_path(result.config.base, result.config.node.department)
-    click.echo(f"enrolment:   {path}")
-    click.echo(f"fingerprint: {result.enrolment.fingerprint}")
+    report(f"enrolment:   {path}", enrolment=path)
+    report(f"fingerprint: {result.enrolment.fingerprint}", fingerprint=result.enrolment.fingerprint)
     if load_genesis(result.config.path(result.config.node.genesis)).predecessor is not None:
         click.echo("first:       this is a successor ledger, so download its predecessor:")
         click.echo("             concordat-node recover-ledger genesis.json --from URL --token …")
@@ -139,6 +143,7 @@ def restore_vault(config_path: Path, file: Path) -> None:
     has_vault = (config.path(config.node.spool) / "vault" / "CURRENT").exists()
     with file.open("rb") as stream:
         contents = restore_only_vault(stream, key, config)
+    report(vault_kept=has_vault)
     if has_vault:
         click.echo("restored:    the vault's secret. The vault was kept, so none of it is lost")
     else:
@@ -147,6 +152,7 @@ def restore_vault(config_path: Path, file: Path) -> None:
 
 def _print_losses(contents: "Backup") -> None:
     """Print what a vault from this backup lacks. Only the ledger can tell how much that is."""
+    report(department=contents.department, created_at=contents.created_at)
     click.echo(f"restored:    {contents.department}'s node, as of {contents.created_at}")
     click.echo("lost:        what only this node has recorded since then:")
     click.echo("             - whose data it released. Access logs will say that they are")

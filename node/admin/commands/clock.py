@@ -7,6 +7,7 @@ import click
 from contracts.calendars import DAY_MS
 from ledger.timestamps import format_time
 from node.admin.commands.options import config_option, handle_errors
+from node.admin.output import report
 from node.config import load_config
 from node.errors import ConfigInvalid
 from node.replication.credentials.identity import is_hosted
@@ -54,4 +55,5 @@ def confirm_time(config_path: Path, yes: bool) -> None:
     if not yes:
         click.confirm("Is this machine's clock right?", abort=True)
     file.write(shown_ms)  # the clock may have jumped since it was shown
+    report(confirmed_ms=shown_ms)
     click.echo("confirmed: a running node resumes within seconds. Start a stopped one within a day")

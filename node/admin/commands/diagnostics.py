@@ -1,20 +1,19 @@
 """`doctor` and `check`: run a node's health checks."""
 
-import json
 import sys
 from dataclasses import asdict
 from pathlib import Path
 
 import click
 
-from node.admin.commands.options import config_option, format_option, handle_errors
+from node.admin.commands.options import config_option, handle_errors
+from node.admin.output import report
 from node.system.files import drop_privileges
 
 
 @click.command()
 @config_option
-@format_option
-def doctor(config_path: Path, output_format: str) -> None:
+def doctor(config_path: Path) -> None:
     """Diagnose this node, and suggest remedies.
 
     Works even if the node is stopped or hung. It does everything that `check` does, and also
@@ -24,24 +23,23 @@ def doctor(config_path: Path, output_format: str) -> None:
     \b
     concordat-node doctor
     """
-    _run_checks_and_exit(config_path, output_format, probe_all=True)
+    _run_checks_and_exit(config_path, probe_all=True)
 
 
 @click.command()
 @config_option
-@format_option
-def check(config_path: Path, output_format: str) -> None:
+def check(config_path: Path) -> None:
     """Validate the configuration, files and sources.
 
     Run it before a start or a reload, which apply the same validation. As root, it first becomes
     the owner of the node's directory. It also reads a sample from each source and, if the node is
     running, reports the node's own checks. Exits with 1 if a check failed.
     """
-    _run_checks_and_exit(config_path, output_format, probe_all=False)
+    _run_checks_and_exit(config_path, probe_all=False)
 
 
 @handle_errors
-def _run_checks_and_exit(config_path: Path, output_format: str, *, probe_all: bool) -> None:
+def _run_checks_and_exit(config_path: Path, *, probe_all: bool) -> None:
     from common.terminal import get_width
     from node.admin.doctor import run_checks
     from node.admin.doctor.output import format_checks
@@ -51,9 +49,6 @@ def _run_checks_and_exit(config_path: Path, output_format: str, *, probe_all: bo
     drop_privileges(config_path)
     checks = run_checks(config_path, probe_all=probe_all)
     healthy = is_healthy(checks)
-    if output_format == "json":
-        result = {"healthy": healthy, "checks": [asdict(check) for check in checks]}
-        click.echo(json.dumps(result, indent=2, ensure_ascii=False))
-    else:
-        click.echo(format_checks(checks, width=get_width()))
+    text = format_checks(checks, width=get_width())
+    report(text, healthy=healthy, checks=[asdict(check) for check in checks])
     sys.exit(not healthy)

@@ -14,6 +14,7 @@ from node.admin.commands.keys import write_record_key
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
 from node.admin.commands.prompts import print_admission_steps, print_recovery_key, read_recovery_key
 from node.admin.init import enrol_without_node, init_hosted_department, init_node
+from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.replication.credentials.identity import (
@@ -88,9 +89,12 @@ def init(
         token=select_token(pkcs11),
     )
     path = enrolment_path(directory, department)
-    click.echo(f"keys:        {directory / 'keys'}  (never copy them, never back them up)")
-    click.echo(f"enrolment:   {path}")
-    click.echo(f"fingerprint: {enrolment.fingerprint}")
+    report(
+        f"keys:        {directory / 'keys'}  (never copy them, never back them up)",
+        keys=directory / "keys",
+    )
+    report(f"enrolment:   {path}", enrolment=path)
+    report(f"fingerprint: {enrolment.fingerprint}", fingerprint=enrolment.fingerprint)
     print_recovery_key(recovery, is_first=genesis is None)
     if genesis is None:
         click.echo(f"next:        send {path.name} to the person who assembles the genesis")
@@ -159,11 +163,12 @@ def enrol(
         token=select_token(pkcs11),
     )
     path = enrolment_path(directory, department)
-    click.echo(
-        f"keys:        {directory / 'keys'}  (for the option --keys of `concordat consortium`)"
+    report(
+        f"keys:        {directory / 'keys'}  (for the option --keys of `concordat consortium`)",
+        keys=directory / "keys",
     )
-    click.echo(f"enrolment:   {path}")
-    click.echo(f"fingerprint: {enrolment.fingerprint}")
+    report(f"enrolment:   {path}", enrolment=path)
+    report(f"fingerprint: {enrolment.fingerprint}", fingerprint=enrolment.fingerprint)
     if recover:
         content = build_record_key_fields(
             load_signer(directory / "keys" / "record.key"),
@@ -203,8 +208,11 @@ def host(enrolment: Path, directory: Path, config_path: Path) -> None:
     hosted = parse_enrolment_file(enrolment.read_bytes())
     key_file = init_hosted_department(directory, hosted, host=config)
     name = hosted.enrolment.department.department
-    click.echo(f"directory:   {directory}")
-    click.echo(f"fingerprint: {hosted.fingerprint}  (compare it by telephone)")
+    report(f"directory:   {directory}", directory=directory, record_key_file=key_file)
+    report(
+        f"fingerprint: {hosted.fingerprint}  (compare it by telephone)",
+        fingerprint=hosted.fingerprint,
+    )
     click.echo(f"next:        send {key_file} to {name}, which submits it:")
     click.echo(
         f"             concordat consortium add-key {key_file.name} --host "

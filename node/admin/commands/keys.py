@@ -12,6 +12,7 @@ from ledger.notes import ED25519_TYPE, verifier_key
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
 from node.admin.commands.prompts import read_recovery_key
 from node.admin.init import key_fingerprints
+from node.admin.output import report
 from node.config import Config, load_config, load_hosted_config
 from node.errors import ConfigInvalid, StoreInUse
 from node.replication.credentials.identity import (
@@ -44,8 +45,9 @@ def public_keys(config_path: Path) -> None:
         genesis = load_genesis(config.path(config.node.genesis))
         log_key = verifier_key(origin(genesis.ledger_id), ED25519_TYPE, identity.publication_key)
         keys.append(("log", log_key))
+    report(keys=[{"name": name, "value": value} for name, value in keys])
     for name, value in keys:
-        click.echo(format_labelled(f"{name:22} ", value, get_width()))
+        report(format_labelled(f"{name:22} ", value, get_width()))
 
 
 @click.group("record-key", cls=SectionedGroup)
@@ -113,8 +115,8 @@ def write_record_key(path: Path, content: dict[str, str | int]) -> None:
     """Write a record key file, and print the command that submits it."""
     write_atomically(path, (json.dumps(content, indent=2) + "\n").encode())
     command = "recover-key" if "recovery_signature" in content else "add-key"
-    click.echo(f"key:         {content['key']}")
-    click.echo(f"file:        {path}  (for `concordat consortium {command}`)")
+    report(f"key:         {content['key']}", key=content["key"])
+    report(f"file:        {path}  (for `concordat consortium {command}`)", record_key_file=path)
 
 
 @record_key.command("use")
@@ -133,9 +135,9 @@ def record_key_use(config_path: Path, hosted_department: str | None) -> None:
     old_key, new_key = activate_record_key(
         key_config.path(key_config.node.keys), is_accepted=is_valid
     )
-    click.echo(f"active after restart:   {new_key}")
+    report(f"active after restart:   {new_key}", key=new_key)
     if is_valid(bytes.fromhex(old_key)):  # a recovery may have revoked it already
-        click.echo(f"then revoke:            {old_key}")
+        report(f"then revoke:            {old_key}", key_to_revoke=old_key)
 
 
 def _select_config(config: Config, hosted_department: str | None) -> Config:

@@ -2,14 +2,18 @@
 
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import wraps
 from pathlib import Path
 from typing import Any, NoReturn
 
 import click
 
+from common.click_help import SectionedGroup
+from common.click_options import JsonOption, asks_for_json
 from contracts.text_formatting import escape_control_characters
 from ledger.errors import LedgerError
+from node.admin.output import collecting_json, report
 from node.config import INSTALLED_CONFIG, default_config_path
 from node.errors import NodeError
 from node.system.files import unavailable
@@ -23,14 +27,40 @@ config_option = click.option(
     help="The node's configuration file.",
 )
 
-format_option = click.option(
+_format_option = click.option(
     "--format",
-    "output_format",
+    expose_value=False,
     type=click.Choice(("table", "json"), case_sensitive=False),
     default="table",
     show_default=True,
     help="Format of the result.",
 )
+
+
+class JsonGroup(SectionedGroup):
+    """The root group, which gives --json to all commands below it. See `node.admin.output`."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        _add_format_options(self)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Detect the format, and parse the group's own options."""
+        ctx.meta["is_json"] = asks_for_json(args) and not set(args) & set(ctx.help_option_names)
+        return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the selected subcommand."""
+        with collecting_json() if ctx.meta["is_json"] else nullcontext():
+            return super().invoke(ctx)
+
+
+def _add_format_options(command: click.Command) -> None:
+    if isinstance(command, click.Group):
+        for subcommand in command.commands.values():
+            _add_format_options(subcommand)
+    else:
+        JsonOption(_format_option(command))
 
 
 def pkcs11_option(default: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -65,6 +95,7 @@ def handle_errors(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _fail(error: Exception, remedy: str) -> NoReturn:
+    report(error={"code": "failed", "message": str(error), "remedy": remedy})
     print_error(error, remedy)
     sys.exit(1)
 

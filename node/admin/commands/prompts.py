@@ -6,6 +6,7 @@ from pathlib import Path
 import click
 
 from ledger.genesis import EnrolmentFile
+from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config
 from node.replication.credentials.identity import find_pkcs11_token
@@ -20,7 +21,7 @@ def read_recovery_key() -> RecoveryKey:
 
 def print_recovery_key(recovery: RecoveryKey, *, is_first: bool) -> None:
     """Print a new recovery key. Unless it is the department's first, warn to keep the old one."""
-    click.echo(f"recovery key: {recovery.format_for_paper()}")
+    report(f"recovery key: {recovery.format_for_paper()}", recovery_key=recovery.format_for_paper())
     click.echo("             Write it down and keep it in a safe: it is shown only once")
     if not is_first:
         click.echo("             It replaces any earlier recovery key of the department, which is")
@@ -30,6 +31,7 @@ def print_recovery_key(recovery: RecoveryKey, *, is_first: bool) -> None:
 
 def print_admission_steps(proposal: str, path: Path) -> None:
     """Print how another member proposes to admit the enrolment file at `path`."""
+    report(proposal=proposal)
     click.echo(f"next:        send {path.name} to another member, whose delegate proposes it:")
     click.echo(f"             concordat consortium propose {proposal} --reason …")
     if proposal.startswith("replace-node") and "--votes" not in proposal:

@@ -1,12 +1,13 @@
 """`resolve-pseudonym`: resolve a console user's pseudonym."""
 
-import sys
 from pathlib import Path
 
 import click
 
 from node.admin.commands.options import config_option, handle_errors
+from node.admin.output import report
 from node.config import load_config
+from node.errors import NodeError
 from node.replication.credentials.identity import load_identity
 
 
@@ -28,6 +29,6 @@ def resolve_pseudonym(pseudonym: str, config_path: Path) -> None:
     )
     name = pseudonyms.name(pseudonym)
     if name == pseudonym:
-        click.echo(f"error: no user of this node has the pseudonym {pseudonym}", err=True)
-        sys.exit(1)
-    click.echo(name)
+        remedy = "Run the command at the node of the user's own department."
+        raise NodeError(f"no user of this node has the pseudonym {pseudonym}", remedy=remedy)
+    report(name, name=name)

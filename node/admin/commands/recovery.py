@@ -16,6 +16,7 @@ from node.admin.commands.prompts import (
     print_revocation_steps,
     read_recovery_key,
 )
+from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, load_config
 from node.errors import ConfigInvalid
@@ -53,11 +54,12 @@ def replace_identity(
     result = replace_identity.replace_identity(
         config, rpc_address=rpc_address, force=force, recovery=recovery, pkcs11=pkcs11
     )
+    report(set_aside=result.set_aside)
     for path in result.set_aside:
         click.echo(f"set aside:   {path}  (keep it: it may be evidence)")
     print_key_storage(config)
-    click.echo(f"enrolment:   {result.enrolment_path}")
-    click.echo(f"fingerprint: {result.enrolment.fingerprint}")
+    report(f"enrolment:   {result.enrolment_path}", enrolment=result.enrolment_path)
+    report(f"fingerprint: {result.enrolment.fingerprint}", fingerprint=result.enrolment.fingerprint)
     if recovery is not None:
         print_recovery_key(recovery, is_first=False)
         click.echo("             Future backups use it. Create one now.")
@@ -125,7 +127,8 @@ def recover_ledger(
             path = config.path(f"{name}.successor.json")
         file = disaster_recovery.save_signed(path, file)
         click.echo(f"signed:      {path}  by {', '.join(s.department for s in file.signatures)}")
-        click.echo(f"fingerprint: {file.fingerprint}")
+        report(f"fingerprint: {file.fingerprint}", signed=path)
+    report(fingerprint=file.fingerprint, signatures_missing=file.signatures_missing, migrated=False)
     if file.signatures_missing:
         click.echo(f"missing:     {file.signatures_missing} more, from any other departments")
         click.echo("next:        send the file to the next department. It confirms the fingerprint")
@@ -137,6 +140,7 @@ def recover_ledger(
         config = load_config(config_path)
         set_aside = disaster_recovery.migrate(config, file, source=source, token=token)
         click.echo(f"migrated:    this node continues from height {file.genesis.height}: start it")
+        report(migrated=True, height=file.genesis.height, set_aside=set_aside)
         for old in set_aside:
             click.echo(f"set aside:   {old}  (keep it: it belongs to the old ledger)")
         _print_orphaned_records(config, file)
@@ -144,8 +148,10 @@ def recover_ledger(
         if enrolled is not None:
             proposal, enrolment = enrolled
             path = enrolment_path(config.base, config.node.department)
-            click.echo(f"enrolment:   {path}  for the new ledger")
-            click.echo(f"fingerprint: {enrolment.fingerprint}")
+            report(f"enrolment:   {path}  for the new ledger", enrolment=path)
+            report(
+                f"fingerprint: {enrolment.fingerprint}", enrolment_fingerprint=enrolment.fingerprint
+            )
             print_admission_steps(proposal, path)
             print_revocation_steps(enrolment)
             return

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import gc
 import signal
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -12,7 +11,9 @@ from typing import Any
 import click
 
 from node.admin.commands.options import config_option, handle_errors
+from node.admin.output import flush_result, report
 from node.config import Config, load_config
+from node.errors import NodeError
 from node.system import logs
 from node.system.files import drop_privileges
 
@@ -59,8 +60,9 @@ def run(config_path: Path, log_level: Any) -> None:
 def _ready_callback(config: Config) -> Callable[[Any], None]:
     def ready(_: Any) -> None:
         scheme = "https" if config.http.tls_certificate else "http"
-        click.echo(f"ready {scheme}://{config.http.listen}")
-        sys.stdout.flush()
+        url = f"{scheme}://{config.http.listen}"
+        report(f"ready {url}", url=url)
+        flush_result()
 
     return ready
 
@@ -86,7 +88,10 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
     config = load_config(config_path)
     if state == "off":
         asyncio.run(leave_maintenance(config))
-        click.echo("maintenance is off: this node serves applications again, and may become leader")
+        report(
+            "maintenance is off: this node serves applications again, and may become leader",
+            maintenance=False,
+        )
         return
 
     pending_work = ""
@@ -100,12 +105,9 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
         click.echo(f"waiting: {pending_work}")
 
     if not asyncio.run(enter_maintenance(config, timeout_s=timeout, on_progress=print_progress)):
-        message = (
-            f"this node is not drained yet: {pending_work}. Wait, or cancel with `maintenance off`"
-        )
-        click.echo(message, err=True)
-        sys.exit(1)
-    click.echo("this node is drained: stop it now, or cancel with `maintenance off`")
+        remedy = "Wait, or cancel with `maintenance off`."
+        raise NodeError(f"this node is not drained yet: {pending_work}", remedy=remedy)
+    report("this node is drained: stop it now, or cancel with `maintenance off`", maintenance=True)
 
 
 @click.command()

@@ -1,6 +1,5 @@
 """`token`: add, list and revoke bearer tokens."""
 
-import json
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -12,7 +11,8 @@ from common.click_help import SectionedGroup
 from contracts.calendars import DAY_MS
 from contracts.consortium import list_serving_nodes
 from ledger.timestamps import format_rfc3339, format_time
-from node.admin.commands.options import config_option, format_option, handle_errors
+from node.admin.commands.options import config_option, handle_errors
+from node.admin.output import flush_result, is_json, report
 from node.config import Config, load_config
 from node.errors import ConfigInvalid, Unavailable
 from node.replication.credentials.identity import is_hosted
@@ -84,21 +84,20 @@ def token_add(
         datasets=datasets,
         application=application,
     )
-    click.echo(secret)
+    report(secret, token=secret, name=name, role=role, expires=format_rfc3339(expires_at_ms))
     _warn_about_other_nodes(config, "do not accept this token yet")
 
 
 @token.command("list")
 @config_option
-@format_option
 @handle_errors
-def token_list(config_path: Path, output_format: str) -> None:
+def token_list(config_path: Path) -> None:
     """List the tokens. Their secrets are not stored and cannot be shown."""
     from common.terminal import print_table
 
     config = load_config(config_path)
     entries = TokenStore(config.path(config.node.tokens)).all()
-    if output_format == "json":
+    if is_json():
         items = [
             {
                 "name": entry.name,
@@ -109,7 +108,7 @@ def token_list(config_path: Path, output_format: str) -> None:
             }
             for entry in entries
         ]
-        click.echo(json.dumps(items, indent=2, ensure_ascii=False))
+        flush_result(items)
         return
     rows = [
         (
@@ -138,6 +137,7 @@ def token_revoke(config_path: Path, name: str) -> None:
             f"there is no token named {name}",
             remedy="List the tokens with `concordat-node token list`.",
         )
+    report(revoked=name)
 
 
 def _warn_about_other_nodes(config: Config, consequence: str) -> None:
